@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// newACLs returns the command that tells, or sets, what brokers have to allow.
+// newACLs returns the command that prints or creates the Kafka ACLs that each role needs.
 func newACLs(app node.Application) *cobra.Command {
 	var file fileFlags
 	var logs logFlags
@@ -27,15 +27,15 @@ func newACLs(app node.Application) *cobra.Command {
 	var asJSON, apply bool
 	cmd := &cobra.Command{
 		Use:   "acls",
-		Short: "Tell what the brokers have to allow to each role, and set it",
-		Long: `Tell what the brokers have to allow to each role: the least that it needs. Each role
-has a principal of its own, User:NAME-ROLE with the name of the platform, unless
---principal says otherwise. The output is for kafka-acls; with --apply it is done
-instead, as who the platform file or the environment says, who must be allowed to
-change ACLs. What is there already stays.
+		Short: "Show or create the Kafka ACLs that each role needs",
+		Long: `Show the minimal Kafka ACLs that each role needs, as kafka-acls commands.
 
-The role admin is for the process of that name, and for commands that change the
-platform: update, rollback, replace, repartitioning, purge, dead-letters redrive.`,
+Each role has a separate principal, User:PLATFORM-ROLE, unless --principal overrides it.
+With --apply, the ACLs are created instead of printed. This uses the credentials from the
+platform file or the environment, which must be allowed to alter ACLs. Existing ACLs are kept.
+
+The admin role is for the admin process and for commands that change the platform:
+update, rollback, replace, repartitioning, purge and dead-letters redrive.`,
 		Example: fmt.Sprintf("  %[1]s platform acls\n  %[1]s platform acls --role edge --principal edge=User:CN=edge --json\n  %[1]s platform acls --apply", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -59,10 +59,10 @@ platform: update, rollback, replace, repartitioning, purge, dead-letters redrive
 	file.addKafka(cmd, app, "")
 	logs.add(cmd, "error")
 	flags := cmd.Flags()
-	flags.StringSliceVar(&roles, "role", nil, "of this role only: "+strings.Join(rollout.ACLRoles(), ", ")+"; may be repeated")
-	flags.StringToStringVar(&principals, "principal", nil, "ROLE=PRINCIPAL: who has the role at the brokers; may be repeated")
-	flags.BoolVar(&asJSON, "json", false, "as JSON")
-	flags.BoolVar(&apply, "apply", false, "set them")
+	flags.StringSliceVar(&roles, "role", nil, "include only this role: "+strings.Join(rollout.ACLRoles(), ", ")+" (repeatable)")
+	flags.StringToStringVar(&principals, "principal", nil, "Kafka principal of a role, as ROLE=PRINCIPAL (repeatable)")
+	flags.BoolVar(&asJSON, "json", false, "print the result as JSON")
+	flags.BoolVar(&apply, "apply", false, "create the ACLs instead of printing them")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(rollout.ACLRoles(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
@@ -73,7 +73,7 @@ func aclsOf(cfg platformfile.Config, roles []string, principals map[string]strin
 		if slices.Contains(known, role) {
 			return nil
 		}
-		return usagef("--%s: %q is not a role%s; there are %s", flag, role, suggest.Hint(role, known), strings.Join(known, ", "))
+		return usagef("--%s: %q is not a role%s; valid roles are %s", flag, role, suggest.Hint(role, known), strings.Join(known, ", "))
 	}
 	for _, r := range roles {
 		if err := check("role", r); err != nil {
@@ -98,7 +98,7 @@ func aclsOf(cfg platformfile.Config, roles []string, principals map[string]strin
 	return acls, nil
 }
 
-// writeACLs writes a command for each resource.
+// writeACLs prints one kafka-acls command per principal and resource.
 func writeACLs(out io.Writer, bootstrap string, acls []kafka.ACL) error {
 	for i := 0; i < len(acls); {
 		a := acls[i]

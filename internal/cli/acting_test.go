@@ -43,7 +43,7 @@ func TestOperators(t *testing.T) {
 	}
 	s.want(t, 3, []string{"is not paused; paused is nothing"}, "resume", "player", "--reason", "x")
 	s.want(t, 3, []string{"keeps records for"}, "purge", "--kind", "process", "--older-than", "1m", "--dry-run")
-	s.want(t, 3, []string{"version 1 is the published one"}, "platform", "rollback", "1")
+	s.want(t, 3, []string{"version 1 is already the published version"}, "platform", "rollback", "1")
 	s.want(t, 3, []string{"version 7 is expected, but version 1 is published"}, "platform", "update", "--expected-version", "7")
 	s.want(t, 0, []string{"update"}, "audit") // none of it is in the log
 	if out := s.want(t, 0, nil, "audit", "--json").out; strings.Count(out, `"id"`) != 1 {
@@ -61,7 +61,7 @@ func TestOperators(t *testing.T) {
 	// What was published once cannot be taken back, so what the program lacks is refused.
 	other := s.rewrite(t, "name: character", "name: charakter")
 	for _, args := range [][]string{{"platform", "update"}, {"platform", "update", "--dry-run"}, {"platform", "replace", "--yes"}} {
-		other.want(t, 2, []string{`platform.yaml:3: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); it has`, "there is no character, which game has"}, args...)
+		other.want(t, 2, []string{`platform.yaml:3: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); it has`, "character is missing; game defines that Concern"}, args...)
 	}
 	// All that is wrong is said at once, of whichever kind.
 	s.rewrite(t, "name: character", "retries: 3, name: charakter").
@@ -82,12 +82,12 @@ func TestOperators(t *testing.T) {
 	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff", "1", "2")
 	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1", "--reason", "too long", "--ack-timeout", "1m")
 	s.want(t, 3, []string{"there is no version 9; there are 1 to 3"}, "platform", "diff", "9")
-	s.want(t, 0, []string{"BACK TO", "too long", "more time"}, "platform", "history")
+	s.want(t, 0, []string{"ROLLBACK TO", "too long", "more time"}, "platform", "history")
 	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"}, "audit", "--since", "1h")
 	s.want(t, 0, []string{"no transaction matches"}, "txn", "cancel-all", "--all", "--reason", "none")
 	s.want(t, 0, []string{"dry run"}, "txn", "retry-all", "--all", "--dry-run")
 	s.want(t, 0, []string{"dry run"}, "purge", "--dry-run")
-	s.want(t, 0, []string{"the change feed has nothing"}, "instance", "history", "character", "c1")
+	s.want(t, 0, []string{"the change feed has no changes"}, "instance", "history", "character", "c1")
 	audit := decodeJSON[struct {
 		Entries []struct{ Action, Author, Reason string }
 	}](t, s.want(t, 0, nil, "audit", "--json").out)
@@ -102,7 +102,7 @@ func TestOperators(t *testing.T) {
 		t.Errorf("audit %s, want %s", got, want)
 	}
 
-	s.want(t, 0, []string{"names no schedule"}, "schedule", "list")
+	s.want(t, 0, []string{"has no schedules"}, "schedule", "list")
 	paid := s.rewrite(t, "concerns:", `schedules: [{name: salary, cron: "@daily", method: rpg.v1.RpgService/FundCharacter, request: {id: c1}}]
 concerns:`)
 	paid.want(t, 0, []string{"add schedule salary: rpg.v1.RpgService/FundCharacter at @daily in UTC"}, "platform", "update", "--ack-timeout", "1m")

@@ -28,7 +28,7 @@ import (
 func newConfig(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "config",
-		Short: "Replace and look at config Concerns, sets that every handler may read",
+		Short: "Show and replace config Concerns, the shared data that every handler can read",
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
@@ -42,15 +42,15 @@ func newConfigReplace(app node.Application) *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "replace [NAME]",
-		Short: "Show what a file of instances changes, then publish it",
-		Long: `Show what a file of instances changes, then publish it.
+		Short: "Replace all instances of a config Concern with those in a file",
+		Long: `Replace all instances of a config Concern with those in a file, and show the changes.
 
-The file is a list, in YAML or JSON, of all instances of the config Concern NAME;
-an application that has just one can leave NAME out. An instance that the file
-does not have is removed. Every handler sees either the whole set from before or
-the whole new one. If something is wrong with the file, everything that is wrong
-is told and nothing is changed. When somebody else publishes at the same time,
-one of the two is told, and can look at the difference again.`,
+The file is a YAML or JSON list of all instances of the config Concern NAME. NAME is
+optional if the application has only one. Instances that are not in the file are removed.
+Handlers see either the complete old set or the complete new one.
+
+If the file is invalid, all errors are reported and nothing is changed. If two commands
+publish concurrently, one fails and can be repeated.`,
 		Example: fmt.Sprintf("  %[1]s config replace %[2]s-f %[3]s.yaml --dry-run\n  %[1]s config replace %[2]s-f %[3]s.yaml",
 			app.Name, exampleName(app), app.ConfigConcerns[0].Name),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -59,7 +59,7 @@ one of the two is told, and can look at the difference again.`,
 				return err
 			}
 			if file == "" {
-				return usagef("name the file with all instances of %s with --file", definition.Name)
+				return usagef("--file is required; it must list all instances of %s", definition.Name)
 			}
 			data, err := os.ReadFile(file) //nolint:gosec // the file the user named
 			if errors.Is(err, fs.ErrNotExist) {
@@ -82,15 +82,15 @@ one of the two is told, and can look at the difference again.`,
 		},
 	}
 	at.add(cmd, app)
-	cmd.Flags().StringVarP(&file, "file", "f", "", "all instances, a list in YAML or JSON")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only show what would be changed")
+	cmd.Flags().StringVarP(&file, "file", "f", "", "YAML or JSON file that lists all instances")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the changes without publishing them")
 	return cmd
 }
 
 func applyReplace(ctx context.Context, cmd *cobra.Command, r *configset.Replacement, name string, dryRun bool) error {
 	out := cmd.OutOrStdout()
 	if len(r.Changes) == 0 {
-		_, err := terminal.Fprintf(out, "nothing to do: %s has exactly these instances, since version %d\n", name, r.Current.GetVersion())
+		_, err := terminal.Fprintf(out, "nothing to do: %s has had exactly these instances since version %d\n", name, r.Current.GetVersion())
 		return err
 	}
 	for _, c := range r.Changes {
@@ -99,7 +99,7 @@ func applyReplace(ctx context.Context, cmd *cobra.Command, r *configset.Replacem
 		}
 	}
 	if dryRun {
-		_, err := terminal.Fprintf(out, "dry run: %d changes of %s, none was made\n", len(r.Changes), name)
+		_, err := terminal.Fprintf(out, "dry run: %d changes to %s were not applied\n", len(r.Changes), name)
 		return err
 	}
 	version, err := r.Apply(ctx, author())
@@ -110,13 +110,13 @@ func applyReplace(ctx context.Context, cmd *cobra.Command, r *configset.Replacem
 	return err
 }
 
-// configConcern returns the config Concern that the arguments name, or the only
-// one.
+// configConcern returns the config Concern named by args. The name is optional if the application
+// has only one.
 func configConcern(app node.Application, cmd *cobra.Command, args []string) (configset.Definition, error) {
 	known := configNames(app.ConfigConcerns)
 	switch {
 	case len(args) > 1:
-		return configset.Definition{}, usagef("%s takes one name, but got %q, too; see %s --help", cmd.CommandPath(), args[1], cmd.CommandPath())
+		return configset.Definition{}, usagef("%s takes one name, but also got %q; see %s --help", cmd.CommandPath(), args[1], cmd.CommandPath())
 	case len(args) == 1:
 		for _, d := range app.ConfigConcerns {
 			if d.Name == args[0] {
@@ -125,7 +125,7 @@ func configConcern(app node.Application, cmd *cobra.Command, args []string) (con
 		}
 		return configset.Definition{}, usagef("%s has no config Concern %q; it has %s", app.Name, args[0], known)
 	case len(app.ConfigConcerns) > 1:
-		return configset.Definition{}, usagef("name one of the config Concerns %s", known)
+		return configset.Definition{}, usagef("a name is required; the config Concerns are %s", known)
 	}
 	return configset.Definition(app.ConfigConcerns[0]), nil
 }
@@ -138,7 +138,7 @@ func configNames(all []concern.ConfigDefinition) string {
 	return strings.Join(names, ", ")
 }
 
-// exampleName is the name in examples, where it has to be given.
+// exampleName returns the NAME argument for examples, or "" if it can be omitted.
 func exampleName(app node.Application) string {
 	if len(app.ConfigConcerns) == 1 {
 		return ""
@@ -146,22 +146,22 @@ func exampleName(app node.Application) string {
 	return app.ConfigConcerns[0].Name + " "
 }
 
-// configFlags say where the brokers are.
+// configFlags are the flags shared by the config commands.
 type configFlags struct {
 	platform fileFlags
 	logs     logFlags
 	timeout  time.Duration
-	// fileFlag, where set, is the name of the flag for the platform file.
+	// fileFlag, if set, renames the platform file flag, for commands that use --file themselves.
 	fileFlag string
 }
 
 func (f *configFlags) add(cmd *cobra.Command, app node.Application) {
 	f.platform.addKafka(cmd, app, f.fileFlag)
 	f.logs.add(cmd, "error")
-	cmd.Flags().DurationVar(&f.timeout, "timeout", 30*time.Second, "how long it may take")
+	cmd.Flags().DurationVar(&f.timeout, "timeout", 30*time.Second, "time limit for the command")
 }
 
-// with does something with the brokers.
+// with calls do with the broker configuration and a context that has the command's timeout.
 func (f *configFlags) with(cmd *cobra.Command, app node.Application, do func(context.Context, kafka.Config, topology.Names) error) error {
 	cfg, brokers, err := brokersOf(cmd, app, &f.platform, &f.logs)
 	if err != nil {
@@ -172,7 +172,7 @@ func (f *configFlags) with(cmd *cobra.Command, app node.Application, do func(con
 	return do(ctx, brokers, cfg.Names())
 }
 
-// shownSet is a published set as "config show --json" has it.
+// shownSet is a published set of instances in the output of "config show --json".
 type shownSet struct {
 	Concern   string            `json:"concern"`
 	Version   uint64            `json:"version"`
@@ -187,9 +187,9 @@ func newConfigShow(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show [NAME]",
 		Short: "Show the instances that handlers see",
-		Long: `Show the instances that handlers see, of one config Concern or of all.
+		Long: `Show the instances that handlers see, for one config Concern or for all of them.
 
-With --json it is a list of sets, whose instances can be given to "config replace".`,
+With --json, the output is a list of sets. A set's instances are valid input for "config replace".`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			wanted := make([]configset.Definition, 0, len(app.ConfigConcerns))
 			if len(args) > 0 {
@@ -223,7 +223,7 @@ With --json it is a list of sets, whose instances can be given to "config replac
 		},
 	}
 	at.add(cmd, app)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return cmd
 }
 
@@ -262,7 +262,7 @@ func printSets(out io.Writer, sets []shownSet) error {
 	return nil
 }
 
-// shownVersion is a published set as "config history --json" has it.
+// shownVersion is a published version in the output of "config history --json".
 type shownVersion struct {
 	Concern   string    `json:"concern"`
 	Version   uint64    `json:"version"`
@@ -276,7 +276,7 @@ func newConfigHistory(app node.Application) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "history",
-		Short: "List every version that was published",
+		Short: "List all published versions",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {
@@ -298,6 +298,6 @@ func newConfigHistory(app node.Application) *cobra.Command {
 		},
 	}
 	at.add(cmd, app)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return cmd
 }

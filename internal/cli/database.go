@@ -23,7 +23,7 @@ import (
 func newDatabase(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "db",
-		Short: "Make and check the tables of the storage targets",
+		Short: "Create and check the tables of the storage targets",
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
@@ -32,7 +32,7 @@ func newDatabase(app node.Application) *cobra.Command {
 }
 
 func newMigrate(app node.Application) *cobra.Command {
-	return targetCommand(app, "migrate", "Bring the tables of every storage target up to date", false, func(ctx context.Context, t openedTarget) error {
+	return targetCommand(app, "migrate", "Apply pending migrations to every storage target", false, func(ctx context.Context, t openedTarget) error {
 		applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
 		if err != nil {
 			return err
@@ -41,7 +41,7 @@ func newMigrate(app node.Application) *cobra.Command {
 			t.say("applied %s", name)
 		}
 		if err := t.CheckSchema(ctx); err != nil && !pg.IsUnavailable(err) {
-			return txn.Errorf(errcode.FailedPrecondition, "every migration has run, but something is missing; \"db draft\" writes the next one: %w", err)
+			return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; run \"db draft\" to generate the missing migration: %w", err)
 		}
 		t.say("up to date")
 		return nil
@@ -49,7 +49,7 @@ func newMigrate(app node.Application) *cobra.Command {
 }
 
 func newDatabaseResume(app node.Application) *cobra.Command {
-	cmd := targetCommand(app, "resume", "Write the instances that are parked, since a database has refused their rows", true, func(ctx context.Context, t openedTarget) error {
+	cmd := targetCommand(app, "resume", "Retry the rows that a database has rejected", true, func(ctx context.Context, t openedTarget) error {
 		before, err := t.RejectedRows(ctx)
 		if err != nil {
 			return err
@@ -59,55 +59,55 @@ func newDatabaseResume(app node.Application) *cobra.Command {
 			return err
 		}
 		for _, p := range left {
-			t.say("refused still: %s", oneLine(pg.Redact(p.String())))
+			t.say("still rejected: %s", oneLine(pg.Redact(p.String())))
 		}
 		t.say("%s written", plural(max(0, len(before)-len(left)), "instance"))
 		if len(left) > 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "it refuses %s still", plural(len(left), "instance"))
+			return txn.Errorf(errcode.FailedPrecondition, "the database still rejects %s", plural(len(left), "instance"))
 		}
 		return nil
 	})
-	cmd.Long = `Write the instances that are parked, since a database has refused their rows.
+	cmd.Long = `Retry the rows that a database has rejected.
 
-A row that a constraint, a trigger or an index refuses holds up no other. Its instance
-is parked, with the reason, and is what it is in the log for all transactions. "status"
-and "doctor" show it. Storage workers try again every minute; after the cause is mended
-this command does it at once.`
+A row that violates a constraint, a trigger or an index does not block other rows. It is
+set aside with the error, and transactions continue to see the instance's committed state.
+"status" and "doctor" report such rows. Storage workers retry them every minute; this
+command retries them immediately.`
 	return cmd
 }
 
-// States of the tables of a target.
+// Values of tablesStatus.State.
 const (
 	tablesOK        = "ok"
 	tablesDifferent = "different"
 	tablesAway      = "unavailable"
 )
 
-// tablesStatus says whether a target has the tables that it must have.
+// tablesStatus is the result of checking the schema of one storage target.
 type tablesStatus struct {
 	Target string `json:"target"`
 	// State is ok, different or unavailable.
 	State string `json:"state"`
-	// Error says what is wrong.
+	// Error describes the mismatch or the connection failure.
 	Error string `json:"error,omitempty"`
 }
 
 func newDatabaseStatus(app node.Application) *cobra.Command {
 	all := []tablesStatus{}
 	var asJSON bool
-	cmd := targetCommand(app, "status", "Tell whether the tables of every storage target are as they must be", true, func(ctx context.Context, t openedTarget) error {
+	cmd := targetCommand(app, "status", "Check the schema of every storage target", true, func(ctx context.Context, t openedTarget) error {
 		s, err := tablesStatus{Target: t.name, State: tablesOK}, t.CheckSchema(ctx)
 		if err != nil {
 			s.State, s.Error = tablesAway, pg.Redact(err.Error())
 			if !pg.IsUnavailable(err) {
 				s.State = tablesDifferent
-				err = txn.Errorf(errcode.FailedPrecondition, "%w; make them so with \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
+				err = txn.Errorf(errcode.FailedPrecondition, "%w; run \"db migrate\", or \"db draft\" to generate a missing migration", err)
 			}
 		}
 		all = append(all, s)
 		return err
 	})
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	examine := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		err := examine(cmd, args)
@@ -117,7 +117,7 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 		return errors.Join(err, write(cmd.OutOrStdout(), asJSON, all, func(w io.Writer) {
 			for _, s := range all {
 				if s.State == tablesOK {
-					_, _ = terminal.Fprintf(w, "%s: every table is as it must be\n", s.Target)
+					_, _ = terminal.Fprintf(w, "%s: the schema is up to date\n", s.Target)
 				}
 			}
 		}))
@@ -125,16 +125,16 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 	return cmd
 }
 
-// hasTarget refuses a configuration without a database: doing nothing would look like
-// success.
+// hasTarget returns an error if cfg has no database, since a command that did nothing would appear
+// to succeed.
 func hasTarget(cfg platformfile.Config) error {
 	if len(cfg.GetStorage().GetTargets()) == 0 {
-		return usagef("no database is named; give postgres://user:password@host:port/name with --postgres, in %s, or in storage.targets of the platform file", platformfile.EnvPostgresDSN)
+		return usagef("no database is configured; set postgres://user:password@host:port/name with --postgres, in %s, or in storage.targets in the platform file", platformfile.EnvPostgresDSN)
 	}
 	return nil
 }
 
-// primaryOf returns the target that cache misses are read from.
+// primaryOf returns the primary storage target. cfg must have at least one target.
 func primaryOf(cfg platformfile.Config) (*platformv1.Target, error) {
 	primary := cfg.Primary()
 	if primary == nil {
@@ -146,9 +146,9 @@ func primaryOf(cfg platformfile.Config) (*platformv1.Target, error) {
 	return primary, nil
 }
 
-// withDatabase does something with the storage targets. Where no servers are named, and
-// the folder has the data of an embedded run that does not go on, it starts the database
-// of that for as long.
+// withDatabase calls do with a configuration that has at least one storage target. If no servers
+// are specified and the working directory has the data of a stopped embedded run, it runs that
+// database for the duration of the call.
 func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app node.Application, do func(context.Context, platformfile.Config) error) (err error) {
 	cfg, err := f.load(app)
 	if err != nil {
@@ -169,7 +169,7 @@ func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app no
 	return do(ctx, cfg)
 }
 
-// openedTarget is a storage target that a command does something with.
+// openedTarget is an open storage target, as passed to the function of a targetCommand.
 type openedTarget struct {
 	*pg.Target
 	name, dsn string
@@ -177,13 +177,13 @@ type openedTarget struct {
 	out       io.Writer
 }
 
-// say writes a line about the target.
+// say prints a line prefixed with the target's name.
 func (t openedTarget) say(format string, args ...any) {
 	_, _ = terminal.Fprintf(t.out, "%s: "+format+"\n", append([]any{t.name}, args...)...)
 }
 
-// targetCommand returns a command that does something with each storage target. With every, it goes on
-// behind one that fails.
+// targetCommand returns a command that calls do for each storage target. It stops at the first
+// failure unless every is set.
 func targetCommand(app node.Application, use, short string, every bool, do func(context.Context, openedTarget) error) *cobra.Command {
 	var file fileFlags
 	var logs logFlags
@@ -222,11 +222,11 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 	}
 	file.add(cmd, app)
 	logs.add(cmd, "error")
-	cmd.Flags().DurationVar(&timeout, "timeout", time.Minute, "how long it may take")
+	cmd.Flags().DurationVar(&timeout, "timeout", time.Minute, "time limit for the command")
 	return cmd
 }
 
-// openTarget is for commands that end where a target cannot be used.
+// openTarget opens a storage target, and reports a failure as a usage error.
 func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger) (*pg.Target, error) {
 	target, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: app.Mappings(), Logger: logger})
 	if err != nil {
@@ -235,12 +235,11 @@ func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger)
 	return target, nil
 }
 
-// newGrants returns the command that tells, or gives, the rights of the roles of a
-// database.
+// newGrants returns the command that prints or grants the privileges of the database roles.
 func newGrants(app node.Application) *cobra.Command {
 	var roles pg.Roles
 	var apply bool
-	cmd := targetCommand(app, "grants", "Tell what the roles of a database need, and grant it", false, func(ctx context.Context, t openedTarget) error {
+	cmd := targetCommand(app, "grants", "Show or grant the privileges that the database roles need", false, func(ctx context.Context, t openedTarget) error {
 		r := roles
 		for _, d := range []struct {
 			name *string
@@ -251,39 +250,39 @@ func newGrants(app node.Application) *cobra.Command {
 			}
 		}
 		if r.Storage == r.Read || r.Storage == r.Migration || r.Read == r.Migration {
-			return usagef("--migration-role, --storage-role and --read-role are three roles, and two of them are the same")
+			return usagef("--migration-role, --storage-role and --read-role must name three different roles")
 		}
 		grants := pg.Grants(app.Mappings(), r)
 		if apply {
 			if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pg.IsUnavailable(err) {
-				return fmt.Errorf("%w; grants are given by the role that owns the tables, after \"db migrate\"", err)
+				return fmt.Errorf("%w; run \"db migrate\" first, and connect as the role that owns the tables", err)
 			} else if err != nil {
 				return err
 			}
-			t.say("%s and %s have what they need", r.Storage, r.Read)
+			t.say("granted the privileges of %s and %s", r.Storage, r.Read)
 			return nil
 		}
 		out := t.out
-		_, _ = terminal.Fprintf(out, "-- %s, once, by who owns the schema; the roles are made with CREATE ROLE … LOGIN:\n", t.name)
+		_, _ = terminal.Fprintf(out, "-- %s: run once as the schema owner, after creating the roles with CREATE ROLE … LOGIN:\n", t.name)
 		for _, g := range pg.GrantsOnSchema(r) {
 			_, _ = terminal.Fprintf(out, "%s;\n", g)
 		}
-		_, _ = terminal.Fprintf(out, "-- after each \"db migrate\", by %s (--apply does that):\n", r.Migration)
+		_, _ = terminal.Fprintf(out, "-- run as %s after each \"db migrate\", or use --apply:\n", r.Migration)
 		for _, g := range grants {
 			_, _ = terminal.Fprintf(out, "%s;\n", g)
 		}
 		return nil
 	})
-	cmd.Long = `Tell what the roles of a database need: one that migrates and owns the tables, one for
-storage workers, which change rows, and one that reads, for processors, edges and the
-portal. A process uses the role that is in its address of the database.
+	cmd.Long = `Show the privileges that the three database roles need. The migration role owns the
+tables. The storage role writes rows, for storage workers. The read role is for processors,
+edges and the portal. Each process uses the role in its connection string.
 
-With --apply the rights on tables are granted, by the role that is in the address,
-which must own them.`
+With --apply, the table privileges are granted. The role in the connection string must
+own the tables.`
 	flags := cmd.Flags()
 	flags.StringVar(&roles.Migration, "migration-role", "", "name of the role that owns the tables (default: "+app.Name+"_migration)")
-	flags.StringVar(&roles.Storage, "storage-role", "", "name of the role of storage workers (default: "+app.Name+"_storage)")
-	flags.StringVar(&roles.Read, "read-role", "", "name of the role that reads (default: "+app.Name+"_read)")
-	flags.BoolVar(&apply, "apply", false, "grant it")
+	flags.StringVar(&roles.Storage, "storage-role", "", "name of the role for storage workers (default: "+app.Name+"_storage)")
+	flags.StringVar(&roles.Read, "read-role", "", "name of the read-only role (default: "+app.Name+"_read)")
+	flags.BoolVar(&apply, "apply", false, "grant the table privileges instead of printing them")
 	return cmd
 }

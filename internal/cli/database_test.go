@@ -53,12 +53,12 @@ func TestDatabaseOfTheFolder(t *testing.T) {
 	// A field that no migration knows yet.
 	all := a.Migrations
 	a.Migrations = fstest.MapFS{}
-	run(3, []string{"using the database of the embedded run in", "table player of player is missing", `"db draft" writes the next one`}, "migrate")
+	run(3, []string{"using the database of the embedded run in", "table player of player is missing", `"db draft" to generate the missing migration`}, "migrate")
 	run(0, []string{"CREATE TABLE player"}, "draft")
 	a.Migrations = all
 	run(0, []string{"up to date"}, "migrate")
-	run(0, []string{"every table has what it must have"}, "draft")
-	run(0, []string{"as it must be"}, "status")
+	run(0, []string{"the schema is up to date"}, "draft")
+	run(0, []string{"the schema is up to date"}, "status")
 	run(0, []string{"n  note\n0  NULL\n"}, "sql", "SELECT count(*) AS n, NULL AS note FROM player")
 	run(0, []string{"one  two\n1    2\n", "three\na\\nb\n"}, "sql", "SELECT 1 AS one,\n 2 AS two;\nSELECT 'a\nb' AS three")
 	run(3, []string{"read-only"}, "sql", "DELETE FROM player")

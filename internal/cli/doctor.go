@@ -41,11 +41,11 @@ type finding struct {
 	// Result is ok, warning, failed or skipped.
 	Result string `json:"result"`
 	Text   string `json:"text"`
-	// Remedy is what to do about it.
+	// Remedy is the suggested fix.
 	Remedy string `json:"remedy,omitempty"`
 }
 
-// doctor makes the checks, each of which may be the reason to skip later ones.
+// doctor runs the checks and collects their findings. A failed check skips those that depend on it.
 type doctor struct {
 	app      node.Application
 	cfg      platformfile.Config
@@ -63,14 +63,14 @@ func newDoctor(app node.Application) *cobra.Command {
 	var dataDir string
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Look for common misconfigurations, and say what to do",
-		Long: fmt.Sprintf(`Look for common misconfigurations, and say what to do.
+		Short: "Check for common problems and suggest fixes",
+		Long: fmt.Sprintf(`Check for common problems and suggest fixes. The command changes nothing.
 
-It reads and changes nothing: the platform file, brokers, topics and their settings,
-the published version, consumer groups, stalled partitions, databases and their tables, transactions
-that wait for too long, and what an embedded run has left behind.
+It checks the platform file, the brokers, topics and their settings, the published version,
+consumer groups, stalled partitions, databases and their tables, transactions that have
+waited too long, and leftovers of an embedded run.
 
-Exit codes: 0 nothing is wrong, warnings included; %d something is.`, edgecmd.ExitOther),
+The exit code is 0 if there are no problems or only warnings, and %d otherwise.`, edgecmd.ExitOther),
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			logger, err := f.logs.logger(cmd.ErrOrStderr())
@@ -82,10 +82,10 @@ Exit codes: 0 nothing is wrong, warnings included; %d something is.`, edgecmd.Ex
 			d := &doctor{app: app, dataDir: dataDir}
 			cfg, err := f.file.load(app)
 			if e, ok := errors.AsType[*edgecmd.ExitError](err); ok {
-				return e // no file to look at
+				return e // there is no file to check
 			}
 			if err != nil {
-				d.add("platform file", checkFailed, "mend the file", "%v", err)
+				d.add("platform file", checkFailed, "fix the file", "%v", err)
 			} else {
 				d.cfg, d.log = cfg, node.Stream(cfg, app.Name, logger)
 				d.examine(ctx)
@@ -104,7 +104,7 @@ Exit codes: 0 nothing is wrong, warnings included; %d something is.`, edgecmd.Ex
 	}
 	f.add(cmd, app, time.Minute)
 	f.addDatabases(cmd)
-	cmd.Flags().StringVar(&dataDir, "data-dir", "."+app.Name, "where an embedded run keeps its data")
+	cmd.Flags().StringVar(&dataDir, "data-dir", "."+app.Name, "data directory of the embedded run")
 	return cmd
 }
 
@@ -117,14 +117,14 @@ func printFindings(w io.Writer, all []finding) {
 	}
 }
 
-// brokerWait is how long the brokers may take to answer the first question.
+// brokerWait is the timeout for the first request to the brokers, and for each database check.
 const brokerWait = 10 * time.Second
 
 func (d *doctor) examine(ctx context.Context) {
 	if err := d.cfg.Validate(); err != nil {
-		d.add("platform file", checkFailed, "mend the file", "%v", err)
+		d.add("platform file", checkFailed, "fix the file", "%v", err)
 	} else if err := d.cfg.CheckServers(); err != nil {
-		d.add("platform file", checkFailed, "name the servers in the file, by a flag or by a variable", "%v", err)
+		d.add("platform file", checkFailed, "set the server addresses in the file, with flags or with environment variables", "%v", err)
 	} else {
 		d.add("platform file", checkOK, "", "%s in %s, %d Concerns", d.cfg.GetName(), d.cfg.GetEnvironment(), len(d.cfg.GetConcerns()))
 	}
@@ -135,10 +135,10 @@ func (d *doctor) examine(ctx context.Context) {
 	d.leftovers()
 }
 
-// brokers checks all that needs them.
+// brokers runs all checks that need the brokers.
 func (d *doctor) brokers(ctx context.Context) {
 	if d.cfg.GetKafka().GetBootstrap() == "" {
-		d.add("brokers", checkSkipped, "", "no address is known")
+		d.add("brokers", checkSkipped, "", "no address is configured")
 		return
 	}
 	admin, err := kafka.NewAdmin(d.log)
@@ -151,7 +151,7 @@ func (d *doctor) brokers(ctx context.Context) {
 	n, err := admin.Brokers(first)
 	cancel()
 	if err != nil {
-		d.add("brokers", checkFailed, "start them, or name others with --kafka, "+platformfile.EnvKafkaBootstrap+" or kafka.bootstrap of the file", "%v", err)
+		d.add("brokers", checkFailed, "start the brokers, or set their address with --kafka, "+platformfile.EnvKafkaBootstrap+" or kafka.bootstrap in the platform file", "%v", err)
 		return
 	}
 	d.add("brokers", checkOK, "", "%d, at %s", n, d.cfg.GetKafka().GetBootstrap())
@@ -175,13 +175,13 @@ func (d *doctor) published(ctx context.Context, version *rkcyv1.PlatformVersion)
 	const check = "published version"
 	update := d.app.Name + " platform update"
 	if err := node.Fits(d.app, version.GetConfig()); err != nil {
-		d.add(check, checkFailed, "run the program that the platform was published for, or publish a file that fits this one: "+update, "%v", err)
+		d.add(check, checkFailed, "run the program that the platform was published for, or publish a file that matches this program: "+update, "%v", err)
 	}
 	u, err := rollout.PrepareUpdate(ctx, d.log, d.cfg)
 	switch {
 	case txn.CodeOf(err) == errcode.FailedPrecondition:
-		d.add(check, checkFailed, fmt.Sprintf("version %d, published by %s, is newer than the file, or the file asks for what cannot be; see \"%s platform show\"",
-			version.GetVersion(), version.GetAuthor(), d.app.Name), "the file cannot become the next version: %v", err)
+		d.add(check, checkFailed, fmt.Sprintf("version %d, published by %s, is newer than the file, or the file makes a change that is not allowed; see \"%s platform show\"",
+			version.GetVersion(), version.GetAuthor(), d.app.Name), "the file cannot be published: %v", err)
 		return
 	case err != nil:
 		d.add(check, checkFailed, "", "%v", err)
@@ -195,22 +195,23 @@ func (d *doctor) published(ctx context.Context, version *rkcyv1.PlatformVersion)
 			d.add("topics", checkFailed, update, "topic %s does not exist", a.Topic.Name)
 		case rollout.ActionPublish:
 			d.add(check, checkWarning, update, "the file has changes that are not published: %s", strings.Join(a.Changes, "; "))
-		case rollout.ActionAlterTopic: // follows from what is published
+		case rollout.ActionAlterTopic: // implied by the ActionPublish
 		}
 	}
 	if same {
-		d.add(check, checkOK, "", "version %d is what the file says, and every topic exists", version.GetVersion())
+		d.add(check, checkOK, "", "version %d matches the file, and every topic exists", version.GetVersion())
 	}
 }
 
-// replication checks that the topics can lose a broker as they are meant to.
+// replication checks that every topic has the published number of replicas, and that they are in
+// sync.
 func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig, brokers int) {
 	const check = "replication"
 	if int(p.GetReplicationFactor()) > brokers {
-		d.add(check, checkFailed, "start the brokers that are missing", "%d replicas are published, but only %d brokers are there", p.GetReplicationFactor(), brokers)
+		d.add(check, checkFailed, "start the missing brokers", "replication_factor is %d, but only %d brokers are available", p.GetReplicationFactor(), brokers)
 	}
 	if int(p.GetMinInsyncReplicas()) > brokers {
-		d.add(check, checkFailed, "start the brokers that are missing", "a record needs %d replicas before it is written, but only %d brokers are there: nothing can be written",
+		d.add(check, checkFailed, "start the missing brokers", "min_insync_replicas is %d, but only %d brokers are available, so nothing can be written",
 			p.GetMinInsyncReplicas(), brokers)
 	}
 	replicas, err := admin.TopicReplicas(ctx)
@@ -225,11 +226,11 @@ func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 		case !exists:
 		case have.InSync < int(p.GetMinInsyncReplicas()):
 			wrong = true
-			d.add(check, checkFailed, "bring the brokers of its replicas back", "topic %s has %d replicas in sync, and needs %d: nothing can be written to it",
+			d.add(check, checkFailed, "start the brokers that host its replicas", "topic %s has %d replicas in sync but needs %d, so nothing can be written to it",
 				spec.Name, have.InSync, p.GetMinInsyncReplicas())
 		case have.Total != int(p.GetReplicationFactor()):
 			wrong = true
-			d.add(check, checkWarning, "reassign its partitions with the tools of Kafka", "topic %s has %d replicas, but %d are published", spec.Name, have.Total, p.GetReplicationFactor())
+			d.add(check, checkWarning, "reassign its partitions with kafka-reassign-partitions", "topic %s has %d replicas, but replication_factor is %d", spec.Name, have.Total, p.GetReplicationFactor())
 		case have.InSync < have.Total:
 			wrong = true
 			d.add(check, checkWarning, "", "topic %s has %d of %d replicas in sync", spec.Name, have.InSync, have.Total)
@@ -238,14 +239,14 @@ func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 	switch {
 	case !wrong && p.GetReplicationFactor() == 1:
 		d.add(check, checkWarning, "for production use three brokers, and set replication_factor before the first platform update",
-			"there is one replica of everything: what a broker's disk loses is lost")
+			"topics have only one replica, so a disk failure loses data")
 	case !wrong:
-		d.add(check, checkOK, "", "%d replicas, of which %d must have a record", p.GetReplicationFactor(), p.GetMinInsyncReplicas())
+		d.add(check, checkOK, "", "%d replicas, of which %d must acknowledge each record", p.GetReplicationFactor(), p.GetMinInsyncReplicas())
 	}
 }
 
-// settings looks for topics that somebody has changed by hand. A retention on a
-// state or storage topic loses data.
+// settings finds topics whose settings were changed manually. A retention limit on a state or
+// storage topic loses data.
 func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) {
 	const check = "topic settings"
 	topics, err := admin.Topics(ctx)
@@ -272,7 +273,7 @@ func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.Pla
 			have, known := configs[spec.Name][name]
 			if asked && known && have != want {
 				wrong = true
-				d.add(check, checkFailed, fmt.Sprintf("set %s=%s again, with the tools of Kafka", name, want), "topic %s has %s=%s, but needs %s", spec.Name, name, have, want)
+				d.add(check, checkFailed, fmt.Sprintf("restore %s=%s with kafka-configs", name, want), "topic %s has %s=%s, but needs %s", spec.Name, name, have, want)
 			}
 		}
 	}
@@ -281,10 +282,10 @@ func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.Pla
 	}
 }
 
-// longWait is when a transaction waits for so long that something is wrong.
+// longWait is the age at which an open transaction is reported.
 const longWait = 10 * time.Minute
 
-// running looks at processes and transactions.
+// running checks the processes and the open transactions.
 func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
 	look := admin.New(admin.Config{Log: d.log, Program: d.app.Name, Router: topology.NewRouter(version.GetConfig())})
 	s, err := look.GetStatus(ctx, &adminv1.GetStatusRequest{})
@@ -295,7 +296,7 @@ func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
 	own := 0
 	for _, p := range s.GetProblems() {
 		if strings.HasPrefix(p, "topic ") {
-			continue // told already
+			continue // already reported
 		}
 		own++
 		cause, remedy := admin.SplitProblem(p)
@@ -305,7 +306,7 @@ func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
 		d.add("pauses", checkWarning, d.app.Name+" resume …", "paused: %s, by %s since %s: %s", fieldText(p.ProtoReflect(), "scope"), p.GetAuthor(), moment(p.GetSinceMs()), p.GetReason())
 	}
 	if own == 0 {
-		d.add("processes", checkOK, "", "every partition is served, by %s, and every storage target has its workers", plural(len(s.GetWorkers()), "worker"))
+		d.add("processes", checkOK, "", "every partition has an owner (%s), and every storage target has workers", plural(len(s.GetWorkers()), "worker"))
 	}
 	waiting, err := look.ListTransactions(ctx, &adminv1.ListTransactionsRequest{
 		OlderThanMs: longWait.Milliseconds(), States: []string{"prepared", "waiting", "restarting"}, PageSize: 1,
@@ -316,27 +317,27 @@ func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
 	}
 	stuck, old := s.GetWaiting()["stuck"], waiting.GetTotal()
 	if stuck > 0 {
-		d.add("transactions", checkFailed, fmt.Sprintf("see \"%[1]s txn list --state stuck\", mend the cause, and go on with \"%[1]s txn retry ID\"", d.app.Name),
-			"%d sagas are stuck: their compensation is refused", stuck)
+		d.add("transactions", checkFailed, fmt.Sprintf("see \"%[1]s txn list --state stuck\", fix the cause, and run \"%[1]s txn retry ID\"", d.app.Name),
+			"%d sagas are stuck because a compensation keeps failing", stuck)
 	}
 	if old > 0 {
-		d.add("transactions", checkWarning, fmt.Sprintf("see \"%s txn list --older-than %v\"", d.app.Name, longWait), "%d holds and waiting visits are older than %v", old, longWait)
+		d.add("transactions", checkWarning, fmt.Sprintf("see \"%s txn list --older-than %v\"", d.app.Name, longWait), "%d locks and waiting visits are older than %v", old, longWait)
 	}
 	if stuck+old == 0 {
-		d.add("transactions", checkOK, "", "none is stuck, none waits for long")
+		d.add("transactions", checkOK, "", "no stuck or long-waiting transactions")
 	}
 }
 
-// database checks that a target answers and has its tables.
+// database checks that a target is reachable, has the expected schema and has no rejected rows.
 func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	check := "storage target " + t.GetName()
 	if t.GetDsn() == "" {
-		d.add(check, checkSkipped, "", "no address is known")
+		d.add(check, checkSkipped, "", "no address is configured")
 		return
 	}
 	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: d.app.Mappings(), Logger: d.log.Logger})
 	if err != nil {
-		d.add(check, checkFailed, "mend its dsn", "%v", err)
+		d.add(check, checkFailed, "fix the target's dsn", "%v", err)
 		return
 	}
 	defer db.Close()
@@ -350,14 +351,14 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		case err != nil:
 			d.add(check, checkFailed, "", "%v", err)
 		case len(parked) > 0:
-			d.add(check, checkFailed, fmt.Sprintf("mend what refuses them; then \"%s db resume\" writes them", d.app.Name), "%s", node.RejectedRowsText(t.GetName(), parked))
+			d.add(check, checkFailed, fmt.Sprintf("fix the cause, then run \"%s db resume\"", d.app.Name), "%s", node.RejectedRowsText(t.GetName(), parked))
 		default:
-			d.add(check, checkOK, "", "it answers, every table is as it must be, and it refuses no row")
+			d.add(check, checkOK, "", "reachable, schema up to date, no rejected rows")
 		}
 	case txn.CodeOf(err) == errcode.Unauthenticated:
-		d.add(check, checkFailed, "mend its address, or what it lets in", "%v", err)
+		d.add(check, checkFailed, "fix the credentials in its dsn, or the database's access rules", "%v", err)
 	case txn.CodeOf(err) == errcode.Unavailable:
-		d.add(check, checkFailed, "start it, or name another with --postgres, "+platformfile.EnvPostgresDSN+" or dsn of the file", "%s does not answer: %v", pg.Redact(t.GetDsn()), err)
+		d.add(check, checkFailed, "start the database, or set its address with --postgres, "+platformfile.EnvPostgresDSN+" or dsn in the platform file", "%s is unreachable: %v", pg.Redact(t.GetDsn()), err)
 	default:
 		d.add(check, checkFailed, d.app.Name+" db migrate", "%v", err)
 	}

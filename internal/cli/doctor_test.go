@@ -99,5 +99,5 @@ func TestDoctorFinds(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	expect(doctor(s, left), "embedded data", "warning", "still runs", fmt.Sprint(os.Getpid()))
+	expect(doctor(s, left), "embedded data", "warning", "still running", fmt.Sprint(os.Getpid()))
 }

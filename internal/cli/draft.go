@@ -20,7 +20,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// draftName is what a migration may be called.
+// draftName matches valid migration names.
 var draftName = regexp.MustCompile(`^[a-z0-9_]{1,60}$`)
 
 func newDraft(app node.Application) *cobra.Command {
@@ -29,12 +29,13 @@ func newDraft(app node.Application) *cobra.Command {
 	var name, dir string
 	cmd := &cobra.Command{
 		Use:   "draft",
-		Short: "Write a migration that makes what the tables lack, to be reviewed",
-		Long: `Compare the tables of the primary storage target with what the program's Concerns
-need, and write a migration that adds what is missing. Read it before you use it.
-What only a person knows, whether a column is new or was renamed say, is left to you
-in lines that begin with "-- To be done by hand"; "db migrate" and "run" refuse the
-migration as long as it has one. Then build the program, and run "db migrate".`,
+		Short: "Generate a draft migration for missing tables and columns",
+		Long: `Compare the tables of the primary storage target with the program's Concerns, and
+generate a migration that adds whatever is missing. Review the draft before you use it.
+
+Decisions that cannot be automated, such as whether a column is new or renamed, are marked
+with "-- To be done by hand". "db migrate" and "run" reject a migration that still has such
+a line. When the migration is complete, rebuild the program and run "db migrate".`,
 		Example: "  " + app.Name + " db draft --name character_level --dir db/migrations",
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -54,9 +55,9 @@ migration as long as it has one. Then build the program, and run "db migrate".`,
 	}
 	file.add(cmd, app)
 	f := cmd.Flags()
-	f.StringVar(&name, "name", "draft", "what the migration is called")
-	f.StringVar(&dir, "dir", "", "folder to write NNNNN_NAME.sql into (default: standard output)")
-	f.DurationVar(&timeout, "timeout", time.Minute, "how long it may take")
+	f.StringVar(&name, "name", "draft", "name of the migration")
+	f.StringVar(&dir, "dir", "", "directory in which to write NNNNN_NAME.sql (default: standard output)")
+	f.DurationVar(&timeout, "timeout", time.Minute, "time limit for the command")
 	return cmd
 }
 
@@ -71,7 +72,7 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 		return fmt.Errorf("storage target %s: %w", primary.GetName(), err)
 	}
 	if text == "" {
-		_, err := terminal.Fprintf(cmd.OutOrStdout(), "%s: every table has what it must have\n", primary.GetName())
+		_, err := terminal.Fprintf(cmd.OutOrStdout(), "%s: the schema is up to date\n", primary.GetName())
 		return err
 	}
 	if dir == "" {
@@ -83,7 +84,7 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 		return err
 	}
 	path := filepath.Join(dir, fmt.Sprintf("%05d_%s.sql", number, name))
-	// What is there already may have been reviewed.
+	// Never overwrite a file: it may already have been reviewed.
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // a source file
 	if err != nil {
 		return usagef("%w", err)
@@ -95,12 +96,12 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 	if err := f.Close(); err != nil {
 		return err
 	}
-	_, err = terminal.Fprintf(cmd.OutOrStdout(), "wrote %s; read it before you use it\n", path)
+	_, err = terminal.Fprintf(cmd.OutOrStdout(), "wrote %s; review it before you use it\n", path)
 	return err
 }
 
-// nextMigration returns the number behind those that the program has. It refuses to write
-// a draft beside one that the program was not built with: both would make the same.
+// nextMigration returns the number that follows the program's last migration. It fails if dir has a
+// migration that is not built into the program, because the new draft would repeat its changes.
 func nextMigration(known fs.FS, dir string) (int, error) {
 	there, err := fs.Glob(os.DirFS(dir), "*.sql")
 	if err != nil {
@@ -121,7 +122,7 @@ func nextMigration(known fs.FS, dir string) (int, error) {
 	}
 	for _, n := range there {
 		if !slices.Contains(names, n) {
-			return 0, usagef("the program was built without %s; build it again, or delete the file, before you draft another", filepath.Join(dir, n))
+			return 0, usagef("the program was built without %s; rebuild it, or delete the file, before drafting another migration", filepath.Join(dir, n))
 		}
 	}
 	return next, nil

@@ -13,10 +13,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 )
 
-// EnvGossipKeys has the content of a key file for gossip.
+// EnvGossipKeys is the environment variable that holds the gossip keys, in the format of
+// --gossip-key-file.
 const EnvGossipKeys = "RKCY_GOSSIP_KEYS"
 
-// clusterFlags say how a process takes part in the cluster.
+// clusterFlags configure gossip and the tunnel between nodes.
 type clusterFlags struct {
 	off        bool
 	listen     string
@@ -28,20 +29,20 @@ type clusterFlags struct {
 
 func (f *clusterFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.BoolVar(&f.off, "no-gossip", false, "take no part in the cluster: reads that other processes own go through the log")
+	flags.BoolVar(&f.off, "no-gossip", false, "disable gossip; reads of partitions in other processes then go through the log")
 	flags.StringVar(&f.listen, "gossip-listen", "127.0.0.1:0",
-		"where to hear of other nodes, IP:port, UDP and TCP; port 0 picks a free one.\nAn address that other machines reach needs a key")
-	flags.StringSliceVar(&f.join, "join", nil, "gossip address of another node; may be repeated. Without, the platform topic tells who is there")
+		"IP:port for gossip (UDP and TCP); port 0 picks a free port.\nA non-loopback address requires a gossip key")
+	flags.StringSliceVar(&f.join, "join", nil, "gossip address of a node to join (repeatable; default: find nodes through the platform topic)")
 	flags.StringVar(&f.keyFile, "gossip-key-file", "",
-		"keys that encrypt gossip, one a line in base64, the first for what is sent\n(default: the content of "+EnvGossipKeys+"; make one with \"(umask 077; head -c 32 /dev/urandom | base64 > FILE)\")")
-	flags.StringVar(&f.tunnel.Listen, "tunnel-listen", "", "where other nodes call this one, IP:port (default: where gossip is heard, at a free port).\nAn address that other machines reach needs the next three")
-	flags.StringVar(&f.tunnel.Cert, "tunnel-cert", "", "certificate of the node, PEM, with the DNS name PLATFORM.ENVIRONMENT")
-	flags.StringVar(&f.tunnel.Key, "tunnel-key", "", "its private key, PEM")
-	flags.StringVar(&f.tunnel.CA, "tunnel-ca", "", "authorities of the certificates of all nodes, PEM")
-	flags.StringVar(&f.replicaSet, "replica-set", "default", "name of the group of like nodes that the process is in, as edge/NAME, process/NAME, …")
+		"file with base64 gossip keys, one per line; the first encrypts outgoing messages\n(default: the value of "+EnvGossipKeys+"; create one with \"(umask 077; head -c 32 /dev/urandom | base64 > FILE)\")")
+	flags.StringVar(&f.tunnel.Listen, "tunnel-listen", "", "IP:port for calls from other nodes (default: a free port on the gossip IP).\nA non-loopback address requires --tunnel-cert, --tunnel-key and --tunnel-ca")
+	flags.StringVar(&f.tunnel.Cert, "tunnel-cert", "", "PEM file with the node's certificate, for the DNS name PLATFORM.ENVIRONMENT")
+	flags.StringVar(&f.tunnel.Key, "tunnel-key", "", "PEM file with the private key of --tunnel-cert")
+	flags.StringVar(&f.tunnel.CA, "tunnel-ca", "", "PEM file with the CA certificates that verify other nodes")
+	flags.StringVar(&f.replicaSet, "replica-set", "default", "name of this process's group of equivalent nodes, shown as edge/NAME, process/NAME and so on")
 }
 
-// config reads the keys.
+// config returns the cluster configuration, with the gossip keys loaded.
 func (f *clusterFlags) config() (peers.Config, error) {
 	c := peers.Config{Off: f.off, Listen: f.listen, Join: f.join, ReplicaSet: f.replicaSet, Tunnel: f.tunnel}
 	if f.off {
@@ -62,8 +63,8 @@ func (f *clusterFlags) config() (peers.Config, error) {
 	return c, err
 }
 
-// args are the flags of a child with a role. A port can be given to one child
-// only, which is the edge.
+// args returns the flags for the child process of a role. Only one child can use a fixed port, so
+// the edge gets it and the others pick free ones.
 func (f *clusterFlags) args(role string) []string {
 	if f.off {
 		return []string{"--no-gossip"}
@@ -89,7 +90,7 @@ func (f *clusterFlags) args(role string) []string {
 	return args
 }
 
-// storeFlags say where an edge keeps results.
+// storeFlags configure an edge's on-disk cache of transaction results.
 type storeFlags struct {
 	dir, bytes string
 	age        time.Duration
@@ -97,13 +98,13 @@ type storeFlags struct {
 
 func (f *storeFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.dir, "store-dir", "", "folder where the edge keeps how transactions ended, across restarts; one process uses it at a time\n(default: in memory only)")
-	flags.StringVar(&f.bytes, "store-bytes", "64MiB", "how much it keeps there; when there is more, the oldest goes")
-	flags.DurationVar(&f.age, "store-age", time.Hour, "how long it keeps it")
+	flags.StringVar(&f.dir, "store-dir", "", "directory in which the edge caches transaction results across restarts; it cannot be shared\n(default: memory only)")
+	flags.StringVar(&f.bytes, "store-bytes", "64MiB", "maximum size of --store-dir; the oldest results are evicted first")
+	flags.DurationVar(&f.age, "store-age", time.Hour, "how long results are kept in --store-dir")
 }
 
 func (f *storeFlags) config() (resultcache.StoreConfig, error) {
-	if f.bytes == "" { // of a role that has no store
+	if f.bytes == "" { // the role has no store flags
 		return resultcache.StoreConfig{}, nil
 	}
 	size, err := quantity.ParseSize(f.bytes)
@@ -113,7 +114,7 @@ func (f *storeFlags) config() (resultcache.StoreConfig, error) {
 	return resultcache.StoreConfig{Dir: f.dir, MaxBytes: size, MaxAge: f.age}, nil
 }
 
-// args are the flags of a child that is an edge.
+// args returns the flags for an edge child process.
 func (f *storeFlags) args() []string {
 	if f.dir == "" {
 		return nil

@@ -26,10 +26,10 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// reconnectFor is how long a watch tries to go on, and reconnectPause the time
-// between two attempts.
 const (
-	reconnectFor   = 30 * time.Second
+	// reconnectFor is how long after the last event a watch keeps trying to reconnect.
+	reconnectFor = 30 * time.Second
+	// reconnectPause is the delay between attempts.
 	reconnectPause = 500 * time.Millisecond
 )
 
@@ -37,22 +37,21 @@ func newEdgeWatch(app node.Application) *cobra.Command {
 	in := &edgev1.WatchRequest{}
 	cmd := &cobra.Command{
 		Use:   "watch TXN",
-		Short: "Show a transaction's steps while they happen, and its outcome",
-		Long: `Show a transaction's steps while they happen, and its outcome.
+		Short: "Follow a transaction's steps live, and show its outcome",
+		Long: `Follow a transaction's steps live, and show its outcome.
 
-It begins with the transaction and ends with it; one that has ended already is told
-at once. Outcomes are kept for an hour. Where the connection breaks, it goes on from
-the last event, as soon as there is an edge at the address, or at the next one where
---edge names several.
+The output starts at the beginning of the transaction. If the transaction has already
+ended, its outcome is shown immediately; outcomes are kept for an hour. If the connection
+breaks, the command reconnects, trying each address in --edge, and resumes after the last event.
 
-With --json each event is an object on a line of its own.
+With --json, each event is printed as one object per line.
 
 The exit code is 0 if the transaction was committed, ` + fmt.Sprint(edgecmd.ExitRefused) + ` if it was not.`,
 		Example: fmt.Sprintf("  %[1]s edge watch 0199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d\n  %[1]s edge watch TXN --json --results", app.Name),
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return usagef("%s takes the id of a transaction; see %s --help", cmd.CommandPath(), cmd.CommandPath())
+				return usagef("%s takes one transaction id; see %s --help", cmd.CommandPath(), cmd.CommandPath())
 			}
 			id, err := txn.ParseID(args[0])
 			if err != nil {
@@ -73,12 +72,13 @@ The exit code is 0 if the transaction was committed, ` + fmt.Sprint(edgecmd.Exit
 			})
 		},
 	}
-	cmd.Flags().Uint64Var(&in.After, "after", 0, "position of the last event that is known already")
-	cmd.Flags().BoolVar(&in.Results, "results", false, "with what the steps returned")
+	cmd.Flags().Uint64Var(&in.After, "after", 0, "resume after the event at this position")
+	cmd.Flags().BoolVar(&in.Results, "results", false, "include the results of the steps")
 	return cmd
 }
 
-// watchTransaction shows events until the outcome, over several edges if need be.
+// watchTransaction shows events until the transaction ends, reconnecting if the edge becomes
+// unavailable.
 func watchTransaction(ctx context.Context, c edgev1.PushServiceClient, in *edgev1.WatchRequest, asked edgecmd.Asked, show func(*edgev1.TransactionEvent) error) error {
 	var last *edgev1.TransactionEvent
 	heard, began := time.Now(), false
@@ -109,10 +109,10 @@ func watchTransaction(ctx context.Context, c edgev1.PushServiceClient, in *edgev
 	}
 }
 
-// outputError is of what is written, not of the edge.
+// outputError marks a failure to write the output, as opposed to an error from the edge.
 type outputError struct{ error }
 
-// receive gives take what a stream has, until it ends.
+// receive opens a stream and calls take for each message until the stream ends.
 func receive[E any](ctx context.Context, open func(context.Context) (grpc.ServerStreamingClient[E], error), take func(*E) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -140,10 +140,10 @@ func jsonLine(out io.Writer, m proto.Message) error {
 	if err != nil {
 		return err
 	}
-	return terminal.WriteJSON(out, json.RawMessage(raw)) // which has no spaces that vary
+	return terminal.WriteJSON(out, json.RawMessage(raw)) // normalizes protojson's random whitespace
 }
 
-// terminalWidth returns how wide the terminal is that w is, 0 if it is none.
+// terminalWidth returns the width of w in columns, or 0 if w is not a terminal.
 func terminalWidth(w io.Writer) int {
 	f, ok := w.(*os.File)
 	if !ok {

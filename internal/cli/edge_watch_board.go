@@ -10,20 +10,20 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// board shows a transaction: on a terminal its steps, which change in place, else
-// a line for each event.
+// board displays a transaction's progress. On a terminal it redraws the list of steps in place;
+// otherwise it prints one line per event.
 type board struct {
 	out   io.Writer
-	width int // of the terminal; 0: it is none
+	width int // terminal columns; 0 if out is not a terminal
 
 	began   time.Time
 	attempt uint32
 	steps   []*edgev1.EventStep
 	marks   []string
-	drawn   int // lines
+	drawn   int // number of lines in the last drawing
 }
 
-// Marks of steps.
+// Symbols for the states of a step.
 const (
 	markWaiting = "·"
 	markDone    = "✓"
@@ -42,7 +42,7 @@ func (b *board) show(e *edgev1.TransactionEvent) error {
 	return b.draw(e)
 }
 
-// take notes what an event says.
+// take updates the steps from an event.
 func (b *board) take(e *edgev1.TransactionEvent) {
 	if b.began.IsZero() {
 		b.began = e.GetTime().AsTime()
@@ -72,7 +72,7 @@ func (b *board) take(e *edgev1.TransactionEvent) {
 	}
 }
 
-// draw writes the steps over those that were there.
+// draw replaces the previous drawing.
 func (b *board) draw(e *edgev1.TransactionEvent) error {
 	lines := []string{e.GetTxnId()}
 	if b.attempt > 1 {
@@ -93,7 +93,7 @@ func (b *board) draw(e *edgev1.TransactionEvent) error {
 		_, _ = terminal.Fprintf(&text, "\x1b[%dA", b.drawn)
 	}
 	for _, l := range lines {
-		if r := []rune(l); len(r) >= b.width { // a line that wraps would be two
+		if r := []rune(l); len(r) >= b.width { // a wrapped line would invalidate b.drawn
 			l = string(r[:b.width-1])
 		}
 		text.WriteString("\r\x1b[2K" + terminal.Escape(l) + "\n")
@@ -103,7 +103,7 @@ func (b *board) draw(e *edgev1.TransactionEvent) error {
 	return err
 }
 
-// line is an event on a line of its own.
+// line formats an event as a single line.
 func line(e *edgev1.TransactionEvent) string {
 	text := instant(e.GetTime().AsTime().UnixMilli()) + "  " + fmt.Sprintf("%-9s", kindText(e.GetKind()))
 	switch steps := e.GetSteps(); e.GetKind() {
@@ -122,7 +122,7 @@ func line(e *edgev1.TransactionEvent) string {
 	return text
 }
 
-// rest is what there is to say of an end.
+// rest formats the details of a final event.
 func rest(e *edgev1.TransactionEvent) string {
 	text := ""
 	if e.GetOriginalTxnId() != "" {
@@ -132,7 +132,7 @@ func rest(e *edgev1.TransactionEvent) string {
 		text += "  " + m
 	}
 	if e.GetKind() == edgev1.TransactionEvent_STUCK {
-		text += "  it waits for \"txn retry\""
+		text += "  waiting for \"txn retry\""
 	}
 	return text
 }
@@ -148,7 +148,7 @@ func stepText(s *edgev1.EventStep) string {
 	return text
 }
 
-// kindText is how people call a kind.
+// kindText returns the display name of an event kind.
 func kindText(k edgev1.TransactionEvent_Kind) string {
 	switch k {
 	case edgev1.TransactionEvent_STEP_DONE:

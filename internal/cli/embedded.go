@@ -17,13 +17,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// embedded are the servers that a process brings along.
+// embedded holds the broker and database that "run --embedded" starts, and the lock on their data
+// directory.
 type embedded struct {
 	servers        node.Servers
 	bootstrap, dsn string
 	stops          []func() error
 	lock           *os.File
-	note           string // the file with the addresses
+	note           string // path of the serversFile
 }
 
 func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger *slog.Logger, progress io.Writer) (*embedded, error) {
@@ -49,7 +50,7 @@ func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger
 	return e, nil
 }
 
-// startDatabase starts the database of an embedded run that does not go on, alone.
+// startDatabase starts only the database of a stopped embedded run.
 func startDatabase(ctx context.Context, app node.Application, dir string, progress io.Writer) (*embedded, error) {
 	e, dir, err := takeDir(app, dir)
 	if err != nil {
@@ -59,7 +60,7 @@ func startDatabase(ctx context.Context, app node.Application, dir string, progre
 	return e, e.startDatabase(ctx, dir, nil, progress)
 }
 
-// startDatabase starts the database, or stops all that was started.
+// startDatabase starts the database. On failure, it stops everything that e has started.
 func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.Logger, progress io.Writer) error {
 	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, databaseDir), logger, func(text string) { _, _ = terminal.Fprintf(progress, "%v\n", text) })
 	if err != nil {
@@ -69,10 +70,10 @@ func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.L
 	return nil
 }
 
-// databaseDir is where the data directory of an embedded run has the database.
+// databaseDir is the database's subdirectory in the data directory.
 const databaseDir = "postgres"
 
-// takeDir makes a data directory the one of this process.
+// takeDir creates the data directory if necessary, and locks it for this process.
 func takeDir(app node.Application, name string) (e *embedded, dir string, err error) {
 	if app.Embedded == nil {
 		return nil, "", usagef("%s was built without embedded servers; add Embedded: embedded.Servers{} (package pkg/platform/embedded) to its Application, or use your own Kafka and PostgreSQL", app.Name)
@@ -81,12 +82,13 @@ func takeDir(app node.Application, name string) (e *embedded, dir string, err er
 	if err != nil {
 		return nil, "", usagef("--data-dir: %w", err)
 	}
-	// The database's user must be able to pass through.
-	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // what is in it is closed
+	// When we run as root, PostgreSQL runs as another user, which must be able to traverse the
+	// directory.
+	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // the contents have restrictive permissions
 		return nil, "", usagef("--data-dir: %w", err)
 	}
-	// A folder that was made beforehand may be closed to others; what is in it
-	// is closed by itself.
+	// An existing directory may not allow that. Opening it is safe, because its contents have
+	// restrictive permissions.
 	if info, err := os.Stat(dir); err == nil && os.Geteuid() == 0 && info.Mode().Perm()&0o001 == 0 {
 		if err := os.Chmod(dir, info.Mode().Perm()|0o001); err != nil {
 			return nil, "", usagef("--data-dir: %w", err)
@@ -102,7 +104,7 @@ func takeDir(app node.Application, name string) (e *embedded, dir string, err er
 	return e, dir, nil
 }
 
-// lockDir makes sure that a data directory is used by one process.
+// lockDir takes an exclusive lock on a data directory. Closing the file releases the lock.
 func lockDir(dir string) (*os.File, error) {
 	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

@@ -14,18 +14,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// fileFlags name the platform file and what overrides it.
+// fileFlags select the platform file and override its server addresses.
 type fileFlags struct {
 	file, kafka, postgres string
 }
 
 func (f *fileFlags) add(cmd *cobra.Command, app node.Application) {
 	f.addKafka(cmd, app, "")
-	cmd.Flags().StringVar(&f.postgres, "postgres", "", "primary database as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+", else the file)")
+	cmd.Flags().StringVar(&f.postgres, "postgres", "", "primary database, as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+" or the platform file)")
 }
 
-// addKafka leaves the database out. name, where not empty, is that of the flag
-// for the platform file, where -f is another file.
+// addKafka is like add, but omits --postgres. A non-empty name renames the platform file flag, for
+// commands that use --file for another purpose.
 func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name string) {
 	flags := cmd.Flags()
 	file := "platform file, YAML or JSON"
@@ -37,11 +37,11 @@ func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name stri
 	} else {
 		flags.StringVarP(&f.file, "file", "f", "", file)
 	}
-	flags.StringVar(&f.kafka, "kafka", "", "brokers as host:port,… (default: "+platformfile.EnvKafkaBootstrap+", else the file)")
+	flags.StringVar(&f.kafka, "kafka", "", "comma-separated host:port addresses of the brokers (default: "+platformfile.EnvKafkaBootstrap+" or the platform file)")
 }
 
-// load is loadNamed, except that where no servers are named, those of an embedded
-// run in the current folder count.
+// load is like loadNamed, but if no servers are specified, it uses the embedded run in the working
+// directory.
 func (f *fileFlags) load(app node.Application) (platformfile.Config, error) {
 	cfg, err := f.loadNamed(app)
 	if err == nil {
@@ -50,8 +50,8 @@ func (f *fileFlags) load(app node.Application) (platformfile.Config, error) {
 	return cfg, err
 }
 
-// loadNamed reads the platform file, applies environment and flags, and adds what
-// follows from the application.
+// loadNamed reads the platform file, applies the environment and the flags, and adds the entries
+// that the application implies, such as index Concerns.
 func (f *fileFlags) loadNamed(app node.Application) (platformfile.Config, error) {
 	cfg, err := f.read(app)
 	if err != nil {
@@ -66,8 +66,9 @@ func (f *fileFlags) loadNamed(app node.Application) (platformfile.Config, error)
 	return app.Complete(cfg), cfg.Validate()
 }
 
-// checkConcerns refuses to publish a file whose Concerns are not those of the program.
-// rkcy has none and takes any. Faults that were found when it was read come first.
+// checkConcerns checks, before a file is published, that its Concerns, schedules and sources match
+// the program. read is the error from loading the file; its entries are reported first. The rkcy
+// tool has no Concerns and accepts any.
 func checkConcerns(app node.Application, cfg platformfile.Config, read error) error {
 	faults, ok := errors.AsType[protofile.Faults](read)
 	if len(app.Concerns) == 0 || read != nil && (!ok || len(cfg.GetConcerns()) == 0) {
@@ -97,7 +98,7 @@ func (f *fileFlags) read(app node.Application) (platformfile.Config, error) {
 		return cfg, err
 	}
 	if app.PlatformFile == nil {
-		return platformfile.Config{}, usagef("name a platform file with --file")
+		return platformfile.Config{}, usagef("no platform file; specify one with --file")
 	}
 	cfg, err := platformfile.Parse(app.PlatformFile, "built-in platform file")
 	if err != nil {

@@ -72,7 +72,7 @@ func TestGrants(t *testing.T) {
 
 	// What is printed is what has to be run.
 	text := s.want(t, 0, []string{"ON SCHEMA public", "GRANT SELECT", "--apply"}, "db", "grants").out
-	before, _, _ := strings.Cut(text, "-- after each")
+	before, _, _ := strings.Cut(text, "-- run as")
 	if _, err := admin.Exec(t.Context(), before); err != nil {
 		t.Fatal(err)
 	}
@@ -80,11 +80,11 @@ func TestGrants(t *testing.T) {
 	s.want(t, 3, nil, "db", "grants", "--apply") // there are no tables
 	as("migration")
 	s.want(t, 0, nil, "db", "migrate")
-	s.want(t, 0, []string{"have what they need"}, "db", "grants", "--apply")
+	s.want(t, 0, []string{"granted the privileges"}, "db", "grants", "--apply")
 	as("read")
 	s.want(t, 3, []string{"permission denied", "owns the tables"}, "db", "grants", "--apply")
-	s.want(t, 0, []string{"as it must be"}, "db", "status")
-	s.want(t, 2, []string{"two of them are the same"}, "db", "grants", "--storage-role", "x", "--read-role", "x")
+	s.want(t, 0, []string{"the schema is up to date"}, "db", "status")
+	s.want(t, 2, []string{"must name three different roles"}, "db", "grants", "--storage-role", "x", "--read-role", "x")
 
 	s.want(t, 0, nil, "platform", "update")
 	as("storage")
@@ -159,7 +159,7 @@ func TestGrants(t *testing.T) {
 	}
 	address["read"] = trusted
 	as("read")
-	s.want(t, 0, []string{"as it must be"}, "db", "status")
+	s.want(t, 0, []string{"the schema is up to date"}, "db", "status")
 }
 
 // useDatabase makes the platform file name another address of the database.

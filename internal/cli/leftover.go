@@ -11,7 +11,7 @@ import (
 	"syscall"
 )
 
-// leftovers looks for what an embedded run that was killed has left behind.
+// leftovers checks for a database that outlived a killed embedded run.
 func (d *doctor) leftovers() {
 	const check = "embedded data"
 	dir, err := filepath.Abs(d.dataDir)
@@ -19,9 +19,9 @@ func (d *doctor) leftovers() {
 		d.add(check, checkFailed, "", "%v", err)
 		return
 	}
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the user's own folder
+	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the user's data directory
 	if errors.Is(err, fs.ErrNotExist) {
-		d.add(check, checkOK, "", "there is none in %s", dir)
+		d.add(check, checkOK, "", "none in %s", dir)
 		return
 	}
 	if err != nil {
@@ -30,27 +30,26 @@ func (d *doctor) leftovers() {
 	}
 	defer func() { _ = lock.Close() }()
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor
-		d.add(check, checkOK, "", "%s is in use by an embedded run, whose servers commands in this folder look at unless others are named", dir)
+		d.add(check, checkOK, "", "%s is in use by an embedded run, whose servers are the default for commands in this directory", dir)
 		return
 	}
 	if pid := postmasterOf(filepath.Join(dir, "postgres", "data")); pid > 0 {
-		d.add(check, checkWarning, "the next \""+d.app.Name+" run --embedded\" takes care of it; or end it with kill -INT "+strconv.Itoa(pid),
-			"the PostgreSQL of an embedded run that was killed still runs, process %d, with the data in %s", pid, dir)
+		d.add(check, checkWarning, "the next \""+d.app.Name+" run --embedded\" will clean it up; or stop it with kill -INT "+strconv.Itoa(pid),
+			"the PostgreSQL server of a killed embedded run is still running as process %d, with its data in %s", pid, dir)
 		return
 	}
-	d.add(check, checkOK, "", "%s has the data of an embedded run that has ended; servers that the file names are others", dir)
+	d.add(check, checkOK, "", "%s has the data of a stopped embedded run; the other checks use the servers in the platform file", dir)
 }
 
-// oneLine makes a text fit for a table: some errors have a line for each address that
-// was tried.
+// oneLine joins the lines of text for use in a table. Connection errors have one line per address
+// tried.
 func oneLine(text string) string {
 	return strings.ReplaceAll(strings.ReplaceAll(text, "\n\t", " "), "\n", "; ")
 }
 
-// postmasterOf returns the process that serves a data folder of PostgreSQL, 0 if
-// there is none.
+// postmasterOf returns the PID of the PostgreSQL server that uses dir, or 0 if there is none.
 func postmasterOf(dir string) int {
-	text, err := os.ReadFile(filepath.Join(dir, "postmaster.pid")) //nolint:gosec // the user's own folder
+	text, err := os.ReadFile(filepath.Join(dir, "postmaster.pid")) //nolint:gosec // the user's data directory
 	if err != nil {
 		return 0
 	}

@@ -15,12 +15,11 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// serversFile, in the data directory of an embedded run, has the addresses of its
-// servers while it runs.
+// serversFile is the file in the data directory that lists the addresses of a running embedded run.
 const serversFile = "servers.json"
 
-// locate makes a command that names no servers, in a folder with an embedded run, one
-// about the servers of that run.
+// locate points cfg at the servers of the embedded run in the working directory, unless a flag
+// specifies servers or a platform file.
 func (f *fileFlags) locate(app node.Application, cfg *platformfile.Config) {
 	if f.file+f.kafka+f.postgres != "" {
 		return
@@ -30,8 +29,8 @@ func (f *fileFlags) locate(app node.Application, cfg *platformfile.Config) {
 	}
 }
 
-// resting returns the data directory of the embedded run of the current folder, if there
-// is one that does not go on, and no variable names servers.
+// resting returns the data directory of a stopped embedded run in the working directory. It reports
+// false if there is none, or if environment variables specify servers.
 func resting(app string) (dir string, ok bool) {
 	if os.Getenv(platformfile.EnvKafkaBootstrap)+os.Getenv(platformfile.EnvPostgresDSN) != "" {
 		return "", false
@@ -44,48 +43,47 @@ func resting(app string) (dir string, ok bool) {
 	return dir, err == nil
 }
 
-// edgeConfig is for commands that ask an edge: that of an embedded run in the current
-// folder, where none is named.
+// edgeConfig returns the configuration for commands that call an edge. Without --edge, they use the
+// embedded run in the working directory, if there is one.
 func edgeConfig(app node.Application) edgecmd.Config {
 	return edgecmd.Config{App: app.Name, DefaultAddr: platformv1.Default_Edge_Grpc, Nearby: func() (string, error) { return localEdge(app.Name) }}
 }
 
-// localEdge returns where the embedded run of the current folder serves gRPC, "" if
-// there is none. While it starts it is an error: whoever serves at the default address
-// is another platform's.
+// localEdge returns the gRPC address of the embedded run in the working directory, or "" if there
+// is none. While the run is starting, it returns an error, because an edge at the default address
+// would belong to another platform.
 func localEdge(app string) (string, error) {
 	at, ok := LocalRun(app)
 	if ok && at.GRPC == "" {
-		return "", txn.Errorf(errcode.Unavailable, "the embedded run in this folder is not ready yet; wait for its ready line, or choose an edge with --edge")
+		return "", txn.Errorf(errcode.Unavailable, "the embedded run in this directory is not ready yet; wait for its ready line, or choose an edge with --edge")
 	}
 	return at.GRPC, nil
 }
 
-// brokersHint says what to do about brokers that do not answer.
+// brokersHint returns advice to print when the brokers are unreachable.
 func brokersHint(app string) string {
 	if at, ok := LocalRun(app); ok && at.Kafka != "" {
-		return fmt.Sprintf("To use the broker of the embedded run in this folder, add --kafka %s.", at.Kafka)
+		return fmt.Sprintf("To use the broker of the embedded run in this directory, add --kafka %s.", at.Kafka)
 	}
 	if _, ok := resting(app); ok {
-		return fmt.Sprintf("The embedded run in this folder has stopped. Start it again with: %s run --embedded", app)
+		return fmt.Sprintf("The embedded run in this directory has stopped. Start it again with: %s run --embedded", app)
 	}
 	return fmt.Sprintf("Are the brokers running? Set another address with --kafka, %s or kafka.bootstrap in the platform file.", platformfile.EnvKafkaBootstrap)
 }
 
-// LocalRun returns the addresses of the embedded run of a program that goes on in the
-// current folder, those that it has so far. There is none for whom a variable names
-// servers.
+// LocalRun returns the addresses that app's embedded run in the working directory has published so
+// far. It reports false if no run is active, or if environment variables specify servers.
 func LocalRun(app string) (at Addresses, ok bool) {
 	if os.Getenv(platformfile.EnvKafkaBootstrap)+os.Getenv(platformfile.EnvPostgresDSN) != "" {
 		return Addresses{}, false
 	}
 	dir := "." + app
-	raw, err := os.ReadFile(filepath.Join(dir, serversFile)) //nolint:gosec // the user's own folder
+	raw, err := os.ReadFile(filepath.Join(dir, serversFile)) //nolint:gosec // the user's data directory
 	if err != nil || json.Unmarshal(raw, &at) != nil {
 		return Addresses{}, false
 	}
-	// One that was killed has left the file, and not the lock.
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the user's own folder
+	// A killed run leaves the file behind, but no longer holds the lock.
+	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the user's data directory
 	if err != nil {
 		return Addresses{}, false
 	}

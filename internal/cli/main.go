@@ -24,21 +24,20 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Main runs the program's command line and returns its exit code. The first
-// interrupt ends what runs in order, the second one at once.
+// Main runs the program's command line and returns its exit code. The first interrupt starts a
+// graceful shutdown; the second exits immediately.
 func Main(app node.Application) int { return execute(app.Name, New(app)) }
 
-// Tool runs the command line of rkcy, the platform's own tool, which knows no
-// application, with the given commands besides those that it has, and returns its
-// exit code.
+// Tool runs the command line of rkcy, which is not tied to an application, and returns its exit
+// code. It adds commands to the built-in ones.
 func Tool(commands ...*cobra.Command) int { return execute("rkcy", NewTool(commands...)) }
 
 // NewTool returns the command line of rkcy.
 func NewTool(commands ...*cobra.Command) *cobra.Command {
-	root := newRoot("rkcy", "Create projects and manage platforms of Rocketcycle", `Create projects and manage platforms of Rocketcycle.
+	root := newRoot("rkcy", "Create Rocketcycle projects and manage their platforms", `Create Rocketcycle projects and manage their platforms.
 
   rkcy new NAME                  create a project
-  rkcy gen                       generate its code after a change of a .proto file
+  rkcy gen                       regenerate its code after changing a .proto file
   rkcy platform update -f FILE   create topics, publish the configuration
   rkcy platform show -f FILE     show the published configuration`)
 	tool := node.Application{Name: "rkcy"}
@@ -53,7 +52,7 @@ func execute(name string, root *cobra.Command) int {
 	defer stop()
 	go func() {
 		<-ctx.Done()
-		stop() // from now on a signal has its usual effect
+		stop() // restore default handling, so that a second signal exits
 	}()
 	err := root.ExecuteContext(ctx)
 	if err != nil {
@@ -62,9 +61,9 @@ func execute(name string, root *cobra.Command) int {
 	return ExitCode(err)
 }
 
-// prefixed puts the program's name before an error, and what to do behind it, except
-// where it is JSON for a script. Further lines of the error are indented, so that none
-// of them can pass for a message of the program.
+// prefixed formats an error with the program's name and, if applicable, a hint. JSON errors are
+// left unchanged for scripts. Continuation lines are indented, so that text in an error cannot pose
+// as a separate message.
 func prefixed(name string, err error) string {
 	text := terminal.Lines(err.Error())
 	if strings.HasPrefix(text, "{") {
@@ -96,8 +95,8 @@ func New(app node.Application) *cobra.Command {
 	if edge.HasSubCommands() {
 		root.AddCommand(edge)
 	}
-	root.AddCommand(newTransactions(app), group("dead-letters", "Look at what was quarantined, and redrive it"), group("schedule", "Look at schedules, and run or pause them"),
-		group("instance", "Look at one instance: log, holds, database"), newDoctor(app))
+	root.AddCommand(newTransactions(app), group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List, run and pause schedules"),
+		group("instance", "Inspect instances: state, history and locks"), newDoctor(app))
 	addOperations(root, app, slices.Concat(platformOperations(), operations()))
 	if app.Services != nil && edge.PersistentFlags().Lookup("edge") != nil {
 		if subcommand(edge, "watch") == nil {
@@ -135,10 +134,10 @@ With your own servers:
   APP db migrate -f FILE         create tables
   APP run -f FILE
 
-You can also run each role alone, and several times: APP process, APP storage,
-APP edge serve, APP admin, APP portal.
+You can also run each role separately, in any number of processes: APP process,
+APP storage, APP edge serve, APP admin, APP portal.
 
-See what is going on: APP status, APP watch, APP txn list, APP doctor.
+Inspect a running platform: APP status, APP watch, APP txn list, APP doctor.
 
 Set the addresses of your servers in the platform file, with flags, or with the
 variables `+platformfile.EnvKafkaBootstrap+` and `+platformfile.EnvPostgresDSN+`.`, "APP", name)
@@ -171,7 +170,7 @@ func usagef(format string, args ...any) error {
 	return &edgecmd.ExitError{Code: edgecmd.ExitUsage, Err: fmt.Errorf(format, args...)}
 }
 
-// noArgs refuses arguments with the exit code of wrong usage.
+// noArgs is like cobra.NoArgs, but its error has the exit code for usage errors.
 func noArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
 		return usagef("%s takes no argument, but got %q; see %s --help", cmd.CommandPath(), args[0], cmd.CommandPath())

@@ -23,37 +23,42 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// operation is a method of the rkcy.admin.v1 services as a command. Its arguments and
-// flags are the fields of the request, and its help is what the .proto file says.
+// operation exposes a method of the rkcy.admin.v1 services as a command. The request's fields
+// become its arguments and flags, and the .proto comments become its help.
 type operation struct {
-	// use is the command with its arguments, below that of its group: "dead-letters show CONCERN OFFSET".
+	// use is the command's path and arguments, such as "dead-letters show CONCERN OFFSET".
 	use string
-	// method is Service.Method.
+	// method is the method's name, as Service.Method.
 	method string
-	// without are fields of the request that it has no flags for.
+	// without is a space-separated list of request fields that get no flag.
 	without string
-	// examples are arguments for the help, with {c} for the name of a Concern.
+	// examples are the arguments of the examples in the help. {c} is replaced by a Concern's name.
 	examples []string
-	// timeout is how long it may take, unless --timeout says otherwise. 0: for ever.
+	// timeout is the default of --timeout. If it is 0, the command has no time limit.
 	timeout time.Duration
-	// reveals: it can show sensitive fields. databases: it asks them. watch: it can be asked
-	// again and again. edge: only an edge can be asked.
-	reveals, databases, watch, edge bool
-	// publishes: the platform file becomes the next version, or the first.
+	// reveals adds --reveal, for output that can contain sensitive fields.
+	reveals bool
+	// databases adds --postgres, and connects to the storage targets.
+	databases bool
+	// watch adds --watch, which repeats the call.
+	watch bool
+	// edge marks a method that only an edge can serve.
+	edge bool
+	// publishes marks a command that publishes the platform file, possibly as the first version.
 	publishes bool
-	// prepare completes the request before anybody is asked. May be nil.
+	// prepare, if not nil, completes the request before it is sent.
 	prepare func(app node.Application, f *opsFlags, in proto.Message) error
-	// table says how the elements of the answer's list are shown, and empty what is said
-	// where there are none.
+	// table defines the columns for the list in the response.
 	table []column
+	// empty is printed instead of the table if the list is empty.
 	empty string
-	// text shows an answer, or an element of a stream, that has no table.
+	// text, if not nil, prints the response instead of table. Streaming methods must set it.
 	text func(w io.Writer, out proto.Message)
-	// failure is the error that follows from an answer. May be nil.
+	// failure, if not nil, derives the command's error from a response, after it is printed.
 	failure func(out proto.Message) error
 }
 
-// descriptor returns the description of the method.
+// descriptor returns the descriptor of the operation's method.
 func (o *operation) descriptor() protoreflect.MethodDescriptor {
 	service, method, _ := strings.Cut(o.method, ".")
 	for _, file := range []protoreflect.FileDescriptor{adminv1.File_rkcy_admin_v1_admin_proto, adminv1.File_rkcy_admin_v1_platform_proto, adminv1.File_rkcy_admin_v1_activity_proto, adminv1.File_rkcy_admin_v1_cluster_proto} {
@@ -64,10 +69,11 @@ func (o *operation) descriptor() protoreflect.MethodDescriptor {
 	return nil
 }
 
-// answerAnnotation names the message that a command prints with --json, for the reference.
+// answerAnnotation is the command annotation that names the message printed with --json. The
+// reference documentation is generated from it.
 const answerAnnotation = "answer"
 
-// command makes the operation one of a program.
+// command builds the operation's command for app.
 func (o operation) command(app node.Application, comments edgecmd.Comments) *cobra.Command {
 	m := o.descriptor()
 	f := opsFlags{publishes: o.publishes}
@@ -82,7 +88,7 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 		Long: strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs, Annotations: map[string]string{answerAnnotation: "message `" + string(m.Output().FullName()) + "`"},
 	}
 	if m.IsStreamingServer() {
-		cmd.Annotations[answerAnnotation] += ", one a line"
+		cmd.Annotations[answerAnnotation] += ", one per line"
 	}
 	for _, e := range o.examples {
 		cmd.Example += strings.TrimRight(fmt.Sprintf("\n  %s %s %s", app.Name, strings.Join(path[:words], " "), strings.ReplaceAll(e, "{c}", firstConcern(app))), " ")
@@ -101,7 +107,7 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 	}
 	watch := false
 	if o.watch {
-		cmd.Flags().BoolVar(&watch, "watch", false, "ask every second, and show what changes, until interrupted")
+		cmd.Flags().BoolVar(&watch, "watch", false, "repeat every second until interrupted, and print the result when it changes")
 	}
 	without := append(strings.Fields(o.without), "page_token", "file")
 	paged := m.Output().Fields().ByName("next_page_token") != nil
@@ -121,7 +127,7 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if flag := cmd.InheritedFlags().Lookup("idempotency-key"); flag != nil && flag.Changed {
-			return usagef("--idempotency-key is for requests, not for %s; see %s --help", cmd.CommandPath(), cmd.CommandPath())
+			return usagef("--idempotency-key applies only to requests, not to %s; see %s --help", cmd.CommandPath(), cmd.CommandPath())
 		}
 		in, err := fields.Request(args)
 		if err != nil {
@@ -148,7 +154,8 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 	return cmd
 }
 
-// knownConcern refuses a Concern that the program does not have, before anybody is asked.
+// knownConcern returns a usage error if the program has no Concern with that name, so that a typo
+// fails without contacting a server.
 func knownConcern(app node.Application, name string) error {
 	known := concernNames(app)
 	if name == "" || len(known) == 0 || slices.Contains(known, name) {
@@ -157,10 +164,10 @@ func knownConcern(app node.Application, name string) error {
 	return usagef("%s has no Concern %q%s; it has %s", app.Name, name, suggest.Hint(name, known), strings.Join(known, ", "))
 }
 
-// watchPause is the time between two questions of --watch.
+// watchPause is the interval of --watch.
 const watchPause = time.Second
 
-// run calls the method, and shows what it answers.
+// run calls the method and prints its responses.
 func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m protoreflect.MethodDescriptor, in proto.Message, asJSON, watch bool) error {
 	out, width := cmd.OutOrStdout(), 0
 	if !asJSON {
@@ -169,7 +176,7 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 	if m.IsStreamingServer() {
 		err := c(ctx, m, in, func() {
 			if ends, ok := in.(interface{ GetOnce() bool }); !asJSON && (!ok || !ends.GetOnce()) {
-				_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "following; an interrupt ends it\n")
+				_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "following; press Ctrl-C to stop\n")
 			}
 		}, func(one proto.Message) error {
 			var line strings.Builder
@@ -206,7 +213,7 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 			previous = shown.String()
 		}
 		if more && !watch {
-			_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "there are more; --limit says how many are shown\n")
+			_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "more results are available; raise --limit to see them\n")
 		}
 		if !watch && o.failure != nil {
 			return o.failure(answer)
@@ -222,8 +229,8 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 	}
 }
 
-// askAll calls a method, and goes on with further pages until there are as many elements as
-// the request wants. more says that there are others.
+// askAll calls a method and merges its pages until it has the number of results that the request's
+// page_size specifies. more reports whether further results exist.
 func askAll(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in proto.Message) (out proto.Message, more bool, err error) {
 	size, token := m.Input().Fields().ByName("page_size"), m.Input().Fields().ByName("page_token")
 	next := m.Output().Fields().ByName("next_page_token")
@@ -242,7 +249,7 @@ func askAll(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in p
 				out = part
 			} else {
 				out.ProtoReflect().Clear(next)
-				proto.Merge(out, part) // which puts the lists together
+				proto.Merge(out, part) // concatenates the lists
 			}
 			return nil
 		}); err != nil {
@@ -259,16 +266,16 @@ func askAll(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in p
 	}
 }
 
-// write shows one answer.
+// write prints one response.
 func (o *operation) write(out io.Writer, answer proto.Message, asJSON bool) error {
 	if asJSON {
 		raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(answer)
 		if err != nil {
 			return err
 		}
-		return terminal.WriteJSON(out, json.RawMessage(raw)) // which has no spaces that vary
+		return terminal.WriteJSON(out, json.RawMessage(raw)) // normalizes protojson's random whitespace
 	}
-	if o.descriptor().IsStreamingServer() { // a line cannot wait for others to be aligned with
+	if o.descriptor().IsStreamingServer() { // streamed lines cannot be buffered for alignment
 		o.text(out, answer)
 		return nil
 	}
@@ -281,7 +288,7 @@ func (o *operation) write(out io.Writer, answer proto.Message, asJSON bool) erro
 	return w.Flush()
 }
 
-// done says what was done by an operation that changes something.
+// done prints the closing lines of an operation that changes the platform.
 func done(out io.Writer, in, answer proto.Message) {
 	dry, ok := in.(interface{ GetDryRun() bool })
 	audited, changes := answer.(interface{ GetAuditId() string })
@@ -292,11 +299,11 @@ func done(out io.Writer, in, answer proto.Message) {
 		_, _ = terminal.Fprintf(out, "done, audit entry %s\n", audited.GetAuditId())
 	}
 	if more, ok := answer.(interface{ GetMore() bool }); ok && more.GetMore() {
-		_, _ = terminal.Fprintf(out, "there are more than --limit, or than there was time for\n")
+		_, _ = terminal.Fprintf(out, "stopped at --limit or --timeout; run the command again for the rest\n")
 	}
 }
 
-// shortTopics are names of topics for "decode".
+// shortTopics returns the abbreviated topic names that "decode" accepts.
 func shortTopics(concerns []string) []string {
 	out := []string{"platform", "config", "response"}
 	for _, c := range concerns {

@@ -26,16 +26,16 @@ import (
 
 const (
 	exampleID  = "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b"
-	nothingYet = "nothing was quarantined"
-	// waitingTable shows transactions that hold or wait.
-	waitingTable  = "TRANSACTION: txn_id, STATE: state, SUBMITTED: submitted_ms, CONCERN: concern, KEY: key, ACCESS: access, ATTEMPT: attempt, COMMANDS: commands, DUE: due_ms, UNDONE SINCE: reason, CALLS: calls"
-	outcomeTable  = "CONCERN: concern, OFFSET: offset, OUTCOME: outcome, TRANSACTION: txn_id, STATE: state, WHY: error"
+	nothingYet = "no dead letters"
+	// waitingTable is the layout for locks and waiting visits.
+	waitingTable  = "TRANSACTION: txn_id, STATE: state, SUBMITTED: submitted_ms, CONCERN: concern, KEY: key, ACCESS: access, ATTEMPT: attempt, COMMANDS: commands, DUE: due_ms, UNDO REASON: reason, CALLS: calls"
+	outcomeTable  = "CONCERN: concern, OFFSET: offset, OUTCOME: outcome, TRANSACTION: txn_id, STATE: state, ERROR: error"
 	pauseTable    = "PAUSED: scope, SINCE: since_ms, AUTHOR: author, REASON: reason"
-	scheduleTable = "SCHEDULE: name, STATE: state, NEXT: next_ms, LAST: last_ms, TIMES: cron time_zone, METHOD: method, ERROR: error"
+	scheduleTable = "SCHEDULE: name, STATE: state, NEXT: next_ms, LAST: last_ms, CRON: cron time_zone, METHOD: method, ERROR: error"
 	bulkTable     = "TRANSACTION: txn_id, STATE: state, ERROR: error"
 )
 
-// operations are what every program can ask of a platform, and do with it.
+// operations returns the commands with which an application inspects and manages its platform.
 func operations() []operation {
 	const short, long = 15 * time.Second, 30 * time.Second
 	return []operation{
@@ -43,23 +43,23 @@ func operations() []operation {
 		{use: "watch", method: "PlatformService.WatchRecords", examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"}, reveals: true, text: of(printRecord)},
 		{use: "decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: of(printRecords)},
 		{use: "pause [CONCERN [PARTITION]]", method: "PlatformService.Pause", examples: []string{`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason mended"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "skip CHANGE-HANDLER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "nothing else fails"},
-		{use: "schedule list", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short, watch: true, table: columns(scheduleTable), empty: "the platform file names no schedule"},
+		{use: "resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason fixed"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
+		{use: "skip CHANGE-HANDLER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "no other changes are failing"},
+		{use: "schedule list", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short, watch: true, table: columns(scheduleTable), empty: "the platform file has no schedules"},
 		{use: "schedule run SCHEDULE", method: "PlatformService.RunSchedule", examples: []string{`nightly-report --reason "the prices were wrong"`}, timeout: short, table: columns(scheduleTable)},
 		{use: "schedule pause SCHEDULE", method: "PlatformService.Pause", examples: []string{"nightly-report --reason maintenance"}, without: "concern partition target", timeout: short, table: columns(pauseTable)},
-		{use: "schedule resume SCHEDULE", method: "PlatformService.Resume", examples: []string{"nightly-report --reason mended"}, without: "concern partition target", timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "looked at"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "nothing is older"},
-		{use: "audit", method: "PlatformService.ListAudit", examples: []string{"", "--since 24h --json"}, timeout: short, table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"), empty: "nothing was done"},
+		{use: "schedule resume SCHEDULE", method: "PlatformService.Resume", examples: []string{"nightly-report --reason fixed"}, without: "concern partition target", timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
+		{use: "purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "reviewed"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "no records are old enough"},
+		{use: "audit", method: "PlatformService.ListAudit", examples: []string{"", "--since 24h --json"}, timeout: short, table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"), empty: "the audit log is empty"},
 		{use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"}, timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, DISPOSITION: disposition, REDRIVE: redrive_state, TRANSACTION: txn_id, KEY: key, SOURCE: source_topic reason"), empty: nothingYet},
 		{use: "dead-letters show CONCERN OFFSET", method: "PlatformService.GetDeadLetter", examples: []string{"{c} 0"}, timeout: short, reveals: true, text: of(printError)},
-		{use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive", examples: []string{"--all --dry-run", `{c} 17 --wait --reason "handler mended"`, `{c} --error "division by zero" --rate 5 --reason "handler mended"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no quarantined record matches"},
-		{use: "dead-letters discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard", examples: []string{`{c} 17 --reason "sent again by the client"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no quarantined record matches"},
+		{use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive", examples: []string{"--all --dry-run", `{c} 17 --wait --reason "handler fixed"`, `{c} --error "division by zero" --rate 5 --reason "handler fixed"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches"},
+		{use: "dead-letters discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard", examples: []string{`{c} 17 --reason "sent again by the client"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches"},
 		{use: "instance list CONCERN", method: "PlatformService.ListInstances", examples: []string{`{c} --order-by "id desc" --limit 20`}, timeout: long, reveals: true, databases: true, table: columns("KEY: key, VERSION: version, INSTANCE: instance"), empty: "no instance matches"},
 		{use: "instance show CONCERN KEY", method: "PlatformService.ShowInstance", examples: []string{"{c} ID"}, timeout: long, reveals: true, databases: true, text: of(printInstance)},
-		{use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"), empty: "the change feed has nothing of it"},
-		{use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "nobody holds it or waits for it"},
-		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds or waits for anything"},
+		{use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"), empty: "the change feed has no changes of this instance"},
+		{use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "the instance has no locks or waiters"},
+		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting"},
 		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--request Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: of(printFound)},
 		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
@@ -73,29 +73,30 @@ func operations() []operation {
 	}
 }
 
-// platformOperations are those of a platform file, which rkcy has, too.
+// platformOperations returns the commands that manage the published configuration. The rkcy tool
+// has them as well.
 func platformOperations() []operation {
 	const short = 15 * time.Second
 	return []operation{
 		{use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"}, timeout: short, text: of(printPlatform)},
-		{use: "platform history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short, table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: version.reason, BACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published"},
-		{use: "platform update", method: "PlatformService.UpdatePlatform", examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more room"`}, timeout: 2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: of(printUpdate), failure: notAcknowledged},
+		{use: "platform history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short, table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: version.reason, ROLLBACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published"},
+		{use: "platform update", method: "PlatformService.UpdatePlatform", examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`}, timeout: 2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: of(printUpdate), failure: notAcknowledged},
 		{use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform", examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute, text: of(printUpdate), failure: notAcknowledged},
 		{use: "platform diff [FROM [TO]]", method: "PlatformService.DiffVersions", examples: []string{"-f platform.yaml", "2", "2 4"}, timeout: short, text: of(printDiff), prepare: withFile},
 	}
 }
 
-// clusterOperations ask an edge what gossip tells it.
+// clusterOperations returns the commands that show an edge's view of the cluster.
 func clusterOperations() []operation {
 	return []operation{
 		{use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"}, edge: true, watch: true, text: of(printNodes)},
-		{use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true, watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "nobody has called in the last minutes"},
+		{use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true, watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "no recent callers"},
 		{use: "edge owners CONCERN", method: "ClusterService.ListOwners", examples: []string{"{c}", "{c} --watch --json"}, edge: true, watch: true, text: of(printOwners)},
 	}
 }
 
-// addOperations adds operations to a program, each below the group that its use begins
-// with. A word that is taken stays what it is.
+// addOperations adds each operation to root, or to the command group named by the first word of its
+// use. An existing command with the same name takes precedence.
 func addOperations(root *cobra.Command, app node.Application, list []operation) {
 	comments := edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ActivityOpenAPI, adminv1.ClusterOpenAPI)
 	for _, o := range list {
@@ -118,17 +119,18 @@ func subcommand(parent *cobra.Command, name string) *cobra.Command {
 	return nil
 }
 
-// group is a command that needs another word.
+// group returns a command that only holds subcommands.
 func group(use, short string) *cobra.Command {
 	return &cobra.Command{Use: use, Short: short, Args: cobra.ArbitraryArgs, RunE: edgecmd.Group}
 }
 
-// of makes a function for one type of messages one for any.
+// of adapts a function that prints one message type to the signature of operation.text.
 func of[M proto.Message](show func(io.Writer, M)) func(io.Writer, proto.Message) {
-	return func(w io.Writer, m proto.Message) { show(w, m.(M)) } //nolint:forcetypeassert // the answer of the method
+	return func(w io.Writer, m proto.Message) { show(w, m.(M)) } //nolint:forcetypeassert // M is the method's response type
 }
 
-// withFile puts the platform file into a request that has a place for it, and names no version.
+// withFile sets the request's file field to the platform file, unless the request compares
+// published versions.
 func withFile(app node.Application, f *opsFlags, in proto.Message) error {
 	if from, ok := in.(interface{ GetFrom() uint64 }); ok && from.GetFrom() != 0 {
 		return nil
@@ -145,14 +147,14 @@ func withFile(app node.Application, f *opsFlags, in proto.Message) error {
 	return nil
 }
 
-// withSteps asks for the steps of a transaction, too.
+// withSteps requests the transaction's steps along with its status.
 func withSteps(_ node.Application, _ *opsFlags, in proto.Message) error {
 	m := in.ProtoReflect()
 	m.Set(m.Descriptor().Fields().ByName("steps"), protoreflect.ValueOfBool(true))
 	return nil
 }
 
-// printFields writes every field of an answer.
+// printFields prints every field of a response.
 func printFields(w io.Writer, out proto.Message) { _ = edgecmd.WriteText(w, out) }
 
 func printDiff(w io.Writer, d *adminv1.DiffVersionsResponse) {
@@ -164,7 +166,7 @@ func printDiff(w io.Writer, d *adminv1.DiffVersionsResponse) {
 	}
 }
 
-// printUpdate says what publishing a version has done.
+// printUpdate prints the actions and the result of publishing a version.
 func printUpdate(w io.Writer, u *adminv1.UpdatePlatformResponse) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
 	for _, a := range u.GetActions() {
@@ -189,9 +191,9 @@ func printUpdate(w io.Writer, u *adminv1.UpdatePlatformResponse) {
 	p("done: version %d of %s in %s is published%s", u.GetVersion(), u.GetPlatform(), u.GetEnvironment(), pause)
 	for _, m := range u.GetFenced() {
 		if slices.Contains(m.GetRoles(), roleEdge) {
-			p("fenced: what %s submits is refused until it starts again", memberText(m))
+			p("fenced: transactions from %s are rejected until it is restarted", memberText(m))
 		} else {
-			p("fenced: %s ends when it reads that, and has to start again", memberText(m))
+			p("fenced: %s will exit when it reads the fence, and must be restarted", memberText(m))
 		}
 	}
 	for _, m := range u.GetMissing() {
@@ -211,10 +213,11 @@ func notAcknowledged(out proto.Message) error {
 	if len(u.GetMissing()) == 0 {
 		return nil
 	}
-	return txn.Errorf(errcode.Unavailable, "version %d is published, but %s did not acknowledge it in time; look at them, or end them", u.GetVersion(), plural(len(u.GetMissing()), "member"))
+	return txn.Errorf(errcode.Unavailable, "version %d is published, but %s did not acknowledge it in time; check or stop the listed processes", u.GetVersion(), plural(len(u.GetMissing()), "member"))
 }
 
-// unknownTransaction is the error of an answer that has nothing of a transaction.
+// unknownTransaction returns a NotFound error if the response shows that the transaction is
+// unknown.
 func unknownTransaction(out proto.Message) error {
 	id := ""
 	switch t := out.(type) {
@@ -230,7 +233,7 @@ func unknownTransaction(out proto.Message) error {
 	if id == "" {
 		return nil
 	}
-	return txn.Errorf(errcode.NotFound, "the log has nothing of transaction %s, or nothing any more", id)
+	return txn.Errorf(errcode.NotFound, "transaction %s not found (it may have expired)", id)
 }
 
 func statusFailure(out proto.Message) error {
@@ -238,7 +241,7 @@ func statusFailure(out proto.Message) error {
 	return problems(len(s.GetProblems()))
 }
 
-// problems is the error of a look that has found some.
+// problems returns the error of a check that found n problems, or nil if n is 0.
 func problems(n int) error {
 	switch n {
 	case 0:
@@ -258,7 +261,7 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p("PARTITION\tOWNER\tLAG")
 	for _, c := range s.GetConcerns() {
 		for _, part := range c.GetPartitions() {
-			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), firstOf(part.GetOwner(), "nobody"), counted(part.GetLag(), part.GetExact()))
+			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), firstOf(part.GetOwner(), "none"), counted(part.GetLag(), part.GetExact()))
 		}
 	}
 	p("")
@@ -339,7 +342,7 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 	case s.GetSource() == "feed" && s.GetCommitted() == nil:
 		p("committed: deleted by %s, at offset %d", s.GetTxnId(), s.GetOffset())
 	case s.GetCommitted() == nil:
-		p("committed: it does not exist")
+		p("committed: the instance does not exist")
 	case s.GetSource() == "feed":
 		p("committed: version %d by %s, at offset %d of the change feed", s.GetVersion(), s.GetTxnId(), s.GetOffset())
 	default:
@@ -352,20 +355,20 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 	}
 	value(s.GetCommitted())
 	for _, h := range s.GetHolders() {
-		p("held: %s by %s, since %s ago", h.GetAccess(), h.GetTxnId(), age(h.GetSubmittedMs()))
+		p("lock: %s, held by %s, submitted %s ago", h.GetAccess(), h.GetTxnId(), age(h.GetSubmittedMs()))
 		value(h.GetIntent())
 	}
 	for i, q := range s.GetQueue() {
-		p("waits: %d. %s, %s, %s, since %s ago", i+1, q.GetTxnId(), q.GetState(), q.GetAccess(), age(q.GetSubmittedMs()))
+		p("waiter %d: %s, %s, %s, submitted %s ago", i+1, q.GetTxnId(), q.GetState(), q.GetAccess(), age(q.GetSubmittedMs()))
 	}
 	for _, d := range s.GetDatabases() {
 		switch {
 		case d.GetError() != "":
-			p("database %s: cannot be asked: %s", d.GetTarget(), firstLine(d.GetError()))
+			p("database %s: query failed: %s", d.GetTarget(), firstLine(d.GetError()))
 		case len(d.GetDiffers()) == 0 && d.GetRow() == nil:
-			p("database %s: no row, as it must be", d.GetTarget())
+			p("database %s: no row, as expected", d.GetTarget())
 		case len(d.GetDiffers()) == 0:
-			p("database %s: the same, version %d", d.GetTarget(), d.GetVersion())
+			p("database %s: up to date, version %d", d.GetTarget(), d.GetVersion())
 		default:
 			p("database %s: version %d, differs", d.GetTarget(), d.GetVersion())
 			for _, diff := range d.GetDiffers() {
@@ -414,27 +417,27 @@ func printTrace(w io.Writer, t *adminv1.TransactionTrace) {
 		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %q %s", instant(r.GetTimeMs()), r.GetWhat(), r.GetKey(), r.GetText()))
 	}
 	if t.GetTruncated() {
-		_, _ = terminal.Fprintf(w, "there are more records than are remembered\n")
+		_, _ = terminal.Fprintf(w, "further records are omitted\n")
 	}
 }
 
 func printFound(w io.Writer, out *adminv1.SearchTransactionsResponse) {
 	if len(out.GetTransactions()) == 0 {
-		_, _ = terminal.Fprintf(w, "no transaction that has ended is like that\n")
+		_, _ = terminal.Fprintf(w, "no ended transaction matches\n")
 	}
 	for _, t := range out.GetTransactions() {
 		printActivity(w, t)
 	}
 }
 
-// printActivity writes a transaction as a line: when it ended, or began if it goes on, how, its id,
-// how long it took, what was asked, by whom, on what, and why it was refused.
+// printActivity prints a transaction on one line: its end time (or its submission time, if it is
+// still open), state, ID, duration, request, caller, instances and error.
 func printActivity(w io.Writer, t *adminv1.Activity) {
 	if t.GetKnownSinceMs() > 0 {
-		_, _ = terminal.Fprintf(w, "what ended before %s is not remembered; \"txn search\" has it\n", moment(t.GetKnownSinceMs()))
+		_, _ = terminal.Fprintf(w, "transactions that ended before %s are not shown; use \"txn search\" to find them\n", moment(t.GetKnownSinceMs()))
 	}
 	if t.GetMissed() > 0 {
-		_, _ = terminal.Fprintf(w, "%d transactions were left out: there are more than the output takes\n", t.GetMissed())
+		_, _ = terminal.Fprintf(w, "%d transactions were dropped because the output could not keep up\n", t.GetMissed())
 	}
 	at, took := t.GetEndedMs(), "-"
 	if at == 0 {
@@ -469,8 +472,8 @@ func printActivity(w io.Writer, t *adminv1.Activity) {
 }
 
 func printNodes(w io.Writer, out *adminv1.ListNodesResponse) {
-	if len(out.GetNodes()) == 0 { // the edge that answers is in some
-		_, _ = terminal.Fprintf(w, "no node is in that replica set; without --replica-set all nodes are shown, and with --json what they are in\n")
+	if len(out.GetNodes()) == 0 { // an unfiltered list always includes the responding edge
+		_, _ = terminal.Fprintf(w, "no node is in that replica set; omit --replica-set and add --json to see the sets of all nodes\n")
 		return
 	}
 	_, _ = terminal.Fprintf(w, "NODE\tROLES\tGRPC\tHTTP\tTUNNEL\tGOSSIP\t\n")
@@ -488,18 +491,18 @@ func printOwners(w io.Writer, out *adminv1.ListOwnersResponse) {
 	_, _ = terminal.Fprintf(w, "PARTITION\tOWNER\tTUNNEL\tGRPC\tEPOCH\n")
 	for _, p := range out.GetPartitions() {
 		owner := p.GetOwner()
-		_, _ = terminal.Fprintf(w, "%s[%d]\t%s\t%s\t%s\t%d\n", out.GetConcern(), p.GetPartition(), firstOf(owner.GetId(), "nobody"), firstOf(owner.GetTunnel(), "-"), firstOf(owner.GetGrpc(), "-"), p.GetEpoch())
+		_, _ = terminal.Fprintf(w, "%s[%d]\t%s\t%s\t%s\t%d\n", out.GetConcern(), p.GetPartition(), firstOf(owner.GetId(), "none"), firstOf(owner.GetTunnel(), "-"), firstOf(owner.GetGrpc(), "-"), p.GetEpoch())
 	}
 }
 
-// newTransactions returns the group of commands about transactions, which have the flags of
-// requests to an edge.
+// newTransactions returns the "txn" command group. Its commands inherit the flags for calling an
+// edge.
 func newTransactions(app node.Application) *cobra.Command {
-	cmd := group("txn", "Look at transactions, wait for them, cancel them")
+	cmd := group("txn", "Inspect, wait for and cancel transactions")
 	edgecmd.AddFlags(cmd, edgeConfig(app))
 	if app.Service != nil {
 		explain := edgeConfig(app)
-		explain.Use, explain.Short, explain.Explain = "explain", "Show how a request would run, up to its first change: visits, holds, commit point", true
+		explain.Use, explain.Short, explain.Explain = "explain", "Show the visits, locks and commit point of a request's first write, without running it", true
 		explain.Service, explain.OpenAPI = app.Service, app.OpenAPI
 		cmd.AddCommand(edgecmd.New(explain))
 	}

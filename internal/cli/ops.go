@@ -34,7 +34,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// opsFlags are those of commands that look at a running platform.
+// opsFlags are the flags of commands that inspect or manage a running platform.
 type opsFlags struct {
 	file    fileFlags
 	logs    logFlags
@@ -42,38 +42,38 @@ type opsFlags struct {
 	timeout time.Duration
 	json    bool
 	reveal  bool
-	// databases: they are asked, too.
+	// databases is set if the command also connects to the storage targets.
 	databases bool
-	// publishes: the platform file is to be published.
+	// publishes is set if the command publishes the platform file.
 	publishes bool
 }
 
 func (f *opsFlags) add(cmd *cobra.Command, app node.Application, timeout time.Duration) {
 	f.file.addKafka(cmd, app, "")
 	f.logs.add(cmd, "error")
-	cmd.Flags().BoolVar(&f.json, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&f.json, "json", false, "print the result as JSON")
 	if timeout > 0 {
-		cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "how long it may take")
+		cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "time limit for the command")
 	}
 }
 
-// addEdge adds the flag that names an edge to ask instead of the brokers.
+// addEdge adds --edge, which sends the request to an edge instead of serving it locally.
 func (f *opsFlags) addEdge(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.edge, "edge", "", "ask the edge, or the portal, that serves gRPC at this host:port, instead of the brokers")
+	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to the edge or portal at this gRPC host:port, instead of using the brokers")
 }
 
-// addDatabases adds the flag that names the primary database, and has databases asked.
+// addDatabases adds --postgres, and makes the command connect to the storage targets.
 func (f *opsFlags) addDatabases(cmd *cobra.Command) {
 	f.databases = true
-	cmd.Flags().StringVar(&f.file.postgres, "postgres", "", "primary database as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+", else the file)")
+	cmd.Flags().StringVar(&f.file.postgres, "postgres", "", "primary database, as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+" or the platform file)")
 }
 
 // addReveal adds the flag that shows sensitive fields.
 func (f *opsFlags) addReveal(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.reveal, "reveal", false, "show the values of sensitive fields, too; not of an edge")
+	cmd.Flags().BoolVar(&f.reveal, "reveal", false, "show the values of sensitive fields (not available with --edge)")
 }
 
-// look is a platform that is published, as a command sees it through its brokers.
+// look is a command's direct access to a published platform through its brokers.
 type look struct {
 	app     node.Application
 	cfg     platformfile.Config
@@ -83,11 +83,11 @@ type look struct {
 	flags   *opsFlags
 }
 
-// publishedTimeout bounds the look at the published version of commands that
-// themselves have no end.
+// publishedTimeout limits the initial read of the published version in commands that have no
+// timeout.
 const publishedTimeout = 15 * time.Second
 
-// look does something with a platform that is published.
+// look reads the published version and calls do with access to the platform.
 func (f *opsFlags) look(cmd *cobra.Command, app node.Application, do func(context.Context, *look) error) error {
 	cfg, log, err := brokersOf(cmd, app, &f.file, &f.logs)
 	if f.publishes {
@@ -107,7 +107,7 @@ func (f *opsFlags) look(cmd *cobra.Command, app node.Application, do func(contex
 	first, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	l.version, err = registry.Current(first, l.log, cfg.Names())
-	if f.publishes && txn.CodeOf(err) == errcode.NotFound { // it will be the first
+	if f.publishes && txn.CodeOf(err) == errcode.NotFound { // this will be the first version
 		l.version, err = &rkcyv1.PlatformVersion{Config: &rkcyv1.PlatformConfig{Name: cfg.GetName(), Environment: cfg.GetEnvironment()}}, nil
 	}
 	if err != nil {
@@ -117,8 +117,7 @@ func (f *opsFlags) look(cmd *cobra.Command, app node.Application, do func(contex
 	return do(ctx, l)
 }
 
-// live does something that has no end of its own while the router goes by what is
-// published.
+// live calls do, and keeps the router up to date with newly published versions until do returns.
 func (l *look) live(ctx context.Context, do func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var following sync.WaitGroup
@@ -142,7 +141,7 @@ func (l *look) live(ctx context.Context, do func(context.Context) error) error {
 	return err
 }
 
-// admin returns the service of operators, in this process, and how to end it.
+// admin returns an in-process admin service, and a function that closes its database connections.
 func (l *look) admin() (s *admin.Service, done func(), err error) {
 	targets := map[string]node.Target{}
 	done = func() {
@@ -164,7 +163,7 @@ func (l *look) admin() (s *admin.Service, done func(), err error) {
 	cfg := l.app.Admin(l.cfg, l.log, l.router, targets)
 	cfg.Author = func(context.Context) string { return author() }
 	cfg.Repartition = l.repartition
-	if l.flags.publishes { // with what flags and variables say
+	if l.flags.publishes { // publish the file with the overrides from flags and the environment
 		cfg.Read = func(string) (platformfile.Config, error) { return l.cfg, nil }
 	}
 	if l.flags.reveal {
@@ -183,11 +182,12 @@ func (l *look) repartition(ctx context.Context, u *rollout.Update, author string
 	return made.Version, out, err
 }
 
-// caller calls a method and gives each what it answers: one message, or those of a stream,
-// whose beginning calls began.
+// caller invokes a method and passes every response to each. For a streaming method, it calls began
+// once the stream is established.
 type caller func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error
 
-// call gives do a way to the services of operators: in this process, or at an edge.
+// call passes do a caller for the admin services: an edge's if --edge is set, otherwise in-process
+// ones.
 func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect.MethodDescriptor, do func(context.Context, caller) error) error {
 	if f.edge != "" {
 		return f.atEdge(cmd, app, do)
@@ -209,7 +209,7 @@ func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect
 	})
 }
 
-// atEdge gives do a way to an edge.
+// atEdge passes do a caller that sends requests to an edge.
 func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(context.Context, caller) error) error {
 	return edgecmd.Ask(cmd, edgeConfig(app), func(ctx context.Context, conn grpc.ClientConnInterface, asked edgecmd.Asked) error {
 		f.json = asked.JSON
@@ -223,7 +223,7 @@ func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(cont
 			if err == nil {
 				return nil
 			}
-			if status.Code(err) == codes.InvalidArgument { // the exit code that it has without an edge
+			if status.Code(err) == codes.InvalidArgument { // use the same exit code as without --edge
 				return &edgecmd.ExitError{Code: edgecmd.ExitUsage, Err: asked.Error(err)}
 			}
 			return asked.Error(err)
@@ -231,7 +231,8 @@ func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(cont
 	})
 }
 
-// activities gives do a way to a journal of the log, which is read meanwhile.
+// activities passes do a caller for an in-process ActivityService, which reads the log until do
+// returns.
 func (l *look) activities(ctx context.Context, do func(context.Context, caller) error) error {
 	journal, err := activity.NewJournal(activity.Config{Log: l.log, Router: l.router})
 	if err != nil {
@@ -265,7 +266,7 @@ func (l *look) activities(ctx context.Context, do func(context.Context, caller) 
 				if txn.CodeOf(err) != errcode.Unavailable {
 					return err
 				}
-				select { // the log is being read
+				select { // the index is still loading
 				case <-ctx.Done():
 					return err
 				case <-time.After(100 * time.Millisecond):
@@ -281,7 +282,7 @@ func (l *look) activities(ctx context.Context, do func(context.Context, caller) 
 	})
 }
 
-// local calls an implementation of a service in this process.
+// local returns a caller that invokes service directly.
 func local(desc *grpc.ServiceDesc, service any) caller {
 	return func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
 		for _, own := range desc.Methods {
@@ -290,7 +291,7 @@ func local(desc *grpc.ServiceDesc, service any) caller {
 				if err != nil {
 					return err
 				}
-				return each(out.(proto.Message)) //nolint:forcetypeassert // of a generated service
+				return each(out.(proto.Message)) //nolint:forcetypeassert // generated services use only messages
 			}
 		}
 		for _, own := range desc.Streams {
@@ -298,19 +299,19 @@ func local(desc *grpc.ServiceDesc, service any) caller {
 				return own.Handler(service, &localStream{ctx: ctx, in: in, began: sync.OnceFunc(began), each: each})
 			}
 		}
-		return fmt.Errorf("%s is not here", m.FullName())
+		return fmt.Errorf("%s is not implemented by the in-process service", m.FullName())
 	}
 }
 
 func copyMessage(to any, from proto.Message) error {
-	proto.Merge(to.(proto.Message), from) //nolint:forcetypeassert // of a generated service
+	proto.Merge(to.(proto.Message), from) //nolint:forcetypeassert // generated services use only messages
 	return nil
 }
 
-// localStream is the stream of a service in this process.
+// localStream is the server stream of a streaming method that is invoked in-process.
 type localStream struct {
 	grpc.ServerStream
-	ctx   context.Context //nolint:containedctx // as streams have it
+	ctx   context.Context //nolint:containedctx // required by grpc.ServerStream
 	in    proto.Message
 	began func()
 	each  func(proto.Message) error
@@ -325,10 +326,10 @@ func (s *localStream) SendHeader(metadata.MD) error {
 }
 
 func (s *localStream) SendMsg(m any) error {
-	return s.each(m.(proto.Message)) //nolint:forcetypeassert // of a generated service
+	return s.each(m.(proto.Message)) //nolint:forcetypeassert // generated services use only messages
 }
 
-// remote calls a method of an edge.
+// remote invokes a method over conn, with the semantics of a caller.
 func remote(ctx context.Context, conn grpc.ClientConnInterface, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
 	name := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name())
 	if !m.IsStreamingServer() {
@@ -364,7 +365,8 @@ func remote(ctx context.Context, conn grpc.ClientConnInterface, m protoreflect.M
 	}
 }
 
-// write writes a value as JSON, or as text does.
+// write prints v as JSON if asJSON is set. Otherwise it calls text with a writer that aligns
+// tab-separated columns.
 func write(out io.Writer, asJSON bool, v any, text func(io.Writer)) error {
 	if asJSON {
 		return terminal.WriteJSON(out, v)

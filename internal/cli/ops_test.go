@@ -245,7 +245,7 @@ func TestOperations(t *testing.T) {
 	if r := s.want(t, 1, []string{"the database of storage target main does not answer", "127.0.0.1:1/b"}, "status", "--postgres", "postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
 		t.Errorf("a password is shown: %s %s", r.out, r.err)
 	}
-	s.want(t, 0, []string{"every partition is served, by 2 workers", "version 1 is what the file says", "every table is as it must be"}, "doctor", "--data-dir", t.TempDir())
+	s.want(t, 0, []string{"every partition has an owner (2 workers)", "version 1 matches the file", "schema up to date"}, "doctor", "--data-dir", t.TempDir())
 
 	// Transactions show as a whole, though they have ended.
 	ended := s.want(t, 0, []string{"committed", "CreatePlayer by 127.0.0.1 on player p1", "aborted", "FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked"}, "txn", "tail", "--since", "1h", "--count", "3")
@@ -254,7 +254,7 @@ func TestOperations(t *testing.T) {
 	if len(three) != 3 || len(fields) < 3 || fields[1] != "aborted" {
 		t.Fatalf("the last of three is not the one that was refused: %s", ended.out)
 	}
-	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, asked by 127.0.0.1, was refused at step 1: the handler of Fund panicked", "character.Fund c1, write, visit 1: failed", `"gold":"13"`, "character.process.0001[", "quarantined", "refusal"}, "txn", "show", fields[2])
+	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, asked by 127.0.0.1, was refused at step 1: the handler of Fund panicked", "character.Fund c1, write, visit 1: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", `error ""`}, "txn", "show", fields[2])
 	s.want(t, 2, []string{"--since", "a search has what ended before"}, "txn", "tail", "--since", "2h")
 	s.want(t, 2, []string{"--since", "say where to begin"}, "txn", "tail", "--once")
 	s.want(t, 0, []string{fields[2]}, "txn", "tail", "--once", "--since", "1h", "--state", "aborted")
@@ -269,7 +269,7 @@ func TestOperations(t *testing.T) {
 	if strings.Count(only.out, "\n") != 1 {
 		t.Errorf("more than one line: %s", only.out)
 	}
-	s.want(t, 3, []string{"NOT_FOUND", "the log has nothing of transaction"}, "txn", "show", "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")
+	s.want(t, 3, []string{"NOT_FOUND", "not found (it may have expired)"}, "txn", "show", "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")
 
 	// The records are decoded.
 	watched := s.want(t, 0, []string{
@@ -314,7 +314,7 @@ func TestOperations(t *testing.T) {
 
 	// What was quarantined.
 	s.want(t, 0, []string{"thirteen", "c1", ".character.process."}, "dead-letters", "list")
-	s.want(t, 0, []string{"nothing was quarantined"}, "dead-letters", "list", "--concern", "player")
+	s.want(t, 0, []string{"no dead letters"}, "dead-letters", "list", "--concern", "player")
 	s.want(t, 0, []string{`"command": "Fund"`, `"gold": "13"`, "handler panicked"}, "dead-letters", "show", "character", "0")
 	s.want(t, 3, nil, "dead-letters", "show", "player", "0")
 	s.want(t, 0, []string{"aborted"}, "dead-letters", "list")
@@ -322,7 +322,7 @@ func TestOperations(t *testing.T) {
 	s.want(t, 3, []string{"no quarantined record at offset 7"}, "dead-letters", "redrive", "character", "7", "--reason", "mended")
 	s.want(t, 2, []string{"--reason"}, "dead-letters", "redrive", "character", "0")
 	s.want(t, 2, []string{"did you mean"}, "dead-letters", "redrive", "charactr", "0", "--reason", "mended")
-	s.want(t, 0, []string{"no quarantined record matches"}, "dead-letters", "redrive", "--error", "fourteen", "--reason", "mended")
+	s.want(t, 0, []string{"no dead letter matches"}, "dead-letters", "redrive", "--error", "fourteen", "--reason", "mended")
 	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive", "character", "--error", "THIRTEEN", "--wait", "--reason", "mended?")
 	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "dead-letters", "redrive", "character", "0", "--reason", "again", "--json").out)
 	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" || !strings.Contains(fmt.Sprint(again.Items[0]["error"]), "it was redriven by") {
@@ -360,25 +360,25 @@ func TestOperations(t *testing.T) {
 	if r := s.want(t, 0, []string{holder, waiter, timed}, "txn", "list"); strings.Index(r.out, waiter) > strings.Index(r.out, holder) {
 		t.Errorf("the newest is not first: %s", r.out)
 	}
-	if r := s.want(t, 0, []string{timed, "there are more"}, "txn", "list", "--limit", "1"); strings.Contains(r.out, holder) || strings.Contains(r.out, waiter) {
+	if r := s.want(t, 0, []string{timed, "more results are available"}, "txn", "list", "--limit", "1"); strings.Contains(r.out, holder) || strings.Contains(r.out, waiter) {
 		t.Errorf("more than one: %s", r.out)
 	}
 	if r := s.want(t, 0, []string{holder, waiter}, "instance", "locks", "player", "p1"); strings.Index(r.out, holder) > strings.Index(r.out, waiter) {
 		t.Errorf("the holder is not first: %s", r.out)
 	}
-	s.want(t, 0, []string{"nobody holds"}, "instance", "locks", "player", "nobody")
-	s.want(t, 0, []string{"held: exclusive by " + holder, "waits: 1. " + waiter, "database main: the same", `"username":"anna"`}, "instance", "show", "player", "p1")
+	s.want(t, 0, []string{"no locks or waiters"}, "instance", "locks", "player", "nobody")
+	s.want(t, 0, []string{"lock: exclusive, held by " + holder, "waiter 1: " + waiter, "database main: up to date", `"username":"anna"`}, "instance", "show", "player", "p1")
 	shown := decodeJSON[struct {
 		Version        uint64 `json:",string"`
 		Holders, Queue []struct {
-			TxnID   string `json:"txn_id"`
-			Pending map[string]any
+			TxnID  string `json:"txn_id"`
+			Intent map[string]any
 		}
 		Databases []struct {
 			Version uint64 `json:",string"`
 		}
 	}](t, s.want(t, 0, nil, "instance", "show", "player", "p1", "--json").out)
-	if shown.Version == 0 || len(shown.Holders) != 1 || shown.Holders[0].Pending["version"] != float64(shown.Version+1) || len(shown.Queue) != 1 ||
+	if shown.Version == 0 || len(shown.Holders) != 1 || shown.Holders[0].Intent["version"] != float64(shown.Version+1) || len(shown.Queue) != 1 ||
 		shown.Databases[0].Version != shown.Version {
 		t.Errorf("the instance is %+v", shown)
 	}
@@ -430,7 +430,7 @@ func TestWatchLive(t *testing.T) {
 	})
 	cancel()
 	if err := <-done; err != nil {
-		t.Errorf("an interrupt ends it with %v", err)
+		t.Errorf("press Ctrl-C to stop with %v", err)
 	}
 }
 
@@ -443,7 +443,7 @@ func TestDoctorWithoutServers(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := servers{file: file, postgres: "secret"}
-	r := s.want(t, 1, []string{"failed", "127.0.0.1:1", "RKCY_KAFKA_BOOTSTRAP", "RKCY_POSTGRES_DSN", "there is none"}, "doctor", "--timeout", "3s", "--data-dir", dir)
+	r := s.want(t, 1, []string{"failed", "127.0.0.1:1", "RKCY_KAFKA_BOOTSTRAP", "RKCY_POSTGRES_DSN", "none in"}, "doctor", "--timeout", "3s", "--data-dir", dir)
 	if strings.Contains(r.out, "\uFFFD") {
 		t.Errorf("what pgx says has tabs: %s", r.out)
 	}

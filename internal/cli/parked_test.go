@@ -75,7 +75,7 @@ func TestParkedRow(t *testing.T) {
 	})
 	s.want(t, 1, []string{`character "bad"`, "decent", "game db resume"}, "status")
 	s.want(t, 1, []string{`character "bad"`, "decent", "game db resume"}, "doctor", "--data-dir", t.TempDir())
-	s.want(t, 3, []string{"refused still", `character "bad"`, "decent"}, "db", "resume")
+	s.want(t, 3, []string{"still rejected", `character "bad"`, "decent"}, "db", "resume")
 	exec(`ALTER TABLE character DROP CONSTRAINT decent`)
 	s.want(t, 0, []string{"main: "}, "db", "resume")
 	if err := there("bad"); err != nil {

@@ -22,16 +22,16 @@ import (
 )
 
 func newPlatform(app node.Application) *cobra.Command {
-	cmd := group("platform", "Publish and look at the platform's configuration")
+	cmd := group("platform", "Publish and inspect the platform's configuration")
 	cmd.AddCommand(newKey(app), newACLs(app))
-	if len(app.Concerns) > 0 { // else nobody here knows what tables there are
+	if len(app.Concerns) > 0 { // without Concerns, the tables to empty are unknown
 		cmd.AddCommand(newPlatformReplace(app))
 	}
 	return cmd
 }
 
-// brokersOf returns the configuration that flags tell, and the way to its
-// brokers.
+// brokersOf loads the platform file according to the flags, and returns it with the Kafka client
+// configuration.
 func brokersOf(cmd *cobra.Command, app node.Application, file *fileFlags, logs *logFlags) (platformfile.Config, kafka.Config, error) {
 	logger, err := logs.logger(cmd.ErrOrStderr())
 	if err != nil {
@@ -47,7 +47,7 @@ func brokersOf(cmd *cobra.Command, app node.Application, file *fileFlags, logs *
 	return cfg, node.Stream(cfg, app.Name, logger), nil
 }
 
-// versionLines is a published version for a person.
+// versionLines formats a published version for display.
 func versionLines(version *rkcyv1.PlatformVersion) []string {
 	p := version.GetConfig()
 	lines := []string{
@@ -56,10 +56,10 @@ func versionLines(version *rkcyv1.PlatformVersion) []string {
 		fmt.Sprintf("replicas %d, of which %d in sync; %d edge slots", p.GetReplicationFactor(), p.GetMinInsyncReplicas(), p.GetEdgeSlots()),
 	}
 	if p.GetDevelopment() {
-		lines = append(lines, "for development: \"platform replace\" may throw it away")
+		lines = append(lines, "development platform: \"platform replace\" may delete it")
 	}
 	for _, c := range p.GetConcerns() {
-		lines = append(lines, fmt.Sprintf("Concern %-20s %4d partitions, generation %04d; kept: process %v, storage %v, dead letters %v", c.GetName(), c.GetPartitions(), c.GetGeneration(),
+		lines = append(lines, fmt.Sprintf("Concern %-20s %4d partitions, generation %04d; retention: process %v, storage %v, dead letters %v", c.GetName(), c.GetPartitions(), c.GetGeneration(),
 			quantity.RetentionText(c.GetProcessRetentionMs()), quantity.RetentionText(c.GetStorageRetentionMs()), quantity.RetentionText(c.GetDeadLetterRetentionMs())))
 	}
 	for _, l := range p.GetCallers() {
@@ -79,7 +79,7 @@ func versionLines(version *rkcyv1.PlatformVersion) []string {
 	return lines
 }
 
-// author names who publishes: user and host.
+// author returns user@host, for the audit log.
 func author() string {
 	name := "unknown"
 	if u, err := user.Current(); err == nil {
@@ -92,14 +92,15 @@ func author() string {
 	return name + "@" + host
 }
 
-// publish brings a platform about without asking, for a broker that is ours.
+// publish creates the topics and publishes cfg without confirmation, for "run --embedded" and "run
+// --update".
 func publish(ctx context.Context, log kafka.Config, cfg platformfile.Config) error {
 	for {
 		update, err := rollout.PrepareUpdate(ctx, log, cfg)
 		if err == nil {
 			_, err = update.Apply(ctx, author())
 		}
-		// Somebody else published at the same time: look again.
+		// Another process published concurrently; plan again.
 		if txn.CodeOf(err) == errcode.Aborted && !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			continue
 		}

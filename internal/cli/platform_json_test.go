@@ -92,7 +92,7 @@ func TestChangesAsJSON(t *testing.T) {
 	}); i < 0 {
 		t.Errorf("no topic is changed: %+v", c.Actions)
 	}
-	s.want(t, 0, []string{"kept: process 7d, storage forever, error 60d", "storage targets: main"}, "platform", "show")
+	s.want(t, 0, []string{"retention: process 7d, storage forever, dead letters 60d", "storage targets: main"}, "platform", "show")
 	if c := s.change(t, 0, "rollback", "1", "--ack-timeout", "1m"); c.Result != "published" || c.Version != 3 || len(c.Acknowledged) != 1 {
 		t.Errorf("a rollback: %+v", c)
 	}
@@ -152,6 +152,6 @@ func TestNotAcknowledged(t *testing.T) {
 		t.Errorf("an update that somebody does not hear: %+v", c)
 	}
 	join("numb", 8) // who is fenced already is not told again
-	s.want(t, 4, []string{"done: version 3", "not acknowledged: numb", "fenced: what numb", "1 member did not acknowledge it in time"}, "platform", "rollback", "1", "--ack-timeout", "100ms")
+	s.want(t, 4, []string{"done: version 3", "not acknowledged: numb", "fenced: transactions from numb", "1 member did not acknowledge it in time"}, "platform", "rollback", "1", "--ack-timeout", "100ms")
 	s.want(t, 0, []string{"fence", "deaf", "version 2 was not acknowledged"}, "audit")
 }

@@ -28,18 +28,18 @@ func newPlatformReplace(app node.Application) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "replace",
-		Short: "Throw a development platform away, with all its data, and publish the file anew",
-		Long: `Throw a development platform away, with all its data, and publish the file anew.
+		Short: "Delete a development platform with all its data, and recreate it from the file",
+		Long: `Delete a development platform with all its data, and recreate it from the file.
 
-It is refused unless the published version says development: true, and while any
-process of the platform runs. The rows of every storage target are deleted, then topics
-and consumer groups; then the file is published as version 1. Type the platform's name
-to confirm, or use --yes, which --json needs.`,
+The published version must have development: true, and no process of the platform may be
+running. The command deletes the rows of every storage target, then the topics and consumer
+groups, and then publishes the file as version 1. Type the platform's name to confirm, or
+pass --yes. --json requires --yes.`,
 		Example: fmt.Sprintf("  %[1]s platform replace -f platform.yaml\n  %[1]s platform replace --yes --reason \"new data model\"", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if asJSON && !yes {
-				return usagef("with --json nobody is asked; confirm with --yes")
+				return usagef("--json cannot prompt for confirmation; confirm with --yes")
 			}
 			cfg, brokers, err := brokersOf(cmd, app, &file, &logs)
 			if err := checkConcerns(app, cfg, err); err != nil {
@@ -87,29 +87,32 @@ to confirm, or use --yes, which --json needs.`,
 			if asJSON {
 				return terminal.WriteJSON(cmd.OutOrStdout(), replaceResultOf(cfg, removal, version))
 			}
-			_, err = terminal.Fprintf(out, "done: version %d of %s in %s is published, and nothing else is there\n", version.GetVersion(), cfg.GetName(), cfg.GetEnvironment())
+			_, err = terminal.Fprintf(out, "done: version %d of %s in %s is published, and the old data is deleted\n", version.GetVersion(), cfg.GetName(), cfg.GetEnvironment())
 			return err
 		},
 	}
 	file.add(cmd, app)
 	logs.add(cmd, "error")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
-	cmd.Flags().StringVar(&reason, "reason", "", "why, for the audit log")
-	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "how long it may take")
+	cmd.Flags().BoolVar(&yes, "yes", false, "skip the confirmation prompt")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to record in the audit log")
+	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "time limit for the command")
 	return cmd
 }
 
-// replaceResult is what was thrown away, as JSON.
+// replaceResult is the output of "platform replace --json".
 type replaceResult struct {
 	Platform    string `json:"platform"`
 	Environment string `json:"environment"`
-	// Version that is published now, Replaced the one before.
-	Version  uint64 `json:"version"`
+	// Version is the newly published version.
+	Version uint64 `json:"version"`
+	// Replaced is the last version of the deleted platform.
 	Replaced uint64 `json:"replaced"`
-	// Topics and Groups are those that were deleted, Targets those whose rows were.
-	Topics  []string `json:"topics"`
-	Groups  []string `json:"groups"`
+	// Topics are the deleted topics.
+	Topics []string `json:"topics"`
+	// Groups are the deleted consumer groups.
+	Groups []string `json:"groups"`
+	// Targets are the storage targets whose rows were deleted.
 	Targets []string `json:"targets"`
 }
 
@@ -137,12 +140,12 @@ func empty(ctx context.Context, app node.Application, t *platformv1.Target) erro
 	return nil
 }
 
-// confirm asks for the name of what is thrown away.
+// confirm prompts the user to type name, and returns an error for any other input.
 func confirm(cmd *cobra.Command, name string) error {
 	if f, ok := cmd.InOrStdin().(*os.File); ok && !term.IsTerminal(int(f.Fd())) { //nolint:gosec // a file descriptor
-		return usagef("nobody can be asked here; confirm with --yes")
+		return usagef("standard input is not a terminal; confirm with --yes")
 	}
-	if _, err := terminal.Fprintf(cmd.OutOrStdout(), "Type %s to throw it away: ", name); err != nil {
+	if _, err := terminal.Fprintf(cmd.OutOrStdout(), "Type %s to delete it: ", name); err != nil {
 		return err
 	}
 	line, err := bufio.NewReader(cmd.InOrStdin()).ReadString('\n')

@@ -21,17 +21,17 @@ func TestReplace(t *testing.T) {
 	s.want(t, 3, []string{"has no configuration"}, "platform", "replace", "--yes")
 	s.want(t, 0, nil, "platform", "update")
 	s.want(t, 0, nil, "db", "migrate")
-	s.want(t, 3, []string{"is not marked as one for development"}, "platform", "replace", "--yes")
+	s.want(t, 3, []string{"does not have development: true"}, "platform", "replace", "--yes")
 	s = s.rewrite(t, "kafka:", "development: true\nkafka:")
 	// The file says so, but what runs does not.
-	s.want(t, 3, []string{"is not marked as one for development"}, "platform", "replace", "--yes")
+	s.want(t, 3, []string{"does not have development: true"}, "platform", "replace", "--yes")
 	s.want(t, 0, []string{"development: true instead of false"}, "platform", "update")
 	n, stop := s.node(t, node.AllRoles())
 	client := player(t, n)
 	if _, err := client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
-	s.want(t, 3, []string{"run still: game@", "stop them first"}, "platform", "replace", "--yes")
+	s.want(t, 3, []string{"still running: game@", "stop them first"}, "platform", "replace", "--yes")
 	stop()
 
 	ask := func(answer string) result {

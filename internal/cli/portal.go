@@ -12,17 +12,18 @@ import (
 // rolePortal is the role of the web portal.
 const rolePortal = "portal"
 
-// portalOff is a value of --portal.
+// portalOff is the value of --portal that disables the portal.
 const portalOff = "off"
 
-// portalFlags say where the portal serves, and what it shows.
+// portalFlags configure the portal.
 type portalFlags struct {
 	http, grpc string
 	traceURL   string
 	hosts      []string
 }
 
-// add adds the flags; optional ones can switch the portal off.
+// add registers the flags. If optional is set, the address flags are named after prefix and can
+// disable the portal; otherwise they are --http and --grpc.
 func (f *portalFlags) add(cmd *cobra.Command, prefix string, optional bool) {
 	flags := cmd.Flags()
 	off, grpc := "", "grpc"
@@ -60,7 +61,7 @@ func (f *portalFlags) listeners() []listener {
 	return []listener{{"the portal", f.http}, {"the portal's gRPC", f.grpc}}
 }
 
-// args are those of a child.
+// args returns the flags for a portal child process.
 func (f *portalFlags) args() []string {
 	var args []string
 	for _, a := range [][2]string{{"--http", f.http}, {"--grpc", f.grpc}, {"--trace-url", f.traceURL}} {
@@ -74,13 +75,13 @@ func (f *portalFlags) args() []string {
 	return args
 }
 
-// portalAddr is where the portal serves whose ready line has the given words.
+// portalAddr returns the portal's host:port, given the fields of its ready line.
 func portalAddr(words map[string]string) string {
 	_, addr, _ := strings.Cut(words["portal"], "://")
 	return addr
 }
 
-// portalURL is what a browser is given.
+// portalURL returns the URL of the portal, or "" if there is no portal.
 func (a Addresses) portalURL() string {
 	if a.Portal == "" {
 		return ""
@@ -95,17 +96,17 @@ func newPortal(app node.Application) *cobra.Command {
 	var f roleFlags
 	cmd := &cobra.Command{
 		Use:   rolePortal,
-		Short: "Run the web portal: look at what happens, and act",
-		Long: `Run the web portal: transactions, instances, Concerns, storage targets, errors, the
-platform file and its history, and records as they are written. It needs the
-brokers; with the databases it also shows what they have.
+		Short: "Run the web portal for operators",
+		Long: `Run the web portal, which shows transactions, instances, Concerns, storage targets, dead
+letters, the platform's configuration and history, and live records. It needs the brokers.
+With access to the databases, it also shows their rows.
 
-All that it shows is an API, too: /openapi.json describes it. It asks who somebody is
-where the edge does (--auth-keys, --jwt-jwks, or the platform file), and what their
-role may not do cannot be done. Otherwise whoever can reach it may act, so it serves
-on loopback only, unless it is told otherwise.
+Everything it shows is also available through the API described at /openapi.json. The portal
+uses the same authentication and roles as the edge (--auth-keys, --jwt-jwks, or the platform
+file). Without authentication, every caller has full access, so by default it listens only
+on loopback.
 
-When it serves, it prints one line that begins with "ready".`,
+When it is ready, it prints a line that begins with "ready".`,
 		Example: fmt.Sprintf("  %[1]s portal\n  %[1]s portal --http 127.0.0.1:8080 --trace-url 'http://127.0.0.1:16686/trace/{trace_id}'", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

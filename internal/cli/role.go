@@ -16,14 +16,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// Roles of a platform, as commands and in the output of "run --runner process".
+// Role names, used as commands and in the output of "run --runner process".
 const (
 	roleProcess = "process"
 	roleStorage = "storage"
 	roleEdge    = "edge"
 )
 
-// roleFlags are those of a command that runs one role.
+// roleFlags are the flags of a command that runs one role.
 type roleFlags struct {
 	run      runFlags
 	concerns []string
@@ -31,12 +31,12 @@ type roleFlags struct {
 	child    childFlags
 }
 
-// childFlags are set by a parent that runs the role as its child.
+// childFlags are hidden flags that "run --runner process" passes to its children.
 type childFlags struct {
-	// lease makes the process end when its standard input does.
+	// lease makes the process exit when its standard input is closed.
 	lease bool
-	// ownServers says that the servers are those that the parent brought along:
-	// one target, whose address is in the environment.
+	// ownServers selects the parent's embedded servers, whose addresses are in the environment,
+	// instead of those in the platform file.
 	ownServers bool
 }
 
@@ -48,14 +48,14 @@ func (f *roleFlags) add(cmd *cobra.Command, app node.Application) {
 	f.run.cluster.add(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&f.run.readyFile, "ready-file", "", "when the process is ready, write its addresses to this file as JSON")
-	flags.BoolVar(&f.child.lease, "until-stdin-ends", false, "end when standard input does, so that no child outlives its parent")
-	flags.BoolVar(&f.child.ownServers, "parent-servers", false, "use the servers of a parent that runs them itself")
+	flags.BoolVar(&f.child.lease, "until-stdin-ends", false, "exit when standard input is closed, so that a child does not outlive its parent")
+	flags.BoolVar(&f.child.ownServers, "parent-servers", false, "use the parent's embedded servers")
 	_ = flags.MarkHidden("until-stdin-ends")
 	_ = flags.MarkHidden("parent-servers")
 }
 
 func (f *roleFlags) addSession(cmd *cobra.Command) {
-	cmd.Flags().DurationVar(&f.run.session, "session-timeout", defaults.SessionTimeout, "after how long without a sign of life others take over the partitions of a process")
+	cmd.Flags().DurationVar(&f.run.session, "session-timeout", defaults.SessionTimeout, "time without a heartbeat after which other processes take over this one's partitions")
 }
 
 func (f *roleFlags) addConcerns(cmd *cobra.Command, app node.Application) {
@@ -93,21 +93,20 @@ func completeTargets(cmd *cobra.Command, app node.Application, file *fileFlags) 
 
 const roleHelp = `
 
-It uses the servers that the platform file, flags or variables name, whose topics
-and tables "platform update" and "db migrate" have made; where none is named, in the
-folder of "run --embedded", those of that run. Started several times, on
-as many machines as you like, the processes share the partitions; when one ends,
-the others take over what it had.
+It uses the servers from the platform file, flags or environment variables, or else those of
+a "run --embedded" in the same directory. Run "platform update" and "db migrate" first.
+You can start any number of these processes, on any machines. They share the partitions,
+and take over from one that stops.
 
-When it serves, it prints one line that begins with "ready". An interrupt finishes
-what was taken in; a second one ends at once.`
+When it is ready, it prints a line that begins with "ready". The first interrupt finishes
+the work in progress; the second exits immediately.`
 
 func newProcess(app node.Application) *cobra.Command {
 	var f roleFlags
 	cmd := &cobra.Command{
 		Use:     roleProcess,
-		Short:   "Run a processor: run the transactions of its share of the partitions",
-		Long:    "Run a processor: run the transactions of its share of the partitions." + roleHelp,
+		Short:   "Run a processor, which executes transactions on its share of the partitions",
+		Long:    "Run a processor, which executes transactions on its share of the partitions." + roleHelp,
 		Example: fmt.Sprintf("  %[1]s process\n  %[1]s process --concern %[2]s", app.Name, firstConcern(app)),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -124,8 +123,8 @@ func newStorage(app node.Application) *cobra.Command {
 	var f roleFlags
 	cmd := &cobra.Command{
 		Use:     roleStorage,
-		Short:   "Run storage workers: bring committed changes into the databases",
-		Long:    "Run storage workers: bring committed changes into the databases." + roleHelp,
+		Short:   "Run storage workers, which write committed changes to the databases",
+		Long:    "Run storage workers, which write committed changes to the databases." + roleHelp,
 		Example: fmt.Sprintf("  %[1]s storage\n  %[1]s storage --target main --concern %[2]s", app.Name, firstConcern(app)),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -140,22 +139,22 @@ func newStorage(app node.Application) *cobra.Command {
 	return cmd
 }
 
-// addEdgeServe gives the command for requests one more word, which runs an edge.
-// Where an rpc has that word already, the edge is run by "serve-edge".
+// addEdgeServe adds the subcommand that runs an edge. It is called "serve", or "serve-edge" if the
+// application has an RPC of that name.
 func addEdgeServe(edge *cobra.Command, app node.Application) {
 	var f roleFlags
 	name := edgeServeName(edge)
 	cmd := &cobra.Command{
 		Use: name, Annotations: map[string]string{edgeRole: "true"},
-		Short: "Run an edge: serve requests over HTTP and gRPC",
-		Long: `Run an edge: serve requests over HTTP and gRPC.
+		Short: "Run an edge, which serves requests over HTTP and gRPC",
+		Long: `Run an edge, which serves requests over HTTP and gRPC.
 
-It needs the brokers and no database; processors have to run beside it. Started
-several times, at addresses of their own, edges find each other, and the
-processors, by what the platform topic says of them; "nodes" shows who is there.
+It needs the brokers and running processors, but no database. You can start several edges at
+different addresses. They find each other and the processors through the platform topic;
+"edge nodes" lists them.
 
-When it serves, it prints one line that begins with "ready". An interrupt finishes
-the requests that it has; a second one ends at once.`,
+When it is ready, it prints a line that begins with "ready". The first interrupt finishes
+the requests in progress; the second exits immediately.`,
 		Example: fmt.Sprintf("  %[1]s edge %[2]s --http 127.0.0.1:12370 --grpc 127.0.0.1:12371", app.Name, name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -168,12 +167,12 @@ the requests that it has; a second one ends at once.`,
 	f.add(cmd, app)
 	_ = cmd.Flags().MarkHidden("postgres")
 	f.run.addAddresses(cmd)
-	// The flags of requests are not its own.
+	// The flags inherited from "edge" apply only to requests.
 	hideInherited(cmd)
 	edge.AddCommand(cmd)
 }
 
-// edgeServeName is the word that runs an edge.
+// edgeServeName returns the name of the subcommand that runs an edge.
 func edgeServeName(edge *cobra.Command) string {
 	for _, c := range edge.Commands() {
 		if c.Name() == "serve" && c.Annotations[edgeRole] == "" {
@@ -183,26 +182,25 @@ func edgeServeName(edge *cobra.Command) string {
 	return "serve"
 }
 
-// edgeRole marks the command that runs an edge.
+// edgeRole is the annotation that marks the command that runs an edge.
 const edgeRole = "edge-role"
 
-// hideInherited leaves the flags of requests out of the help of a command that
-// has no use for them.
+// hideInherited omits inherited flags from a command's help.
 func hideInherited(cmd *cobra.Command) {
 	cmd.SetUsageTemplate(strings.ReplaceAll(cmd.UsageTemplate(), "{{if .HasAvailableInheritedFlags}}", "{{if false}}"))
 }
 
-// refuseInherited reports flags of requests, which would be without effect.
+// refuseInherited returns a usage error if a flag that applies only to requests is set.
 func refuseInherited(cmd *cobra.Command) error {
 	for _, name := range []string{"edge", "json", "timeout", "idempotency-key", "tls-ca", "tls-server-name", "token-file", "api-key-file"} {
 		if flag := cmd.InheritedFlags().Lookup(name); flag != nil && flag.Changed {
-			return usagef("--%s is for requests, not for %s; see %s --help", name, cmd.CommandPath(), cmd.CommandPath())
+			return usagef("--%s applies only to requests, not to %s; see %s --help", name, cmd.CommandPath(), cmd.CommandPath())
 		}
 	}
 	return nil
 }
 
-// firstConcern is the name in examples.
+// firstConcern returns a Concern name to use in examples.
 func firstConcern(app node.Application) string {
 	if len(app.Concerns) == 0 {
 		return "CONCERN"
@@ -210,8 +208,8 @@ func firstConcern(app node.Application) string {
 	return app.Concerns[0].Definition.Name
 }
 
-// newEdge returns the command that sends requests, without a word where the
-// application has no service to call.
+// newEdge returns the "edge" command, with a subcommand for each RPC of the application's service,
+// if it has one.
 func newEdge(app node.Application) *cobra.Command {
 	if app.Service == nil {
 		return &cobra.Command{Use: roleEdge, Short: "Run an edge", Args: cobra.ArbitraryArgs, RunE: edgecmd.Group}
@@ -284,24 +282,23 @@ func firstOf(values ...string) string {
 	return ""
 }
 
-// roleAdmin is the role that does the chores of the platform.
+// roleAdmin is the role that runs the platform's maintenance.
 const roleAdmin = registry.RoleAdmin
 
 func newAdmin(app node.Application) *cobra.Command {
 	var f roleFlags
 	cmd := &cobra.Command{
 		Use:   roleAdmin,
-		Short: "Run an admin: do the chores of the platform",
-		Long: `Run an admin: do the chores of the platform. Records that nobody needs any more are
-deleted, topics of former generations are removed, settings of topics that somebody
-has changed are put right, and processes that do not go by a published version are
-fenced.
+		Short: "Run an admin process, which does the platform's maintenance",
+		Long: `Run an admin process, which does the platform's maintenance. It deletes records that are
+no longer needed and the topics of old generations, restores topic settings that were changed
+manually, and fences processes that do not acknowledge the published version.
 
-One process does that at a time. Started several times, the others wait until it
-ends. Without any, a process with processors or storage workers does it beside its
-work. It needs the brokers and no database.
+Only one process is the maintenance leader at a time; further admin processes are standbys.
+If none is running, a processor or storage process does the maintenance. The admin process
+needs the brokers, but no database.
 
-When it serves, it prints one line that begins with "ready".`,
+When it is ready, it prints a line that begins with "ready".`,
 		Example: fmt.Sprintf("  %[1]s admin\n  %[1]s admin -f platform.yaml", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

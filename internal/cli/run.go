@@ -46,7 +46,7 @@ type runFlags struct {
 	portal    portalFlags
 }
 
-// addAddresses adds the flags that say where an edge serves.
+// addAddresses adds the flags of the edge role: its addresses, result store and security.
 func (f *runFlags) addAddresses(cmd *cobra.Command) {
 	f.store.add(cmd)
 	flags := cmd.Flags()
@@ -55,14 +55,13 @@ func (f *runFlags) addAddresses(cmd *cobra.Command) {
 	f.security.add(cmd)
 }
 
-// override applies the flags that say where an edge serves.
+// override applies the edge's address and security flags to cfg.
 func (f *runFlags) override(cfg *platformfile.Config) {
 	cfg.SetEdge(f.http, f.grpc)
 	f.security.override(cfg)
 }
 
-// dropReadyFile removes a ready file of the past: it would tell the wrong
-// addresses.
+// dropReadyFile removes the ready file of an earlier run, whose addresses would be stale.
 func (f *runFlags) dropReadyFile() error {
 	if f.readyFile == "" {
 		return nil
@@ -73,8 +72,7 @@ func (f *runFlags) dropReadyFile() error {
 	return nil
 }
 
-// useOwnServers makes a configuration use a broker and a database that the
-// program has started itself.
+// useOwnServers replaces the servers in cfg with an embedded broker and database.
 func useOwnServers(cfg *platformfile.Config, bootstrap, dsn string) {
 	cfg.Kafka = &platformv1.Kafka{Bootstrap: &bootstrap}
 	cfg.Storage = &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory())}
@@ -87,8 +85,8 @@ func newRun(app node.Application) *cobra.Command {
 		Short: "Run processors, storage workers and an edge",
 		Long: `Run processors, storage workers, an edge and the web portal in one process.
 
-With --embedded, it starts its own Kafka-compatible broker and PostgreSQL. You need not
-install anything. Their data is in --data-dir. Other commands in the same folder find
+With --embedded, it starts its own Kafka-compatible broker and PostgreSQL. Nothing has to
+be installed. Their data is in --data-dir. Other commands in the same directory find
 the running servers automatically.
 
 Without --embedded, it uses your servers. Run "platform update" and "db migrate" first,
@@ -98,7 +96,7 @@ With --runner process, each role runs in its own child process, which is restart
 fails. You can also start the roles yourself: "process", "storage", "edge serve".
 
 When everything is running, it prints a line that begins with "ready" and has all
-addresses. The first interrupt finishes accepted requests, the second one stops at once.`,
+addresses. The first interrupt finishes accepted requests; the second exits immediately.`,
 		Example: fmt.Sprintf("  %[1]s run --embedded\n  %[1]s run -f platform.yaml --http 127.0.0.1:0 --grpc 127.0.0.1:0 --ready-file ready.json", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -107,10 +105,10 @@ addresses. The first interrupt finishes accepted requests, the second one stops 
 	}
 	f.file.add(cmd, app)
 	f.logs.add(cmd, "warn")
-	f.telemetry.add(cmd, "with --embedded a free port on loopback, else "+metricsOff)
+	f.telemetry.add(cmd, "a free port on loopback with --embedded, otherwise "+metricsOff)
 	flags := cmd.Flags()
-	flags.BoolVar(&f.embedded, "embedded", false, "start a broker and PostgreSQL, too")
-	flags.StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded: folder for the data of broker and database")
+	flags.BoolVar(&f.embedded, "embedded", false, "also start an embedded broker and PostgreSQL")
+	flags.StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded: directory for the broker's and the database's data")
 	flags.StringVar(&f.kafkaAddr, "kafka-listen", "127.0.0.1:0", "with --embedded: address of the broker; port 0 picks a free one")
 	flags.BoolVar(&f.update, "update", false, "run \"platform update\" and \"db migrate\" first (always with --embedded)")
 	f.addAddresses(cmd)
@@ -121,23 +119,25 @@ addresses. The first interrupt finishes accepted requests, the second one stops 
 	_ = cmd.RegisterFlagCompletionFunc("runner", cobra.FixedCompletions([]string{runnerRoutine, runnerProcess}, cobra.ShellCompDirectiveNoFileComp))
 	flags.StringVar(&f.readyFile, "ready-file", "", "when everything is running, write all addresses to this file as JSON")
 	flags.StringVar(&f.seedFile, "seed-file", "", "send the requests in this file at the start, one JSON object per line:\n{\"rpc\":\"CreatePlayer\",\"request\":{…}}. Existing instances are not changed")
-	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout, "after how long without a sign of life others take over the partitions of a process")
+	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout, "time without a heartbeat after which other processes take over this one's partitions")
 	return cmd
 }
 
-// Addresses is the content of a ready file. Empty: not known or not ours.
+// Addresses is the content of a ready file. An address is empty if the process does not use it or
+// does not know it yet.
 type Addresses struct {
 	HTTP     string `json:"http"`
 	GRPC     string `json:"grpc"`
 	Kafka    string `json:"kafka"`
 	Postgres string `json:"postgres"`
-	// Portal is where the pages for operators are, PortalGRPC their API by gRPC.
-	Portal     string `json:"portal,omitempty"`
+	// Portal is the HTTP address of the portal.
+	Portal string `json:"portal,omitempty"`
+	// PortalGRPC is the gRPC address of the portal's API.
 	PortalGRPC string `json:"portal_grpc,omitempty"`
-	// Metrics is where Prometheus asks.
+	// Metrics is the address that Prometheus scrapes.
 	Metrics string `json:"metrics,omitempty"`
 	PID     int    `json:"pid"`
-	// encrypted: edge and portal speak TLS only.
+	// encrypted is set if the edge and the portal require TLS.
 	encrypted bool
 }
 
@@ -147,7 +147,7 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 		return err
 	}
 	if f.runner != runnerRoutine && f.runner != runnerProcess {
-		return usagef("--runner: %q is not allowed; allowed are %s, %s", f.runner, runnerRoutine, runnerProcess)
+		return usagef("--runner: %q is not valid; use %s or %s", f.runner, runnerRoutine, runnerProcess)
 	}
 	if f.embedded && f.telemetry.metrics == "" {
 		f.telemetry.metrics = "127.0.0.1:0"
@@ -226,8 +226,8 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	return serve(ctx, s)
 }
 
-// interrupted returns what to say of a failure to start: nothing, if the start
-// was broken off.
+// interrupted returns err, or an error with exitInterrupted if the startup failed because ctx was
+// cancelled.
 func interrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return &edgecmd.ExitError{Code: exitInterrupted, Err: errors.New("interrupted before it was ready")}
@@ -235,10 +235,10 @@ func interrupted(ctx context.Context, err error) error {
 	return err
 }
 
-// exitInterrupted is what shells use for a program that SIGINT ended.
+// exitInterrupted is the conventional exit code after SIGINT.
 const exitInterrupted = 130
 
-// prepare makes topics and tables.
+// prepare publishes the platform and migrates the databases.
 func prepare(ctx context.Context, app node.Application, cfg platformfile.Config, logger *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -253,7 +253,7 @@ func prepare(ctx context.Context, app node.Application, cfg platformfile.Config,
 	return nil
 }
 
-// served is what a process serves.
+// served holds everything that a process needs to run its roles.
 type served struct {
 	app   node.Application
 	cfg   platformfile.Config
@@ -261,9 +261,9 @@ type served struct {
 	seeds []seed
 	node  node.Config
 	out   io.Writer
-	// note is where an embedded run writes its addresses for commands in its folder.
+	// note is the path of an embedded run's serversFile, or "" without --embedded.
 	note string
-	// role is the only one of the process, "" for all.
+	// role is the process's only role, or "" if it runs all of them.
 	role string
 }
 
@@ -279,7 +279,7 @@ func serve(ctx context.Context, s served) error {
 		return err
 	}
 	defer func() { _ = t.Close(ctx) }()
-	// The data of an embedded broker has no limit.
+	// An embedded broker shares the heap and its data is unbounded, so the cache size is no guide.
 	keep := int64(0)
 	if s.node.Roles.Processor && !s.flags.embedded {
 		keep = quantity.Size(s.node.Platform.GetProcessor().GetCacheBytes())
@@ -309,7 +309,7 @@ func serve(ctx context.Context, s served) error {
 	return <-done
 }
 
-// announce sends the seeds and says that everything serves.
+// announce sends the seed requests, then writes the ready files and prints the ready line.
 func (s *served) announce(ctx context.Context, at Addresses) error {
 	if err := sendSeeds(ctx, s.app, at.GRPC, s.seeds); err != nil {
 		return err
@@ -330,7 +330,7 @@ func (s *served) announce(ctx context.Context, at Addresses) error {
 	return err
 }
 
-// readyLine has no passwords.
+// readyLine formats the ready line, with the database password redacted.
 func readyLine(role string, at Addresses) string {
 	line := "ready"
 	for _, part := range [][2]string{
@@ -346,8 +346,8 @@ func readyLine(role string, at Addresses) string {
 	return line
 }
 
-// writeReady puts the file in place at once, so that nobody reads half of it.
-// It has the database's password, so nobody else may read it.
+// writeReady writes a ready file atomically, so that readers never see part of it. Only the owner
+// can read the file, because it contains the database password.
 func writeReady(file string, at Addresses) error {
 	raw, err := json.MarshalIndent(at, "", "  ")
 	if err != nil {

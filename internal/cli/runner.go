@@ -23,33 +23,35 @@ import (
 )
 
 const (
-	// drainWait is how long a child may take to end in order.
+	// drainWait is the time that a child gets for a graceful shutdown.
 	drainWait = 45 * time.Second
-	// restartShortest and restartLongest bound the pause before a child is started
-	// again; one that has run for restartCalm is given the shortest.
+	// The delay before restarting a child doubles from restartShortest to restartLongest. It is
+	// reset once the child has run for restartCalm.
 	restartShortest, restartLongest, restartCalm = 100 * time.Millisecond, 5 * time.Second, time.Minute
 )
 
-// child is a role that is a process of its own.
+// child is a role that runs in a supervised child process.
 type child struct {
 	role   string
 	args   []string
 	env    []string
 	output *output
 	logger *slog.Logger
-	// begun is closed when the first process serves, whose ready line is first.
+	// begun is closed when the role becomes ready for the first time.
 	begun chan struct{}
+	// first holds the fields of the first ready line. It is set before begun is closed.
 	first map[string]string
 	once  sync.Once
-	// stop ends the child in order, done is closed when it has ended. failed has
-	// why it could not begin.
-	stop   context.CancelFunc
-	done   chan struct{}
+	// stop starts a graceful shutdown.
+	stop context.CancelFunc
+	// done is closed when the supervisor has returned.
+	done chan struct{}
+	// failed is the reason why the child never became ready. It is set before done is closed.
 	failed error
 }
 
-// runChildren runs every role as a child of this process until ctx ends; then
-// they end in order: the edge first, so that what it accepted is finished.
+// runChildren runs each role in a child process until ctx is done. It then stops them one by one,
+// the edge first, so that accepted requests can finish.
 func runChildren(ctx context.Context, s served, errOut io.Writer) error {
 	program, err := os.Executable()
 	if err != nil {
@@ -67,7 +69,7 @@ func runChildren(ctx context.Context, s served, errOut io.Writer) error {
 			begun: make(chan struct{}), done: make(chan struct{}),
 		}
 	}
-	// The last to be started are the first to end.
+	// Children stop in reverse order.
 	stopAll := func() {
 		for i := len(children) - 1; i >= 0; i-- {
 			if children[i].stop != nil {
@@ -115,8 +117,8 @@ func runChildren(ctx context.Context, s served, errOut io.Writer) error {
 	}
 }
 
-// childArgs is the command line of a role's process. It has no secrets: others
-// can read it.
+// childArgs returns the command line of a role's process. It must not contain secrets, because
+// other users can read it.
 func childArgs(role string, s served) []string {
 	args := []string{role}
 	if role == roleEdge {
@@ -146,14 +148,14 @@ func childArgs(role string, s served) []string {
 	return append(args, "--session-timeout", s.flags.session.String())
 }
 
-// childEnv tells the children of servers that flags have named.
+// childEnv returns the children's environment, which carries the server addresses.
 func childEnv(s served) []string {
 	primary := s.cfg.Primary()
 	return append(os.Environ(), platformfile.EnvKafkaBootstrap+"="+s.cfg.GetKafka().GetBootstrap(), platformfile.EnvPostgresDSN+"="+primary.GetDsn())
 }
 
-// supervise runs the child's process, and runs it again whenever it ends, until
-// ctx ends. A child that refuses to begin is not tried again.
+// supervise runs the child's process and restarts it whenever it exits, until ctx is done. It gives
+// up if the process exits by itself before it has ever been ready.
 func (c *child) supervise(ctx context.Context, program string) {
 	pause := restartShortest
 	for {
@@ -161,28 +163,28 @@ func (c *child) supervise(ctx context.Context, program string) {
 		err := c.run(ctx, program)
 		if ctx.Err() != nil {
 			if err != nil {
-				c.logger.Warn("a child did not end in order", "error", err)
+				c.logger.Warn("child did not shut down cleanly", "error", err)
 				return
 			}
-			c.logger.Info("a child has ended")
+			c.logger.Info("child stopped")
 			return
 		}
 		exit, ok := errors.AsType[*exec.ExitError](err)
 		if !c.hasBegun() && (!ok || exit.ExitCode() >= 0) {
 			switch {
 			case ok:
-				c.failed = &edgecmd.ExitError{Code: max(exit.ExitCode(), edgecmd.ExitOther), Err: fmt.Errorf("the child %q ended before it served; see above", c.role)}
+				c.failed = &edgecmd.ExitError{Code: max(exit.ExitCode(), edgecmd.ExitOther), Err: fmt.Errorf("the child %q exited before it was ready; see above", c.role)}
 			case err != nil:
-				c.failed = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q ended before it served: %w", c.role, err)}
+				c.failed = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready: %w", c.role, err)}
 			default:
-				c.failed = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q ended before it served", c.role)}
+				c.failed = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready", c.role)}
 			}
 			return
 		}
 		if time.Since(began) > restartCalm {
 			pause = restartShortest
 		}
-		c.logger.Error("a child ended and is started again", "error", err, "pause", pause)
+		c.logger.Error("child exited; restarting it", "error", err, "pause", pause)
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
@@ -201,14 +203,14 @@ func (c *child) hasBegun() bool {
 	}
 }
 
-// run runs one process to its end. When ctx ends it is interrupted, and killed if
-// that does not help.
+// run runs one process until it exits. When ctx is done, the process is interrupted, and killed
+// after drainWait.
 func (c *child) run(ctx context.Context, program string) error {
-	// The kernel is to end the child when this process ends, and takes the end of
-	// the thread that started it for that.
+	// Pdeathsig fires when the thread that started the child exits, not the process, so keep that
+	// thread alive.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd := exec.Command(program, c.args...) //nolint:gosec,noctx // this program; it is to end in order
+	cmd := exec.Command(program, c.args...) //nolint:gosec,noctx // runs this program, and shuts it down gracefully
 	cmd.Args[0] = os.Args[0]
 	cmd.Env = c.env
 	cmd.SysProcAttr = endWithParent()
@@ -227,25 +229,24 @@ func (c *child) run(ctx context.Context, program string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	c.logger.Info("a child was started", "pid", cmd.Process.Pid)
+	c.logger.Info("child started", "pid", cmd.Process.Pid)
 	var copying, ending sync.WaitGroup
 	copying.Go(func() { c.output.copy(stdout, false, c.notice) })
 	copying.Go(func() { c.output.copy(stderr, true, nil) })
 	gone := make(chan struct{})
 	ending.Go(func() { c.end(ctx, cmd.Process, gone) })
-	copying.Wait() // the pipes end with the process, and Wait closes them
+	copying.Wait() // read to EOF first, because Wait closes the pipes
 	err = cmd.Wait()
 	_ = lease.Close()
 	close(gone)
 	ending.Wait()
 	if err == nil && ctx.Err() == nil {
-		err = errors.New("it ended by itself")
+		err = errors.New("unexpected exit with status 0")
 	}
 	return err
 }
 
-// end makes a process end in order once ctx has ended, and kills it if that takes
-// too long.
+// end interrupts p once ctx is done, and kills it if it has not exited after drainWait.
 func (c *child) end(ctx context.Context, p *os.Process, gone <-chan struct{}) {
 	select {
 	case <-gone:
@@ -256,13 +257,13 @@ func (c *child) end(ctx context.Context, p *os.Process, gone <-chan struct{}) {
 	select {
 	case <-gone:
 	case <-time.After(drainWait):
-		c.logger.Error("a child does not end and is killed", "pid", p.Pid)
+		c.logger.Error("child did not stop in time; killing it", "pid", p.Pid)
 		_ = p.Kill()
 	}
 }
 
-// notice looks for the line that says that the process serves. The addresses that
-// the first one has are those of all later ones.
+// notice watches the output for the ready line. It pins the addresses in the first one, so that a
+// restarted process listens on the same ports.
 func (c *child) notice(line string) {
 	words := strings.Fields(line)
 	if len(words) == 0 || words[0] != "ready" {
@@ -279,18 +280,18 @@ func (c *child) notice(line string) {
 				c.args[i+1] = c.first[strings.TrimSuffix(strings.TrimPrefix(a, "--"), "-listen")]
 			}
 		}
-		if c.role == rolePortal { // the last ones count
+		if c.role == rolePortal { // later flags override earlier ones
 			c.args = append(c.args, "--http", portalAddr(c.first), "--grpc", c.first["portal_grpc"])
 		}
 		close(c.begun)
 	})
 }
 
-// outputs puts the lines of all children into one stream each.
+// outputs merges the children's output into one standard output and one standard error.
 type outputs struct {
 	mu          sync.Mutex
 	out, errOut io.Writer
-	// plain lines have no role in front, which would break JSON.
+	// plain omits the role prefix, which would break JSON logs.
 	plain            bool
 	colorOut, colorE bool
 }
@@ -299,13 +300,13 @@ func newOutputs(out, errOut io.Writer, format string) *outputs {
 	return &outputs{out: out, errOut: errOut, plain: format == "json", colorOut: hasColor(out), colorE: hasColor(errOut)}
 }
 
-// hasColor says whether colours make sense.
+// hasColor reports whether w is a terminal on which color is allowed.
 func hasColor(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	return ok && os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(f.Fd())) //nolint:gosec // a file descriptor
 }
 
-// output is that of one child.
+// output is one child's share of outputs.
 type output struct {
 	all   *outputs
 	role  string
@@ -324,7 +325,7 @@ func (o *output) prefix(color bool) string {
 	return name
 }
 
-// copy passes lines on until the stream ends. notice, where set, sees each before.
+// copy forwards lines until from ends. If notice is not nil, it is called with each line first.
 func (o *output) copy(from io.Reader, toErr bool, notice func(string)) {
 	to, color := o.all.out, o.all.colorOut
 	if toErr {
@@ -343,7 +344,7 @@ func (o *output) copy(from io.Reader, toErr bool, notice func(string)) {
 			switch {
 			case !o.all.plain:
 				_, _ = io.WriteString(to, prefix+terminal.Lines(line)+"\n")
-			case toErr: // what is not JSON is the children's own
+			case toErr: // forward only the JSON logs, not the children's ready lines
 				_, _ = io.WriteString(to, line+"\n")
 			}
 			o.all.mu.Unlock()

@@ -2,9 +2,8 @@ package cli
 
 import "syscall"
 
-// endWithParent makes the kernel kill a child when this process ends, however that
-// happens. A group of its own keeps the terminal's interrupt from it: it is told
-// in its turn.
+// endWithParent makes the kernel kill the child if this process dies. The child gets a separate
+// process group, so that Ctrl-C reaches only the parent, which stops the children in order.
 func endWithParent() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

@@ -4,6 +4,6 @@ package cli
 
 import "syscall"
 
-// endWithParent gives a child a group of its own, so that it is told in its turn
-// to end. That this process has ended shows in its standard input.
+// endWithParent puts the child in a separate process group, so that Ctrl-C reaches only the parent,
+// which stops the children in order. If the parent dies, the child sees EOF on standard input.
 func endWithParent() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

@@ -170,7 +170,7 @@ func (g *game) create(name string) error {
 	return err
 }
 
-var startedChild = regexp.MustCompile(`a child was started" role=([a-z]+) pid=([0-9]+)`)
+var startedChild = regexp.MustCompile(`child started" role=([a-z]+) pid=([0-9]+)`)
 
 // children returns the processes of each role, the last one being the current.
 func (g *game) children() map[string][]int {
@@ -272,7 +272,7 @@ func TestRunnerProcess(t *testing.T) {
 	all := g.children()
 	g.stop()
 	var order []string
-	for _, m := range regexp.MustCompile(`a child has ended" role=([a-z]+)`).FindAllStringSubmatch(g.out.String(), -1) {
+	for _, m := range regexp.MustCompile(`child stopped" role=([a-z]+)`).FindAllStringSubmatch(g.out.String(), -1) {
 		order = append(order, m[1])
 	}
 	if !slices.Equal(order, []string{"edge", "process", "storage", "admin", "portal"}) {
@@ -318,7 +318,7 @@ func TestRunnerRefused(t *testing.T) {
 	if code := g.exit(); code != 3 {
 		t.Errorf("exit code %d, want 3", code)
 	}
-	if !strings.Contains(g.out.String(), "platform update") || !strings.Contains(g.out.String(), "ended before it served") {
+	if !strings.Contains(g.out.String(), "platform update") || !strings.Contains(g.out.String(), "exited before it was ready") {
 		t.Error("the output does not say what is wrong")
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
-// securityFlags say how an edge and a portal are protected. They override the
+// securityFlags configure TLS and authentication for the edge and the portal. They override the
 // platform file.
 type securityFlags struct {
 	cert, key, clientCA           string
@@ -29,18 +29,18 @@ type securityFlags struct {
 
 func (f *securityFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.cert, "tls-cert", "", "encrypt connections: file with the certificate to show, PEM (default: the file)")
-	flags.StringVar(&f.key, "tls-key", "", "file with its private key")
-	flags.StringVar(&f.clientCA, "tls-client-ca", "", "file with the authorities that clients have to have a certificate of")
-	flags.StringVar(&f.keys, "auth-keys", "", "let in only who is known; file with hashes of API keys, as \"platform key\" makes them, and names of\nclient certificates, with their roles (default: the file)")
-	flags.StringVar(&f.jwks, "jwt-jwks", "", "let in who has a token; file or https URL with the keys of its issuer (default: the file)")
+	flags.StringVar(&f.cert, "tls-cert", "", "enable TLS with the certificate in this PEM file (default: the platform file)")
+	flags.StringVar(&f.key, "tls-key", "", "PEM file with the private key of --tls-cert")
+	flags.StringVar(&f.clientCA, "tls-client-ca", "", "require client certificates signed by a CA in this PEM file")
+	flags.StringVar(&f.keys, "auth-keys", "", "authenticate callers with this file, which assigns roles to API key hashes (see \"platform key\")\nand client certificate names (default: the platform file)")
+	flags.StringVar(&f.jwks, "jwt-jwks", "", "accept JWTs signed with a key from this JWKS file or https URL (default: the platform file)")
 	flags.StringVar(&f.audience, "jwt-audience", "", "audience that a token must have")
 	flags.StringVar(&f.issuer, "jwt-issuer", "", "issuer that a token must have")
-	flags.StringVar(&f.claim, "jwt-role-claim", "", "claim of a token that has the role, with dots into objects (default: role)")
-	flags.StringToStringVar(&f.roles, "jwt-role", nil, "NAME=ROLE: role of a name that the claim may have, besides viewer, submitter, operator, admin; may be repeated")
+	flags.StringVar(&f.claim, "jwt-role-claim", "", "dotted path of the token claim that contains the role (default: role)")
+	flags.StringToStringVar(&f.roles, "jwt-role", nil, "map a value of the role claim to viewer, submitter, operator or admin, as VALUE=ROLE (repeatable)")
 }
 
-// override applies the flags.
+// override applies the flags to cfg, and records whether the result has TLS and authentication.
 func (f *securityFlags) override(cfg *platformfile.Config) {
 	tls, jwt := cfg.Edge.Tls, cfg.Edge.Auth.Jwt
 	for _, o := range []struct {
@@ -60,7 +60,7 @@ func (f *securityFlags) override(cfg *platformfile.Config) {
 	f.encrypted, f.authenticated = cfg.Encrypts(), cfg.Authenticates()
 }
 
-// args are those of a child.
+// args returns the flags for a child process.
 func (f *securityFlags) args() []string {
 	var args []string
 	for _, a := range [][2]string{
@@ -77,8 +77,7 @@ func (f *securityFlags) args() []string {
 	return args
 }
 
-// protects reports whether what serves at an address asks who somebody is, over
-// an encrypted connection.
+// protects reports whether a listener has both TLS and authentication.
 func (f *securityFlags) protects(l listener) bool {
 	switch l.from {
 	case fromHTTP, fromGRPC, fromPortal, fromPortalGRPC:
@@ -87,35 +86,35 @@ func (f *securityFlags) protects(l listener) bool {
 	return false
 }
 
-// lacks says what an address that others can reach is missing.
+// lacks describes the protection that an exposed listener is missing.
 func (f *securityFlags) lacks() string {
 	switch {
 	case f.encrypted && f.authenticated:
-		return "there is neither TLS nor authentication" // of what cannot have them
+		return "there is neither TLS nor authentication" // the listener supports neither
 	case f.encrypted:
-		return "nobody is asked who they are; see --auth-keys and --jwt-jwks"
+		return "callers are not authenticated; see --auth-keys and --jwt-jwks"
 	case f.authenticated:
 		return "connections are not encrypted; see --tls-cert and --tls-key"
 	}
 	return "there is neither TLS nor authentication; see --tls-cert and --auth-keys"
 }
 
-// newKey returns the command that makes an API key.
+// newKey returns the command that creates an API key.
 func newKey(app node.Application) *cobra.Command {
 	var role, file, out string
 	cmd := &cobra.Command{
 		Use:   "key NAME",
-		Short: "Make an API key for an edge",
-		Long: `Make an API key for an edge, and write it to a file that only you can read, or print
-it: it is kept nowhere else.
+		Short: "Create an API key for an edge",
+		Long: `Create an API key for an edge. The key is printed, or written to a file that only you
+can read. It is not stored anywhere else.
 
-What an edge needs is a line with the key's hash. It is added to the file that
---auth-keys names, or printed to standard error without one. Edges read the file
-again when it changes, so to take a key away, remove its line.`,
+The edge needs a line with the key's hash. The line is appended to the --auth-keys file, or
+printed to standard error without that flag. Edges reload the file when it changes, so you
+can revoke a key by removing its line.`,
 		Example: fmt.Sprintf("  %[1]s platform key ci --role submitter --auth-keys keys.txt --out ci.key\n  %[1]s edge serve --auth-keys keys.txt …\n  %[1]s edge … --api-key-file ci.key", app.Name),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return usagef("name who has the key: %s NAME --role ROLE", cmd.CommandPath())
+				return usagef("the name of the key's owner is required: %s NAME --role ROLE", cmd.CommandPath())
 			}
 			r, err := auth.ParseRole(role)
 			if err != nil {
@@ -134,10 +133,10 @@ again when it changes, so to take a key away, remove its line.`,
 				}
 				to, closing = f, f.Close
 			} else if f, ok := to.(*os.File); ok && readByOthers(f) {
-				return usagef("the standard output is a file that others can read; name it with --out instead")
+				return usagef("standard output is a file that other users can read; use --out instead")
 			}
 			if file == "" {
-				_, err = terminal.Fprintf(cmd.ErrOrStderr(), "add this line to the file of --auth-keys:\n%s\n", line)
+				_, err = terminal.Fprintf(cmd.ErrOrStderr(), "add this line to the --auth-keys file:\n%s\n", line)
 			} else {
 				err = appendLine(file, line)
 			}
@@ -146,25 +145,25 @@ again when it changes, so to take a key away, remove its line.`,
 			}
 			err = errors.Join(err, closing())
 			if err != nil && out != "" {
-				_ = os.Remove(out) // it has no key that counts
+				_ = os.Remove(out) // the key was not issued completely
 			}
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&role, "role", "", "what whoever has the key may do: viewer, submitter, operator, admin")
+	cmd.Flags().StringVar(&role, "role", "", "role of the key: viewer, submitter, operator or admin")
 	cmd.Flags().StringVarP(&out, "out", "o", "", "new file to write the key to (default: standard output)")
-	cmd.Flags().StringVar(&file, "auth-keys", "", "file to add the line to; it is made if it is not there")
+	cmd.Flags().StringVar(&file, "auth-keys", "", "file to which the key's hash is appended; created if necessary")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(auth.RoleNames(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
-// readByOthers reports whether something is a file that other users may read.
+// readByOthers reports whether f is a regular file that other users can access.
 func readByOthers(f *os.File) bool {
 	info, err := f.Stat()
 	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o077 != 0
 }
 
-// appendLine adds a line to a file, also to one whose last line has no end.
+// appendLine appends a line to a file, first ending the last line if necessary.
 func appendLine(path, line string) error {
 	before, err := os.ReadFile(path)
 	if err != nil && !os.IsNotExist(err) {
@@ -184,19 +183,18 @@ func appendLine(path, line string) error {
 	return err
 }
 
-// insecureFlag allows to serve other machines although whoever reaches the
-// address may do everything.
+// insecureFlag allows non-loopback addresses without TLS and authentication.
 const insecureFlag = "insecure"
 
 func (f *runFlags) addInsecure(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false, "listen where other machines can reach it, although there is no TLS or no authentication")
+	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false, "allow non-loopback addresses without TLS or authentication")
 }
 
-// listener is an address that a command is about to listen on, and what has
-// said so.
+// listener is an address that a command is about to listen on. from names its purpose in error
+// messages.
 type listener struct{ from, addr string }
 
-// What listens with TLS and authentication, if there are any.
+// The listeners that support TLS and authentication.
 const (
 	fromHTTP       = "HTTP"
 	fromGRPC       = "gRPC"
@@ -204,8 +202,8 @@ const (
 	fromPortalGRPC = "the portal's gRPC"
 )
 
-// checkExposed refuses addresses that other machines can reach, unless they are
-// protected.
+// checkExposed returns a usage error if other machines could reach an unprotected listener, unless
+// --insecure is set.
 func (f *runFlags) checkExposed(listeners ...listener) error {
 	if f.insecure {
 		return nil
@@ -223,8 +221,8 @@ func (f *runFlags) checkExposed(listeners ...listener) error {
 		"if necessary behind a proxy with TLS and authentication, or add --%s", strings.Join(exposed, " and "), f.security.lacks(), insecureFlag)
 }
 
-// onLoopback reports whether only this machine can reach an address. One that
-// is not an address is for others to refuse.
+// onLoopback reports whether only this machine can reach addr. It returns true for a malformed
+// address, which is reported elsewhere.
 func onLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil || host == "localhost" {

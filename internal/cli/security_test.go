@@ -41,7 +41,7 @@ func TestExposed(t *testing.T) {
 	}{
 		{2, []string{"HTTP 0.0.0.0:0", "neither TLS nor authentication", "--insecure"}, []string{"edge", "serve", "--http", "0.0.0.0:0"}},
 		{2, []string{"gRPC :0", "neither"}, []string{"edge", "serve", "--grpc", ":0"}},
-		{2, []string{"nobody is asked who they are"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, encrypted...)},
+		{2, []string{"callers are not authenticated"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, encrypted...)},
 		{2, []string{"not encrypted"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, known...)},
 		{2, []string{"the portal 0.0.0.0:0"}, append([]string{"portal", "--http", "0.0.0.0:0"}, known...)},
 		// These are not refused for that, but find nobody who may come in.
@@ -55,7 +55,7 @@ func TestExposed(t *testing.T) {
 		{2, []string{"audience", "is missing"}, []string{"edge", "serve", "--jwt-jwks", "https://id.example/jwks"}},
 		{2, []string{"no such file"}, []string{"edge", "serve", "--no-gossip", "--auth-keys", "/no/such"}},
 		{2, []string{"jwt.roles.ops", "\"boss\""}, []string{"edge", "serve", "--jwt-jwks", "https://id.example/jwks", "--jwt-audience", "a", "--jwt-role", "ops=boss"}},
-		{2, []string{"--token-file is for requests"}, []string{"edge", "serve", "--token-file", "x"}},
+		{2, []string{"--token-file applies only to requests"}, []string{"edge", "serve", "--token-file", "x"}},
 	} {
 		s.want(t, c.code, c.words, c.args...)
 	}
@@ -217,7 +217,7 @@ func TestSecuredEdge(t *testing.T) {
 	s.shows(t, "no transaction holds", "txn", "list") // the list can be a checkpoint behind
 	ask(0, []string{"no transaction holds"}, "txn", "list")
 	for _, command := range [][]string{{"txn", "status"}, {"txn", "wait", "--timeout", "30s"}} {
-		ask(3, []string{"NOT_FOUND", "the log has nothing of transaction"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)
+		ask(3, []string{"NOT_FOUND", "not found (it may have expired)"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)
 	}
 	ask(3, []string{"NOT_FOUND"}, "dead-letters", "show", "player", "7")
 	ask(3, []string{"role operator"}, "pause", "player", "--reason", "x")

@@ -29,7 +29,8 @@ type seed struct {
 	request *dynamicpb.Message
 }
 
-// readSeeds reads a seed file. Every fault is told before anything is sent.
+// readSeeds parses a whole seed file, so that an invalid line is reported before any request is
+// sent.
 func readSeeds(app node.Application, file string) ([]seed, error) {
 	if file == "" {
 		return nil, nil
@@ -73,8 +74,8 @@ func readSeeds(app node.Application, file string) ([]seed, error) {
 	return seeds, lines.Err()
 }
 
-// sendSeeds sends the requests in order. What exists already is left alone, so
-// a process can be started with the same file again.
+// sendSeeds sends the requests in order. It ignores AlreadyExists errors, so that a process can be
+// restarted with the same file.
 func sendSeeds(ctx context.Context, app node.Application, addr string, seeds []seed) error {
 	if len(seeds) == 0 {
 		return nil
@@ -87,7 +88,7 @@ func sendSeeds(ctx context.Context, app node.Application, addr string, seeds []s
 	for _, s := range seeds {
 		err := conn.Invoke(ctx, fmt.Sprintf("/%s/%s", app.Service.FullName(), s.method.Name()), s.request, dynamicpb.NewMessage(s.method.Output()))
 		if st := status.Convert(err); err != nil && st.Code() != codes.AlreadyExists {
-			return txn.Errorf(errcode.FailedPrecondition, "%s: %s was refused: %v: %s", s.at, s.method.Name(), st.Code(), st.Message())
+			return txn.Errorf(errcode.FailedPrecondition, "%s: %s was rejected: %v: %s", s.at, s.method.Name(), st.Code(), st.Message())
 		}
 	}
 	return nil

@@ -15,14 +15,14 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// column is one of a table: a heading, and the fields that it shows, those that are set.
+// column is a table column. A cell joins the values of the fields that are set.
 type column struct {
 	heading string
 	fields  []string
 }
 
-// columns reads "HEADING: field field, HEADING: field". Of field|field the first is shown
-// that is set; field? is not shown if it is 0.
+// columns parses a layout such as "HEADING: field field, HEADING: field". "a|b" shows a if it is
+// set and b otherwise; "a?" hides a if it is 0.
 func columns(text string) (out []column) {
 	for part := range strings.SplitSeq(text, ", ") {
 		heading, fields, _ := strings.Cut(part, ": ")
@@ -31,7 +31,8 @@ func columns(text string) (out []column) {
 	return out
 }
 
-// writeTable writes the elements of a message's only list of messages.
+// writeTable prints the first repeated message field of m as a table, or empty if it has no
+// elements.
 func writeTable(w io.Writer, m proto.Message, table []column, empty string) {
 	list := listOf(m.ProtoReflect())
 	if list == nil || list.Len() == 0 {
@@ -59,7 +60,7 @@ func writeRows(w io.Writer, table []column, rows []protoreflect.Message) {
 			}
 			text := strings.Join(words, ": ")
 			if i < len(table)-1 {
-				text = firstOf(text, "-") // so that scripts find the next column
+				text = firstOf(text, "-") // keep the column count fixed for scripts
 			}
 			_, _ = terminal.Fprintf(w, "%s"+end(i, table), text)
 		}
@@ -82,7 +83,7 @@ func listOf(m protoreflect.Message) protoreflect.List {
 	return nil
 }
 
-// messages returns a list of messages as rows.
+// messages converts a slice of messages to table rows.
 func messages[M proto.Message](list []M) []protoreflect.Message {
 	out := make([]protoreflect.Message, len(list))
 	for i, m := range list {
@@ -91,8 +92,8 @@ func messages[M proto.Message](list []M) []protoreflect.Message {
 	return out
 }
 
-// fieldText returns a field, which a path with dots may lead to, for a person; "" if it is
-// not set.
+// fieldText formats the field at a dotted path for display. It returns "" for an unset string,
+// message or timestamp.
 func fieldText(m protoreflect.Message, path string) string {
 	if one, other, either := strings.Cut(path, "|"); either {
 		return firstOf(fieldText(m, one), fieldText(m, other))
@@ -137,7 +138,7 @@ func fieldText(m protoreflect.Message, path string) string {
 	}
 }
 
-// enumText returns a value of an enum as people type it.
+// enumText returns an enum value's name in lower case, without the enum's prefix.
 func enumText(fd protoreflect.FieldDescriptor, n protoreflect.EnumNumber) string {
 	v := fd.Enum().Values().ByNumber(n)
 	if v == nil {
@@ -150,16 +151,16 @@ func enumText(fd protoreflect.FieldDescriptor, n protoreflect.EnumNumber) string
 	return strings.ToLower(strings.TrimPrefix(string(v.Name()), prefix))
 }
 
-// moment is a point in time for a person.
+// moment formats a Unix time in ms as RFC 3339.
 func moment(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// instant is a moment with its milliseconds.
+// instant is like moment, but includes milliseconds.
 func instant(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z") }
 
-// age returns how long ago something was, in short.
+// age formats the time since ms, rounded to seconds.
 func age(ms int64) string { return max(time.Since(time.UnixMilli(ms)), 0).Round(time.Second).String() }
 
-// jsonText returns a tree as one line, safe for a terminal.
+// jsonText formats v as one line of JSON, escaped for a terminal.
 func jsonText(v any) string {
 	raw, err := json.Marshal(v)
 	if err != nil {
@@ -168,7 +169,7 @@ func jsonText(v any) string {
 	return string(terminal.JSON(raw))
 }
 
-// indented returns a tree as lines, safe for a terminal.
+// indented formats v as indented JSON, escaped for a terminal.
 func indented(v *structpb.Value, indent string) string {
 	raw, err := json.MarshalIndent(v.AsInterface(), indent, "  ")
 	if err != nil {
@@ -177,8 +178,8 @@ func indented(v *structpb.Value, indent string) string {
 	return indent + string(terminal.JSON(raw))
 }
 
-// fold breaks lines that a terminal has no room for, between words, and indents their rest. A width
-// of 0 has room for all.
+// fold wraps lines that are longer than width, between words if possible, and indents the
+// continuations. A width of 0 disables wrapping.
 func fold(text string, width int) string {
 	const indent = "    "
 	if width <= 2*len(indent) {
@@ -208,7 +209,7 @@ func firstLine(s string) string {
 	return line
 }
 
-// counted is a number that may be a bound only.
+// counted formats a count that may be approximate.
 func counted(n int64, exact bool) string {
 	if exact {
 		return fmt.Sprint(n)
@@ -223,7 +224,7 @@ func plural(n int, of string) string {
 	return fmt.Sprintf("%d %ss", n, of)
 }
 
-// scopeText returns what is paused in words.
+// scopeText describes the scope of a pause.
 func scopeText(s *adminv1.Scope) string {
 	switch {
 	case s.GetTarget() != "":

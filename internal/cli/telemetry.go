@@ -12,21 +12,21 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 )
 
-// telemetryFlags say where metrics and traces go.
+// telemetryFlags configure the export of metrics and traces.
 type telemetryFlags struct {
 	metrics string
 	otlp    string
 	ratio   float64
 }
 
-// metricsOff is a value of --metrics-listen.
+// metricsOff is the value of --metrics-listen that disables the metrics endpoint.
 const metricsOff = "off"
 
 func (f *telemetryFlags) add(cmd *cobra.Command, byDefault string) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.metrics, "metrics-listen", "", "address for Prometheus, host:port; port 0 picks a free one (default: "+byDefault+")")
 	flags.StringVar(&f.otlp, "otlp-endpoint", "", "OpenTelemetry collector for traces (gRPC): host:port, or https://host:port (default: none)")
-	flags.Float64Var(&f.ratio, "trace-ratio", 1, "share of requests to trace if the client has not decided, 0 to 1")
+	flags.Float64Var(&f.ratio, "trace-ratio", 1, "fraction of requests to trace, from 0 to 1, unless the client has made a sampling decision")
 }
 
 func (f *telemetryFlags) config(service string) provider.Config {
@@ -44,7 +44,7 @@ func (f *telemetryFlags) check() error {
 	return nil
 }
 
-// start serves and sends telemetry, for the node that s is about to run.
+// start starts the exporters, and sets the providers in the node configuration of s.
 func (f *telemetryFlags) start(ctx context.Context, s *served) (*provider.Provider, error) {
 	if err := f.check(); err != nil {
 		return nil, err
@@ -63,8 +63,8 @@ func (f *telemetryFlags) start(ctx context.Context, s *served) (*provider.Provid
 	return p, nil
 }
 
-// args are those of a child: each has a port of its own, the next ones behind
-// the parent's.
+// args returns the flags for the child process of a role. A fixed metrics port is offset by role,
+// so that the children do not collide.
 func (f *telemetryFlags) args(role string) []string {
 	var args []string
 	if host, port, err := net.SplitHostPort(f.metrics); err == nil {
@@ -79,21 +79,21 @@ func (f *telemetryFlags) args(role string) []string {
 	return args
 }
 
-// logFlags say what is logged, to standard error.
+// logFlags configure the log, which goes to standard error.
 type logFlags struct {
 	level  string
 	format string
 }
 
 func (l *logFlags) add(cmd *cobra.Command, level string) {
-	cmd.Flags().StringVar(&l.level, "log-level", level, "debug, info, warn or error")
-	cmd.Flags().StringVar(&l.format, "log-format", "text", "text or json")
+	cmd.Flags().StringVar(&l.level, "log-level", level, "minimum log level: debug, info, warn or error")
+	cmd.Flags().StringVar(&l.format, "log-format", "text", "log format: text or json")
 }
 
 func (l *logFlags) logger(w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(l.level)); err != nil {
-		return nil, usagef("--log-level: %q is not allowed; allowed are debug, info, warn, error", l.level)
+		return nil, usagef("--log-level: %q is not valid; use debug, info, warn or error", l.level)
 	}
 	options := &slog.HandlerOptions{Level: level}
 	switch l.format {
@@ -102,5 +102,5 @@ func (l *logFlags) logger(w io.Writer) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(w, options)), nil
 	}
-	return nil, usagef("--log-format: %q is not allowed; allowed are text, json", l.format)
+	return nil, usagef("--log-format: %q is not valid; use text or json", l.format)
 }

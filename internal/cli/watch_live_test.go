@@ -30,7 +30,7 @@ func (s servers) live(t *testing.T, args ...string) *lockedBuffer {
 		}
 	})
 	eventually(t, strings.Join(args, " "), func() error {
-		if !strings.Contains(notes.String(), "an interrupt ends it") {
+		if !strings.Contains(notes.String(), "press Ctrl-C to stop") {
 			return errors.New("it has not begun")
 		}
 		return nil

@@ -67,7 +67,7 @@ func TestServersTablesMissing(t *testing.T) {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	rpg(t, s.env(), "db", "status", "-f", s.file).want(t, 0, "every table is as it must be")
+	rpg(t, s.env(), "db", "status", "-f", s.file).want(t, 0, "the schema is up to date")
 	s.start().stop()
 }
 
@@ -151,6 +151,6 @@ func TestServersPlatformUpdate(t *testing.T) {
 	rpg(t, nil, "platform", "show", "-f", s.file).want(t, 2, "kafka.bootstrap", "RKCY_KAFKA_BOOTSTRAP")
 	// An invalid update is reported and changes nothing.
 	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\n", s.name))
-	update().want(t, 2, "there is no character, which rpg has")
+	update().want(t, 2, "character is missing; rpg defines that Concern")
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 0, "version 1")
 }

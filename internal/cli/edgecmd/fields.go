@@ -83,7 +83,7 @@ func flagName(fd protoreflect.FieldDescriptor) string {
 // usage converts a field's comment to a flag's help text.
 func usage(comment string) string {
 	text := strings.Join(strings.Fields(comment), " ")
-	text = strings.ReplaceAll(strings.TrimSuffix(text, "."), ", ms", "")
+	text = strings.ReplaceAll(strings.TrimSuffix(text, "."), ", in ms", "")
 	if text == "" {
 		return text
 	}

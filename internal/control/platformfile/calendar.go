@@ -10,47 +10,49 @@ import (
 	"github.com/robfig/cron/v3"
 )
 
-// Calendar has the times that a cron expression means in a time zone.
+// Calendar evaluates a cron expression in a time zone.
 //
-// Where clocks change, an expression that names hours means one run for each time that it
-// names: a time that is left out is when the clocks have been put forward, and a time that
-// comes twice is the first one. With * for the hour, it goes by the time that passes.
+// Across daylight saving changes, an expression with explicit hours fires once for each time that
+// it names: a skipped time fires when the clocks go forward, and a repeated time fires at its first
+// occurrence. An expression with * for the hour follows elapsed time.
 type Calendar struct {
 	spec *cron.SpecSchedule
 	zone *time.Location
 }
 
-// anyHour is what the parser sets in the hours of an expression with *.
+// anyHour is the bit that the cron parser sets in SpecSchedule.Hour for *.
 const anyHour = 1 << 63
 
-// ParseCalendar reads an expression with five fields, or one like @daily.
+// ParseCalendar parses a five-field cron expression, or a descriptor such as @daily, for the named
+// IANA time zone.
 func ParseCalendar(expression, zone string) (Calendar, error) {
 	if strings.Contains(expression, "TZ=") {
-		return Calendar{}, errors.New("the time zone is a field of its own, time_zone")
+		return Calendar{}, errors.New("a cron expression cannot contain a time zone; set time_zone instead")
 	}
 	parsed, err := cron.ParseStandard(expression)
 	if err != nil {
-		return Calendar{}, fmt.Errorf("%q is no cron expression: %w", expression, err)
+		return Calendar{}, fmt.Errorf("%q is not a valid cron expression: %w", expression, err)
 	}
 	spec, ok := parsed.(*cron.SpecSchedule)
 	if !ok {
-		return Calendar{}, fmt.Errorf("%q has no times of a calendar; write */5 * * * * for every 5 minutes", expression)
+		return Calendar{}, fmt.Errorf("%q is an interval, not a calendar; write */5 * * * * for every 5 minutes", expression)
 	}
 	location, err := time.LoadLocation(zone)
 	if err != nil || zone == "Local" {
-		return Calendar{}, fmt.Errorf("there is no time zone %q; write it like Europe/Berlin", zone)
+		return Calendar{}, fmt.Errorf("unknown time zone %q; use a name such as Europe/Berlin", zone)
 	}
 	c := Calendar{spec, location}
 	if c.spec.Location = location; spec.Hour&anyHour == 0 {
-		c.spec.Location = time.UTC // which has what clocks show, and no changes
+		c.spec.Location = time.UTC // evaluate wall-clock times without daylight saving; see when
 	}
 	if c.Next(time.Unix(0, 0)).IsZero() {
-		return Calendar{}, fmt.Errorf("%q has no time that ever comes", expression)
+		return Calendar{}, fmt.Errorf("cron expression %q never fires", expression)
 	}
 	return c, nil
 }
 
-// Next returns the first time after another one; zero if there is none within five years.
+// Next returns the first firing time after the given time, or the zero time if there is none within
+// five years.
 func (c Calendar) Next(after time.Time) time.Time {
 	after = after.In(c.zone)
 	if c.spec.Hour&anyHour != 0 {
@@ -67,7 +69,7 @@ func (c Calendar) Next(after time.Time) time.Time {
 	}
 }
 
-// when returns the time at which clocks show what clock does in UTC.
+// when converts a wall-clock time, represented in UTC, to an instant in the calendar's zone.
 func (c Calendar) when(clock time.Time) time.Time {
 	t := time.Date(clock.Year(), clock.Month(), clock.Day(), clock.Hour(), clock.Minute(), 0, 0, c.zone)
 	start, end := t.ZoneBounds()
@@ -77,7 +79,7 @@ func (c Calendar) when(clock time.Time) time.Time {
 		}
 		_, before := change.Add(-1).Zone()
 		_, after := change.Zone()
-		// Clocks show these times twice, or not at all.
+		// Wall-clock times between low and high are repeated or skipped by this transition.
 		past := clock.Sub(change)
 		if low, high := time.Duration(min(before, after))*time.Second, time.Duration(max(before, after))*time.Second; past < low || past >= high {
 			continue
@@ -90,7 +92,7 @@ func (c Calendar) when(clock time.Time) time.Time {
 	return t
 }
 
-// Latest returns the last time after since and up to now; zero if there is none.
+// Latest returns the last firing time in (since, now], or the zero time if there is none.
 func (c Calendar) Latest(since, now time.Time) (last time.Time) {
 	for back := time.Minute; last.IsZero(); back *= 2 {
 		from := now.Add(-back)

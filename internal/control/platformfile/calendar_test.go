@@ -44,14 +44,14 @@ func TestCalendar(t *testing.T) {
 
 func TestCalendarFaults(t *testing.T) {
 	for _, test := range []struct{ cron, zone, want string }{
-		{"0 3 * *", "UTC", "no cron expression"},
-		{"0 0 3 * * *", "UTC", "no cron expression"},
-		{"61 * * * *", "UTC", "no cron expression"},
-		{"0 3 30 2 *", "UTC", "no time that ever comes"},
-		{"@every 1h", "UTC", "no times of a calendar"},
-		{"TZ=UTC 0 3 * * *", "UTC", "a field of its own"},
-		{"0 3 * * *", "Berlin", "no time zone"},
-		{"0 3 * * *", "Local", "no time zone"},
+		{"0 3 * *", "UTC", "not a valid cron expression"},
+		{"0 0 3 * * *", "UTC", "not a valid cron expression"},
+		{"61 * * * *", "UTC", "not a valid cron expression"},
+		{"0 3 30 2 *", "UTC", "never fires"},
+		{"@every 1h", "UTC", "an interval, not a calendar"},
+		{"TZ=UTC 0 3 * * *", "UTC", "set time_zone instead"},
+		{"0 3 * * *", "Berlin", "unknown time zone"},
+		{"0 3 * * *", "Local", "unknown time zone"},
 	} {
 		_, err := ParseCalendar(test.cron, test.zone)
 		if err == nil || !strings.Contains(err.Error(), test.want) {

@@ -1,5 +1,5 @@
-// Package platformfile reads the platform file, applies the environment to it, and reports all its faults at
-// once. It talks to no server.
+// Package platformfile parses and validates the platform file, and applies environment variables to
+// it. It reports all errors at once, and never contacts a server.
 package platformfile
 
 import (
@@ -21,33 +21,33 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Config is a platform file. Read its fields with their getters, which know the defaults. Copies
-// share the message; see Clone.
+// Config is a parsed platform file. Read its fields with the getters, which apply the defaults.
+// Copies of a Config share the underlying message; see Clone.
 type Config struct {
 	*platformv1.File
 
-	source   *protofile.File // nil: it was not read from a file
-	password string          // of SASL, which is in no file
+	source   *protofile.File // nil if the configuration was not parsed from a file
+	password string          // SASL password from the environment
 }
 
-// Environment variables that replace what a platform file says.
+// Environment variables that override the platform file.
 const (
-	// EnvKafkaBootstrap replaces kafka.bootstrap.
+	// EnvKafkaBootstrap overrides kafka.bootstrap.
 	EnvKafkaBootstrap = "RKCY_KAFKA_BOOTSTRAP"
-	// EnvPostgresDSN replaces the dsn of the primary storage target, and makes
-	// one if the file has no target.
+	// EnvPostgresDSN overrides the dsn of the primary storage target. If the file has no target, it
+	// adds one.
 	EnvPostgresDSN = "RKCY_POSTGRES_DSN"
-	// The others replace kafka.security.
+	// The remaining variables override kafka.security.
 	EnvKafkaCA           = "RKCY_KAFKA_CA"
 	EnvKafkaCert         = "RKCY_KAFKA_CERT"
 	EnvKafkaKey          = "RKCY_KAFKA_KEY"
 	EnvKafkaUsername     = "RKCY_KAFKA_USERNAME"
-	EnvKafkaPassword     = "RKCY_KAFKA_PASSWORD"      //nolint:gosec // its name
-	EnvKafkaPasswordFile = "RKCY_KAFKA_PASSWORD_FILE" //nolint:gosec // its name
+	EnvKafkaPassword     = "RKCY_KAFKA_PASSWORD"      //nolint:gosec // a variable name, not a credential
+	EnvKafkaPasswordFile = "RKCY_KAFKA_PASSWORD_FILE" //nolint:gosec // a variable name, not a credential
 	EnvKafkaMechanism    = "RKCY_KAFKA_MECHANISM"
 )
 
-// Load reads a platform file, applies the environment and validates the whole. getenv is usually
+// Load reads a platform file, applies the environment and validates the result. getenv is usually
 // os.Getenv.
 func Load(file string, getenv func(string) string) (Config, error) {
 	data, err := os.ReadFile(file) //nolint:gosec // the file the user named
@@ -62,9 +62,9 @@ func Load(file string, getenv func(string) string) (Config, error) {
 	return c, c.Validate()
 }
 
-// Parse reads a platform file in YAML or JSON and validates it. file is used in messages; a name
-// that ends in .json makes the syntax JSON's. The error is of type protofile.Faults and has
-// everything that is wrong; with it comes what could be read.
+// Parse parses and validates a platform file. file is its name, for error messages; the syntax is
+// JSON if the name ends in .json, and YAML otherwise. The error lists every problem that was found.
+// If the file is syntactically valid, the Config is returned along with the error.
 func Parse(data []byte, file string) (Config, error) {
 	source := protofile.Parse(data, file)
 	if !source.Readable() {
@@ -84,14 +84,13 @@ func Parse(data []byte, file string) (Config, error) {
 	return c, faults.Err()
 }
 
-// Clone returns a copy that can be changed without changing this one.
+// Clone returns a deep copy of c.
 func (c Config) Clone() Config {
 	c.File = proto.CloneOf(c.File)
 	return c
 }
 
-// ApplyEnv replaces addresses of servers, and who this process is there, with what the
-// environment says.
+// ApplyEnv overrides server addresses and Kafka credentials with environment variables.
 func (c *Config) ApplyEnv(getenv func(string) string) {
 	if v := getenv(EnvKafkaBootstrap); v != "" {
 		c.SetBootstrap(v)
@@ -117,7 +116,7 @@ func (c *Config) SetBootstrap(addresses string) {
 	c.source.Replaced("kafka.bootstrap")
 }
 
-// SetEdge sets where an edge serves; what is empty stays as it is.
+// SetEdge sets the edge's listen addresses. An empty argument leaves that address unchanged.
 func (c *Config) SetEdge(http, grpc string) {
 	if http != "" {
 		c.Edge.Http = &http
@@ -129,8 +128,8 @@ func (c *Config) SetEdge(http, grpc string) {
 	}
 }
 
-// SetPrimaryDSN sets the address of the primary storage target, which is made
-// if there is no target.
+// SetPrimaryDSN sets the connection string of the primary storage target. If there is no target, it
+// adds one named "main".
 func (c *Config) SetPrimaryDSN(dsn string) {
 	if len(c.Storage.GetTargets()) == 0 {
 		c.Storage.Targets = []*platformv1.Target{{Name: new("main")}}
@@ -143,9 +142,8 @@ func (c *Config) SetPrimaryDSN(dsn string) {
 	}
 }
 
-// WithConcernLike returns the configuration with one more Concern, that has the
-// partitions and retentions of another. It is unchanged if the new one is there
-// already, or the other is not.
+// WithConcernLike returns c with an additional Concern that has the same partition count and
+// retention as other. It returns c unchanged if name already exists or other does not.
 func (c Config) WithConcernLike(name, other string) Config {
 	at := -1
 	for i, k := range c.GetConcerns() {
@@ -166,11 +164,11 @@ func (c Config) WithConcernLike(name, other string) Config {
 	return c
 }
 
-// FromBeginning is where a consumer begins that gets all changes.
+// FromBeginning is the value of a change handler's from field that selects all changes in the log.
 const FromBeginning = "beginning"
 
-// WithChangeHandler returns the configuration with one more consumer of the changes of a Concern. It
-// is unchanged if there is one of the name, or no such Concern.
+// WithChangeHandler returns c with an additional change handler for a Concern. It returns c
+// unchanged if the handler already exists or the Concern does not.
 func (c Config) WithChangeHandler(concern string, more *platformv1.ChangeHandler) Config {
 	for i, k := range c.GetConcerns() {
 		if k.GetName() == concern && !slices.ContainsFunc(k.GetChangeHandlers(), func(own *platformv1.ChangeHandler) bool { return own.GetName() == more.GetName() }) {
@@ -181,7 +179,7 @@ func (c Config) WithChangeHandler(concern string, more *platformv1.ChangeHandler
 	return c
 }
 
-// WithEventTopic returns the configuration with one more topic of events, unless it has that.
+// WithEventTopic returns c with an additional event topic, unless the topic already exists.
 func (c Config) WithEventTopic(name string) Config {
 	if slices.ContainsFunc(c.GetEvents().GetTopics(), func(t *platformv1.EventTopic) bool { return t.GetName() == name }) {
 		return c
@@ -194,10 +192,10 @@ func (c Config) WithEventTopic(name string) Config {
 	return c
 }
 
-// RolePrimary is the role of the target that cache misses are read from.
+// RolePrimary is the role of the storage target that serves cache misses.
 const RolePrimary = "primary"
 
-// Primary returns the target that cache misses are read from; nil if there is none.
+// Primary returns the primary storage target, or nil if there is none.
 func (c Config) Primary() *platformv1.Target {
 	for _, t := range c.GetStorage().GetTargets() {
 		if t.GetRole() == RolePrimary {
@@ -207,7 +205,7 @@ func (c Config) Primary() *platformv1.Target {
 	return nil
 }
 
-// Authenticates reports whether callers of an edge have to say who they are.
+// Authenticates reports whether edges require authentication.
 func (c Config) Authenticates() bool {
 	return c.GetEdge().GetAuth().GetKeys() != "" || c.GetEdge().GetAuth().GetJwt().GetJwks() != ""
 }
@@ -215,7 +213,7 @@ func (c Config) Authenticates() bool {
 // Encrypts reports whether connections to an edge are encrypted.
 func (c Config) Encrypts() bool { return c.GetEdge().GetTls().GetCert() != "" }
 
-// Security returns how clients of the brokers connect, and as whom.
+// Security returns the TLS and SASL settings for connections to the brokers.
 func (c Config) Security() kafka.Security {
 	s := c.GetKafka().GetSecurity()
 	return kafka.Security{
@@ -224,9 +222,9 @@ func (c Config) Security() kafka.Security {
 	}
 }
 
-// Proto returns what is published of the configuration: what every program of
-// the platform must agree on. Servers' addresses and limits of single programs
-// are not part of it. Replication is 0 where the file leaves it open.
+// Proto returns the part of the configuration that is published, because all processes must agree
+// on it. Server addresses and per-process limits are omitted. The replication settings are 0 if the
+// file does not set them.
 func (c Config) Proto() *rkcyv1.PlatformConfig {
 	p := &rkcyv1.PlatformConfig{
 		Name: c.GetName(), Environment: c.GetEnvironment(), EdgeSlots: c.GetEdge().GetSlots(),
@@ -254,7 +252,7 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 	return p
 }
 
-// Request returns what a schedule sends for a planned time, as JSON.
+// Request returns the JSON request that a schedule sends for a planned time.
 func Request(s *platformv1.Schedule, planned time.Time) ([]byte, error) {
 	fields := s.GetRequest().AsMap()
 	if s.GetTimeField() != "" {
@@ -263,6 +261,6 @@ func Request(s *platformv1.Schedule, planned time.Time) ([]byte, error) {
 	return json.Marshal(fields)
 }
 
-// Names returns the names of a platform that was never changed. Programs that
-// run use those of the published version.
+// Names returns the topic and group names of the first generation. After a repartitioning, only the
+// platform-wide names are still valid, so running processes use the published version.
 func (c Config) Names() topology.Names { return topology.NewNames(c.Proto()) }

@@ -22,7 +22,7 @@ const goodJSON = `{
 	"name": "rpg", "environment": "test", "replication_factor": 3, "min_insync_replicas": 2,
 	"kafka": {"bootstrap": "one:9092, two:9092", "extra": {"security.protocol": "SASL_SSL", "socket.keepalive.enable": true}},
 	"concerns": [
-		{"name": "player", "partitions": 8, "retention": {"process": "2d", "storage": "forever", "error": "90m"}},
+		{"name": "player", "partitions": 8, "retention": {"process": "2d", "storage": "forever", "dead_letter": "90m"}},
 		{"name": "character"}
 	],
 	"storage": {"targets": [
@@ -147,45 +147,45 @@ processor: 7
 		t.Fatalf("error is %T: %v", err, err)
 	}
 	for _, want := range []string{
-		`dir/platform.yaml:1: name: "RPG" is not allowed; it has 1 to 30 lower-case letters, digits and hyphens, a letter first`,
+		`dir/platform.yaml:1: name: "RPG" is not valid; expected 1 to 30 lower-case letters, digits and hyphens, a letter first`,
 		`:2: enviroment: unknown field (did you mean "environment"?); valid fields are name, environment, replication_factor,`,
-		`:3: environment: "5" is not allowed`,
+		`:3: environment: "5" is not valid`,
 		`:5: min_insync_replicas: 3 is more than replication_factor 2`,
 		`:7: kafka.bootstrap: "nowhere" is not an address`,
 		`:9: kafka.extra.acks: is set by the platform`,
 		`:10: kafka.extra.list: found a list, expected text`,
 		`:13: concerns[0].partitions: "many" is not a whole number`,
-		`:14: concerns[1].name: "player" is the name of concerns[0] already`,
-		`:15: concerns[1].partitions: 5000 is out of range; allowed are 1 to 4096`,
-		`:17: concerns[1].retention.process: 1s is out of range; allowed are 1h to forever`,
+		`:14: concerns[1].name: "player" is already the name of concerns[0]`,
+		`:15: concerns[1].partitions: 5000 is out of range; expected 1 to 4096`,
+		`:17: concerns[1].retention.process: 1s is out of range; expected 1h to forever`,
 		`:18: concerns[1].retention.storage: "soon" is not a duration`,
 		`:19: concerns[2].partitions: 1.5 is not a whole number`,
 		`:19: concerns[2].name: is missing`,
 		`:20: concerns[3].name: "platform" is reserved`,
 		`:21: concerns[3].change_handlers[0].name: b is the name of a storage target`,
-		`:21: concerns[3].change_handlers[1].from: "later" is not known; allowed are now, beginning`,
-		`:21: concerns[3].change_handlers[2].name: "mails" is the name of concerns[3].change_handlers[1] already`,
-		`:25: storage.targets[0].type: "mysql" is not known; allowed are postgres`,
+		`:21: concerns[3].change_handlers[1].from: "later" is not valid; expected one of now, beginning`,
+		`:21: concerns[3].change_handlers[2].name: "mails" is already the name of concerns[3].change_handlers[1]`,
+		`:25: storage.targets[0].type: "mysql" is not valid; expected one of postgres`,
 		`:27: storage.targets[0].dsn: has the scheme "mysql"`,
-		`:29: storage.targets[1].role: "boss" is not known; allowed are primary, secondary`,
+		`:29: storage.targets[1].role: "boss" is not valid; expected one of primary, secondary`,
 		`:30: storage.targets[1].dsn: is not a connection string`,
-		`:31: storage.targets[2].name: "a" is the name of storage.targets[0] already`,
+		`:31: storage.targets[2].name: "a" is already the name of storage.targets[0]`,
 		`:31: storage.targets[2].role: is a second primary`,
 		`:33: edge.slots: 549755813887 is not a whole number of type int32`,
 		`:34: edge.http: "here" is not an address`,
-		`:35: edge.max_request_bytes: 3MiB is out of range; allowed are 1KiB to 2MiB`,
+		`:35: edge.max_request_bytes: 3MiB is out of range; expected 1KiB to 2MiB`,
 		`:36: edge.max_in_flight: -1 is out of range`,
 		`:37: edge.default_timeout: 1h is out of range`,
-		`:38: edge.allowed_origins[0]: "game.example" is not scheme://host[:port]`,
+		`:38: edge.allowed_origins[0]: "game.example" is not an origin; expected scheme://host[:port]`,
 		`:39: edge.access_log: "some" is not off, failed, all`,
 		`:40: edge.keepalive.ping: `,
-		`:41: edge.trusted_proxies[1]: "10.0.0.0/99" is no address, and no range`,
-		`:43: edge.callers[0].caller: "everybody" is not allowed; it has "*", or a tenant, jwt, key`,
+		`:41: edge.trusted_proxies[1]: "10.0.0.0/99" is not an IP address or a range`,
+		`:43: edge.callers[0].caller: "everybody" is not valid; expected "*", or a tenant, jwt, key`,
 		`:43: edge.callers[0].rate: 0 is out of range`,
-		`:44: edge.callers[1].caller: "2001:db8::1" is no address of IPv4, and no network of IPv6 like 2001:db8::/64`,
-		`:44: edge.callers[1].share: 101 is out of range; allowed are 1 to 100`,
-		`:45: edge.callers[2].burst: is nothing without a rate`,
-		`:46: edge.callers[3].caller: "address:2001:db8::/64" has an entry already`,
+		`:44: edge.callers[1].caller: "2001:db8::1" is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64`,
+		`:44: edge.callers[1].share: 101 is out of range; expected 1 to 100`,
+		`:45: edge.callers[2].burst: requires a rate`,
+		`:46: edge.callers[3].caller: "address:2001:db8::/64" already has an entry`,
 		`:47: processor: found a number, expected the fields cache_bytes, workers, batch_max, assignment, idempotency_filter_bytes, handler_timeout`,
 	} {
 		if !strings.Contains(err.Error(), want) {
@@ -216,7 +216,7 @@ func TestTwiceBesideOthers(t *testing.T) {
 		t.Fatalf("%d faults: %v", len(faults), err)
 	}
 	for _, want := range []string{
-		"x.yaml:3: partitions: duplicate key, first defined on line 3", `x.yaml:3: concerns[0].nope: unknown field`, `x.yaml:3: concerns[0].partitions: -2 is out of range`, `x.yaml:4: concerns[1].name: "A" is not allowed`,
+		"x.yaml:3: partitions: duplicate key, first defined on line 3", `x.yaml:3: concerns[0].nope: unknown field`, `x.yaml:3: concerns[0].partitions: -2 is out of range`, `x.yaml:4: concerns[1].name: "A" is not valid`,
 		"x.yaml:5: name: duplicate key, first defined on line 1",
 	} {
 		if !strings.Contains(err.Error(), want) {
@@ -224,7 +224,7 @@ func TestTwiceBesideOthers(t *testing.T) {
 		}
 	}
 	for _, n := range []string{"-2", "4097"} {
-		if _, err := platformfile.Parse([]byte("name: x\nconcerns: [{name: a, partitions: "+n+"}]\n"), "x.yaml"); err == nil || !strings.Contains(err.Error(), "x.yaml:2: concerns[0].partitions: "+n+" is out of range; allowed are 1 to 4096") {
+		if _, err := platformfile.Parse([]byte("name: x\nconcerns: [{name: a, partitions: "+n+"}]\n"), "x.yaml"); err == nil || !strings.Contains(err.Error(), "x.yaml:2: concerns[0].partitions: "+n+" is out of range; expected 1 to 4096") {
 			t.Errorf("%s partitions: %v", n, err)
 		}
 	}
@@ -237,7 +237,7 @@ func TestUnreadableFiles(t *testing.T) {
 		"syntax":        {"x.yaml", "name: x\nconcerns: [\n", "x.yaml:2:"},
 		"tab":           {"x.yaml", "name: x\nkafka:\n\tbootstrap: y\n", "x.yaml:3:"},
 		"twice":         {"x.yaml", "name: x\nname: y\n", "x.yaml:2:"},
-		"assignment":    {"x.yaml", "name: x\nconcerns: [{name: a}]\nprocessor:\n  assignment: sticky\n", `x.yaml:4: processor.assignment: "sticky" is not known; allowed are eager, cooperative`},
+		"assignment":    {"x.yaml", "name: x\nconcerns: [{name: a}]\nprocessor:\n  assignment: sticky\n", `x.yaml:4: processor.assignment: "sticky" is not valid; expected one of eager, cooperative`},
 		"two documents": {"x.yaml", "name: x\nconcerns: [{name: a}]\n---\nname: y\n", "a second document starts here"},
 		"a list":        {"x.yaml", "- a\n", "found a list, expected the fields name, environment"},
 		"text":          {"x.yaml", "hello\n", "found text, expected the fields name, environment"},

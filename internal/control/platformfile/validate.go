@@ -24,29 +24,28 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Validate reports everything that is wrong, as protofile.Faults. Addresses of servers
-// may be missing, since flags and embedded servers supply them; see
-// CheckServers.
+// Validate reports all errors in the configuration. Server addresses may be missing, because flags
+// or embedded servers can supply them later; see CheckServers.
 func (c Config) Validate() error { return c.faults().Err() }
 
-// CheckServers reports the addresses that are needed to reach real servers and
-// are missing, as protofile.Faults. Storage targets with one of the names in unused need none.
+// CheckServers reports missing server addresses, in the same form as Validate. Storage targets
+// named in unused need no address.
 func (c Config) CheckServers(unused ...string) error {
 	k := &checker{source: c.source}
 	if c.GetKafka().GetBootstrap() == "" {
-		k.fault("kafka.bootstrap", "is missing; give host:port of a broker here or in %s", EnvKafkaBootstrap)
+		k.fault("kafka.bootstrap", "is missing; set a broker's host:port here or in %s", EnvKafkaBootstrap)
 	}
 	for i, t := range c.GetStorage().GetTargets() {
 		if t.GetDsn() == "" && !slices.Contains(unused, t.GetName()) {
 			k.fault(fmt.Sprintf("storage.targets[%d].dsn", i),
-				"is missing; give postgres://user:password@host:port/database here or, for the primary, in %s", EnvPostgresDSN)
+				"is missing; set postgres://user:password@host:port/database here or, for the primary, in %s", EnvPostgresDSN)
 		}
 	}
 	return k.faults.Err()
 }
 
-// CheckConcerns reports every Concern that only one of the file and a program knows, as
-// protofile.Faults. A Concern that was published cannot be taken back.
+// CheckConcerns reports Concerns that are in the file but not in defined, or the reverse, in the
+// same form as Validate. Call it before publishing, because a published Concern cannot be removed.
 func (c Config) CheckConcerns(program string, defined []string) error {
 	k := &checker{source: c.source}
 	has := map[string]bool{}
@@ -60,13 +59,14 @@ func (c Config) CheckConcerns(program string, defined []string) error {
 	}
 	for _, name := range defined {
 		if !has[name] {
-			k.fault("concerns", "there is no %s, which %s has", name, program)
+			k.fault("concerns", "%s is missing; %s defines that Concern", name, program)
 		}
 	}
 	return k.faults.Err()
 }
 
-// CheckCalls reports what schedules and sources call and call refuses, as protofile.Faults.
+// CheckCalls passes the method of each schedule and source to call, and reports its errors in the
+// same form as Validate. request is nil for a source.
 func (c Config) CheckCalls(call func(method string, request []byte) error) error {
 	k := &checker{source: c.source}
 	for i, s := range c.GetSchedules() {
@@ -97,7 +97,8 @@ func (k *checker) fault(path, format string, args ...any) {
 	k.faults = append(k.faults, f)
 }
 
-// faults looks at the rules of the message, and then at what a rule cannot say.
+// faults checks the rules declared in the schema, and then the constraints that rules cannot
+// express.
 func (c Config) faults() protofile.Faults {
 	k := &checker{source: c.source}
 	k.message(c.ProtoReflect(), "")
@@ -115,7 +116,7 @@ func (c Config) faults() protofile.Faults {
 	return k.faults
 }
 
-// message checks the fields of a message by their rules, and what is in them.
+// message checks the fields of m against their rules, recursively.
 func (k *checker) message(m protoreflect.Message, path string) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
@@ -139,18 +140,18 @@ func (k *checker) message(m protoreflect.Message, path string) {
 		case m.Has(fd):
 			k.value(at, value.String(), rule)
 		case rule.GetRequired() && !fd.HasDefault():
-			k.fault(at, "is missing; it has %s", rule.GetForm())
+			k.fault(at, "is missing; expected %s", rule.GetForm())
 		}
 	}
 }
 
-// value checks one value, written as text.
+// value checks a scalar, in its text form, against a rule.
 func (k *checker) value(path, text string, rule *platformv1.Rule) {
 	if p := rule.GetPattern(); p != "" && !regexp.MustCompile("^(?:"+p+")$").MatchString(text) {
-		k.fault(path, "%q is not allowed; it has %s", text, rule.GetForm())
+		k.fault(path, "%q is not valid; expected %s", text, rule.GetForm())
 	}
 	if words := rule.GetOneOf(); len(words) > 0 && !slices.Contains(words, text) {
-		k.fault(path, "%q is not known; allowed are %s", text, strings.Join(words, ", "))
+		k.fault(path, "%q is not valid; expected one of %s", text, strings.Join(words, ", "))
 	}
 	for _, r := range []struct {
 		limits string
@@ -169,12 +170,12 @@ func (k *checker) value(path, text string, rule *platformv1.Rule) {
 		if n, err := r.parse(text); errors.Join(err, bad, worse) != nil {
 			k.fault(path, "%v", errors.Join(err, bad, worse))
 		} else if n < least || n > most {
-			k.fault(path, "%s is out of range; allowed are %s", text, r.limits)
+			k.fault(path, "%s is out of range; expected %s", text, r.limits)
 		}
 	}
 }
 
-// managed are settings of librdkafka that the guarantees rest on.
+// managed lists the librdkafka settings that the platform's guarantees depend on.
 var managed = []string{
 	"bootstrap.servers", "acks", "request.required.acks", "enable.idempotence", "transactional.id", "isolation.level",
 	"enable.auto.commit", "auto.commit.enable", "enable.auto.offset.store", "group.id", "group.protocol",
@@ -192,8 +193,8 @@ func (k *checker) kafka(c Config) {
 			k.fault("kafka.extra."+name, "is set by the platform and cannot be changed")
 		}
 	}
-	// Files are looked at when clients are made, and a password may come from the environment of
-	// the process that connects: not every machine that reads the platform file has them.
+	// Validate only the combination of settings. Not every machine that reads the platform file has
+	// the certificate files or the password, so they are checked when a client is created.
 	s := c.Security()
 	for _, file := range []*string{&s.CAFile, &s.CertFile, &s.KeyFile} {
 		if *file != "" {
@@ -217,8 +218,7 @@ func (k *checker) kafka(c Config) {
 	}
 }
 
-// address checks host:port; what listens may leave the host out and let the
-// system choose the port.
+// address checks a host:port address. A listen address may omit the host and use port 0.
 func (k *checker) address(path, address string, listen bool) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil || host == "" && !listen {
@@ -230,33 +230,34 @@ func (k *checker) address(path, address string, listen bool) {
 		low = 0
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < low || n > 65535 {
-		k.fault(path, "%q has no valid port; allowed are %d to 65535", address, low)
+		k.fault(path, "%q has an invalid port; expected %d to 65535", address, low)
 	}
 }
 
-// unique reports a name that an earlier element of a list has.
+// unique reports duplicate names in a list.
 func (k *checker) unique(list string, names []string) {
 	for i, name := range names {
 		if first := slices.Index(names, name); name != "" && first < i {
-			k.fault(fmt.Sprintf("%s[%d].name", list, i), "%q is the name of %s[%d] already", name, list, first)
+			k.fault(fmt.Sprintf("%s[%d].name", list, i), "%q is already the name of %s[%d]", name, list, first)
 		}
 	}
 }
 
 func (k *checker) concerns(concerns []*platformv1.Concern) {
 	if len(concerns) == 0 {
-		k.fault("concerns", "is missing; a platform has at least one Concern")
+		k.fault("concerns", "is missing; a platform needs at least one Concern")
 	}
 	names := make([]string, len(concerns))
 	for i, c := range concerns {
 		if names[i] = c.GetName(); names[i] == topology.ReservedConcern {
-			k.fault(fmt.Sprintf("concerns[%d].name", i), "%q is reserved for topics of the whole platform", names[i])
+			k.fault(fmt.Sprintf("concerns[%d].name", i), "%q is reserved for platform-wide topics", names[i])
 		}
 	}
 	k.unique("concerns", names)
 }
 
-// consumers have names that no target has: both are paused, and measured, by name.
+// consumers checks the names of change handlers. They share a namespace with storage targets,
+// because pauses and metrics identify both by name.
 func (k *checker) consumers(c Config) {
 	for i, concern := range c.GetConcerns() {
 		var names []string
@@ -274,7 +275,7 @@ func (k *checker) events(e *platformv1.Events) {
 	var names []string
 	for i, t := range e.GetTopics() {
 		if names = append(names, t.GetName()); strings.HasPrefix(t.GetName(), "rkcy.") {
-			k.fault(fmt.Sprintf("events.topics[%d].name", i), "names that begin with rkcy. are those of platforms")
+			k.fault(fmt.Sprintf("events.topics[%d].name", i), "the prefix rkcy. is reserved for the platform's topics")
 		}
 	}
 	k.unique("events.topics", names)
@@ -282,7 +283,7 @@ func (k *checker) events(e *platformv1.Events) {
 		return
 	}
 	if u, err := url.Parse(e.GetSchemaRegistry()); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		k.fault("events.schema_registry", "is not an address like https://registry:8081")
+		k.fault("events.schema_registry", "is not a URL such as https://registry:8081")
 	}
 	if e.GetFormat() != "protobuf" {
 		k.fault("events.schema_registry", "needs format: protobuf")
@@ -296,12 +297,12 @@ func (k *checker) targets(targets []*platformv1.Target) {
 		k.dsn(fmt.Sprintf("storage.targets[%d].dsn", i), t.GetDsn())
 		if t.GetRole() == RolePrimary {
 			if primaries++; primaries == 2 {
-				k.fault(fmt.Sprintf("storage.targets[%d].role", i), "is a second primary; there is exactly one, and the others have role: secondary")
+				k.fault(fmt.Sprintf("storage.targets[%d].role", i), "is a second primary; exactly one target is the primary, so set role: secondary on the others")
 			}
 		}
 	}
 	if len(targets) > 0 && primaries == 0 {
-		k.fault("storage.targets", "none of them has role primary; there is exactly one")
+		k.fault("storage.targets", "has no primary; set role: primary on exactly one target")
 	}
 	k.unique("storage.targets", names)
 }
@@ -314,7 +315,7 @@ func (k *checker) schedules(schedules []*platformv1.Schedule) {
 			k.fault(fmt.Sprintf("schedules[%d].cron", i), "%v", err)
 		}
 		if _, given := s.GetRequest().GetFields()[s.GetTimeField()]; given {
-			k.fault(fmt.Sprintf("schedules[%d].time_field", i), "request has a value for %s, too", s.GetTimeField())
+			k.fault(fmt.Sprintf("schedules[%d].time_field", i), "request also sets %s; remove it there", s.GetTimeField())
 		}
 	}
 	k.unique("schedules", names)
@@ -325,14 +326,14 @@ func (k *checker) sources(sources []*platformv1.Source) {
 	for i, s := range sources {
 		names[i] = s.GetName()
 		if _, _, _, _, _, own := topology.ParseTopic(s.GetTopic()); own {
-			k.fault(fmt.Sprintf("sources[%d].topic", i), "%s is a topic of a platform itself", s.GetTopic())
+			k.fault(fmt.Sprintf("sources[%d].topic", i), "%s belongs to a platform; a source must read an external topic", s.GetTopic())
 		}
 	}
 	k.unique("sources", names)
 }
 
-// dsn checks the form only; it must not repeat the text, which holds a
-// password.
+// dsn checks the syntax of a connection string. Its errors must not quote the string, which may
+// contain a password.
 func (k *checker) dsn(path, dsn string) {
 	const form = "write it as postgres://user:password@host:port/database or as host=… port=… user=… dbname=…"
 	if dsn == "" {
@@ -361,43 +362,43 @@ func (k *checker) edge(e *platformv1.Edge) {
 	}
 	for i, o := range e.GetAllowedOrigins() {
 		if o != "*" && !weborigin.Valid(o) {
-			k.fault(fmt.Sprintf("edge.allowed_origins[%d]", i), "%q is not scheme://host[:port], nor \"*\"", o)
+			k.fault(fmt.Sprintf("edge.allowed_origins[%d]", i), "%q is not an origin; expected scheme://host[:port] or \"*\"", o)
 		}
 	}
 	for i, p := range e.GetTrustedProxies() {
 		_, notRange := netip.ParsePrefix(p)
 		if _, notAddr := netip.ParseAddr(p); notRange != nil && notAddr != nil {
-			k.fault(fmt.Sprintf("edge.trusted_proxies[%d]", i), "%q is no address, and no range like 10.0.0.0/8", p)
+			k.fault(fmt.Sprintf("edge.trusted_proxies[%d]", i), "%q is not an IP address or a range such as 10.0.0.0/8", p)
 		}
 	}
 	callers := make([]string, len(e.GetCallers()))
 	for i, l := range e.GetCallers() {
 		path := fmt.Sprintf("edge.callers[%d]", i)
 		if callers[i] = l.GetCaller(); slices.Index(callers, callers[i]) < i {
-			k.fault(path+".caller", "%q has an entry already", callers[i])
+			k.fault(path+".caller", "%q already has an entry", callers[i])
 		}
 		if l.Burst != nil && l.Rate == nil {
-			k.fault(path+".burst", "is nothing without a rate")
+			k.fault(path+".burst", "requires a rate")
 		}
 		if from, ok := strings.CutPrefix(callers[i], "address:"); ok && from != "*" {
 			a, notAddr := netip.ParseAddr(from)
 			if p, err := netip.ParsePrefix(from); (notAddr != nil || !a.Is4() && !a.IsLoopback()) && (err != nil || !p.Addr().Is6() || p.Bits() != 64 || p != p.Masked()) {
-				k.fault(path+".caller", "%q is no address of IPv4, and no network of IPv6 like 2001:db8::/64", from)
+				k.fault(path+".caller", "%q is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64", from)
 			}
 		}
 	}
 	switch t := e.GetTls(); {
 	case t.GetCert() == "" && t.GetKey() != "":
-		k.fault("edge.tls.cert", "is missing; cert and key belong together")
+		k.fault("edge.tls.cert", "is missing; set both cert and key")
 	case t.GetCert() != "" && t.GetKey() == "":
-		k.fault("edge.tls.key", "is missing; cert and key belong together")
+		k.fault("edge.tls.key", "is missing; set both cert and key")
 	case t.GetClientCa() != "" && t.GetCert() == "":
 		k.fault("edge.tls.client_ca", "needs cert and key, which are missing")
 	}
 	switch j := e.GetAuth().GetJwt(); {
 	case j.GetJwks() == "" && (j.GetAudience()+j.GetIssuer()+j.GetRoleClaim()+j.GetTenantClaim() != "" || len(j.GetRoles()) > 0):
-		k.fault("edge.auth.jwt.jwks", "is missing; give a file or an https URL with the keys of the issuer")
+		k.fault("edge.auth.jwt.jwks", "is missing; set it to a file or an https URL with the issuer's keys")
 	case j.GetJwks() != "" && j.GetAudience() == "":
-		k.fault("edge.auth.jwt.audience", "is missing; without it a token that was made for another service would be accepted")
+		k.fault("edge.auth.jwt.audience", "is missing; without it, a token issued for another service would be accepted")
 	}
 }

@@ -50,7 +50,7 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 		const operators = 4
 		updates := make([]*rollout.Update, operators)
 		for i := range updates {
-			u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, fmt.Sprintf("%s    retention: {error: %dd}\n", strings.Replace(text, "- {name: player, partitions: 2}", "- name: player\n    partitions: 2", 1), 40+10*round+i)))
+			u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, fmt.Sprintf("%s    retention: {dead_letter: %dd}\n", strings.Replace(text, "- {name: player, partitions: 2}", "- name: player\n    partitions: 2", 1), 40+10*round+i)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -138,7 +138,7 @@ func TestRollback(t *testing.T) {
 		t.Errorf("%v", v)
 	}
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
-	for version, want := range map[uint64]string{1: "Concern guild cannot be removed", 4: "is the published one", 9: "there is no version 9; there are 1 to 4"} {
+	for version, want := range map[uint64]string{1: "Concern guild cannot be removed", 4: "is already the published version", 9: "there is no version 9; versions 1 to 4 are available"} {
 		if _, err := rollout.PrepareRollback(t.Context(), log, names, version); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%d: %v", version, err)
 		}

@@ -9,21 +9,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
-// ACLRoles are those that have a principal of their own at the brokers. admin is
-// that of the process of this name, and of commands that change the platform.
+// ACLRoles returns the roles that have a separate Kafka principal. The admin role covers the admin
+// process and the commands that change the platform.
 func ACLRoles() []string { return []string{"process", "storage", "edge", "portal", registry.RoleAdmin} }
 
-// readerGroup is what readers, which follow partitions by themselves, call their
-// group. Nothing is committed to it.
+// readerGroup is the group ID of readers that assign their partitions manually. They never commit
+// offsets.
 const readerGroup = "rocketcycle.reader"
 
-// ACLs returns the least that the brokers have to allow to the principal of a role,
-// nil for a role that there is not. Generations of topics that a change of
-// partitions makes are included. Where there is no principal that is of every role,
-// an admin has to run: others may not delete what is not needed any more.
+// ACLs returns the minimal ACLs for the principal of a role, or nil if the role is unknown. They
+// also cover future generations of the topics. Only the admin role may trim topics, so a platform
+// with separate principals must run an admin process.
 func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 	l := &aclList{principal: principal, names: c.Names()}
-	// Everybody says that they are there, and reads what is published.
+	// Every process announces itself and reads the published configuration.
 	l.topic(topology.ReservedConcern, topology.KindPlatform, "Read", "Write")
 	l.add("group", l.names.MembersGroup(), false, "Read")
 	l.add("group", readerGroup, false, "Describe")
@@ -45,7 +44,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		l.add("group", l.names.ProcessGroup(), false, "Read")
 		l.add("group", own+"storage.", true, "Describe")
 	case "storage":
-		kinds(map[topology.Kind][]string{topology.KindStorage: {"Read"}, topology.KindProcess: {"Write"}}) // commands of the inbox
+		kinds(map[topology.Kind][]string{topology.KindStorage: {"Read"}, topology.KindProcess: {"Write"}}) // the inbox submits transactions
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")
 		l.add("group", own+"storage.", true, "Read")
 		for _, t := range c.Proto().GetEventTopics() {
@@ -53,7 +52,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 			l.add("transactional-id", own+"storage.", true, "Write")
 		}
 	case "edge", "portal":
-		kinds(map[topology.Kind][]string{ // PlatformService looks at all of it, and redrives
+		kinds(map[topology.Kind][]string{ // PlatformService reads all topics, and redrives dead letters
 			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read"}, topology.KindStorage: {"Read"}, topology.KindDeadLetter: {"Read", "Write"}, topology.KindJournal: {"Read"},
 		})
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")
@@ -74,7 +73,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 	default:
 		return nil
 	}
-	if role != "process" && role != "storage" { // they use the records, or show how many are left
+	if role != "process" && role != "storage" { // the other roles consume sources or report their lag
 		for _, s := range c.GetSources() {
 			l.add("topic", s.GetTopic(), false, "Read")
 		}

@@ -29,9 +29,9 @@ concerns:
 `), "platform.yaml")
 	fmt.Println(err)
 	// Output:
-	// platform.yaml:1: name: "Bank" is not allowed; it has 1 to 30 lower-case letters, digits and hyphens, a letter first
+	// platform.yaml:1: name: "Bank" is not valid; expected 1 to 30 lower-case letters, digits and hyphens, a letter first
 	// platform.yaml:3: concerns[0].partitions: 0.5 is not a whole number of type int32
-	// platform.yaml:4: concerns[1].name: "account" is the name of concerns[0] already
+	// platform.yaml:4: concerns[1].name: "account" is already the name of concerns[0]
 }
 
 func ExampleRouter() {

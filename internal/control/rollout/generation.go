@@ -12,8 +12,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Repartition is a change of the number of partitions of one Concern: its topics
-// get a new generation.
+// Repartition is a change of one Concern's partition count, which gives its topics a new
+// generation.
 type Repartition struct {
 	Concern        string
 	FromPartitions int32
@@ -22,14 +22,14 @@ type Repartition struct {
 	Generation     uint32
 }
 
-// String returns the change as a person should read it.
+// String describes the change.
 func (r Repartition) String() string {
 	return fmt.Sprintf("move Concern %s from %d partitions (generation %04d) to %d (generation %04d)",
 		r.Concern, r.FromPartitions, r.FromGeneration, r.Partitions, r.Generation)
 }
 
-// Repartitions returns the Concerns whose number of partitions the update
-// changes. Such an update is not for Apply: it is repartition.Run that runs it.
+// Repartitions returns the partition count changes in the update. An update that has any must be
+// applied with repartition.Run instead of Apply.
 func (u *Update) Repartitions() []Repartition { return repartitionsOf(u.Current.GetConfig(), u.Wanted) }
 
 func repartitionsOf(current, wanted *rkcyv1.PlatformConfig) []Repartition {
@@ -44,7 +44,7 @@ func repartitionsOf(current, wanted *rkcyv1.PlatformConfig) []Repartition {
 	return out
 }
 
-// RepartitionTexts returns changes as a person should read them.
+// RepartitionTexts returns the description of each change.
 func RepartitionTexts(list []Repartition) []string {
 	var out []string
 	for _, r := range list {
@@ -53,9 +53,9 @@ func RepartitionTexts(list []Repartition) []string {
 	return out
 }
 
-// succeed gives a Concern the generation that follows from the one before: the
-// same, or a new one if the number of partitions changes. A new one has no topics: those of
-// an attempt that came to nothing are passed over.
+// succeed sets the generation of c from its published configuration, have. If the partition count
+// changes, it picks the next generation for which no topics exist, skipping those left behind by
+// failed attempts.
 func succeed(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topics map[string]int) {
 	c.Generation, c.Retired = have.GetGeneration(), nil
 	for _, r := range have.GetRetired() {
@@ -82,5 +82,5 @@ func succeed(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topics map
 
 func errNotHere(list []Repartition) error {
 	return txn.Errorf(errcode.FailedPrecondition,
-		"%s: this is done while the platform runs, with the command \"platform update\"; nothing was changed", strings.Join(RepartitionTexts(list), "; "))
+		"%s: a partition count can be changed only with the command \"platform update\"; nothing was changed", strings.Join(RepartitionTexts(list), "; "))
 }

@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ActionKind says what an Action does.
+// ActionKind is the type of an Action.
 type ActionKind string
 
 // The kinds of actions.
@@ -31,21 +31,20 @@ const (
 	ActionPublish     ActionKind = "publish"
 )
 
-// Action is one thing that an update does.
+// Action is one step of an update.
 type Action struct {
 	Kind ActionKind
-	// Topic is what ActionCreateTopic creates; ActionAlterTopic changes those
-	// settings of it.
+	// Topic is the topic to create or, for ActionAlterTopic, its name and changed settings.
 	Topic kafka.TopicSpec
-	// Retention is how long ActionCreateTopic's records are kept, by whomever.
+	// Retention describes the effective retention of a new topic; see topology.KeptMs.
 	Retention string
-	// Version is what ActionPublish publishes, Changes in what it differs from
-	// the one before.
+	// Version is the version that ActionPublish publishes.
 	Version uint64
+	// Changes describes the differences from the previous version.
 	Changes []string
 }
 
-// String returns the action as a person should read it.
+// String describes the action.
 func (a Action) String() string {
 	switch a.Kind {
 	case ActionCreateTopic:
@@ -62,10 +61,9 @@ func (a Action) String() string {
 	return fmt.Sprintf("publish version %d: %s", a.Version, strings.Join(a.Changes, "; "))
 }
 
-// Plan compares the published configuration (nil: none yet) and the topics
-// that exist (name to number of partitions) with what is wanted, and returns
-// what has to be done, in order. Nothing to do is an empty plan. A change that
-// cannot be made is an Error with errcode.FailedPrecondition that names every one.
+// Plan returns the ordered actions that turn the current platform into the wanted one. current is
+// nil if nothing is published, and topics maps the existing topics to their partition counts. If
+// any change is not allowed, Plan returns a FailedPrecondition error that lists all such changes.
 func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics map[string]int) ([]Action, error) {
 	changes, faults := compare(current.GetConfig(), wanted)
 	have := map[string]kafka.TopicSpec{}
@@ -79,9 +77,9 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 		switch n, exists := topics[spec.Name]; {
 		case !exists:
 			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.KeptMs(wanted, spec.Name))})
-		case n != 0 && n != spec.Partitions: // 0: known, but without a leader just now
-			if len(faults) == 0 { // else it was told already
-				faults = append(faults, fmt.Errorf("topic %s exists with %d partitions, but %d are wanted", spec.Name, n, spec.Partitions))
+		case n != 0 && n != spec.Partitions: // 0 means that the topic currently has no leader
+			if len(faults) == 0 { // otherwise an earlier error is the likely cause
+				faults = append(faults, fmt.Errorf("topic %s exists with %d partitions, but the configuration needs %d", spec.Name, n, spec.Partitions))
 			}
 		default:
 			if settings := altered(have[spec.Name].Config, spec.Config); len(settings) > 0 {
@@ -98,8 +96,8 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	return append(actions, alter...), nil
 }
 
-// altered returns the settings that are wanted and differ; none of a topic that
-// was not published yet.
+// altered returns the settings of want whose values differ in have. Settings that have lacks, such
+// as all of an unpublished topic, are ignored.
 func altered(have, want map[string]string) map[string]string {
 	out := map[string]string{}
 	for name, value := range want {
@@ -110,8 +108,8 @@ func altered(have, want map[string]string) map[string]string {
 	return out
 }
 
-// compare says in what two configurations differ, and which of that cannot be
-// changed.
+// compare describes the differences between two configurations, and returns an error for each
+// change that is not allowed.
 func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults []error) {
 	if current == nil {
 		for _, c := range wanted.GetConcerns() {
@@ -155,7 +153,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults [
 		}
 		for _, own := range have.GetChangeHandlers() {
 			if topology.ChangeHandlerOf(want, own.GetName()) == nil {
-				changes = append(changes, fmt.Sprintf("remove change handler %s of %s, for which nothing is kept any more", own.GetName(), have.GetName()))
+				changes = append(changes, fmt.Sprintf("remove change handler %s of %s, for which changes are no longer retained", own.GetName(), have.GetName()))
 			}
 		}
 	}
@@ -176,7 +174,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults [
 	}
 	for _, t := range current.GetEventTopics() {
 		if !slices.ContainsFunc(wanted.GetEventTopics(), func(o *platformv1.EventTopic) bool { return o.GetName() == t.GetName() }) {
-			changes = append(changes, "remove events in topic "+t.GetName()+", which stays")
+			changes = append(changes, "remove events in topic "+t.GetName()+" (the topic is not deleted)")
 		}
 	}
 	for _, t := range wanted.GetStorageTargets() {
@@ -186,13 +184,13 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults [
 	}
 	for _, t := range current.GetStorageTargets() {
 		if !slices.Contains(wanted.GetStorageTargets(), t) {
-			changes = append(changes, "remove storage target "+t+", for which nothing is kept any more")
+			changes = append(changes, "remove storage target "+t+", for which changes are no longer retained")
 		}
 	}
 	return append(changes, called(current, wanted)...), faults
 }
 
-// called says in what differs what the platform calls by itself.
+// called describes the differences in schedules and sources.
 func called(current, wanted *rkcyv1.PlatformConfig) []string {
 	return append(
 		listed("schedule", current.GetSchedules(), wanted.GetSchedules(), func(s *platformv1.Schedule) string {
@@ -227,7 +225,7 @@ func listed[M interface {
 	return changes
 }
 
-// callerChanges says what becomes of the limits of callers.
+// callerChanges describes the differences in caller limits.
 func callerChanges(current, wanted []*platformv1.CallerLimit) (changes []string) {
 	of := func(list []*platformv1.CallerLimit, caller string) string {
 		for _, l := range list {
@@ -235,7 +233,7 @@ func callerChanges(current, wanted []*platformv1.CallerLimit) (changes []string)
 				return CallerLimitText(l)
 			}
 		}
-		return "no limit of its own"
+		return "no specific limit"
 	}
 	for _, l := range slices.Concat(wanted, current) {
 		if have, want := of(current, l.GetCaller()), of(wanted, l.GetCaller()); have != want {
@@ -246,7 +244,7 @@ func callerChanges(current, wanted []*platformv1.CallerLimit) (changes []string)
 	return slices.Compact(changes)
 }
 
-// CallerLimitText says in words what a caller may use of an edge.
+// CallerLimitText describes a caller limit.
 func CallerLimitText(l *platformv1.CallerLimit) string {
 	text := "any rate"
 	if l.Rate != nil {
@@ -262,8 +260,9 @@ func addition(c *rkcyv1.ConcernConfig) string {
 	return fmt.Sprintf("add Concern %s with %d partitions", c.GetName(), c.GetPartitions())
 }
 
-// resolve fills in what the file leaves to the cluster, and keeps what only the
-// published version knows: generations.
+// resolve completes wanted with the values that the file does not determine: the replication
+// defaults, the idempotency coordinator, the generations and the start times of change handlers. It
+// also checks the result against the cluster.
 func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int) (*rkcyv1.PlatformConfig, error) {
 	p := proto.CloneOf(wanted)
 	if p.ReplicationFactor == 0 {
@@ -293,7 +292,7 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 				continue
 			}
 			own.SinceMs = time.Now().UnixMilli()
-			own.All = own.GetAll() || have == nil // clocks differ, and there are no changes yet
+			own.All = own.GetAll() || have == nil // a new Concern has no old changes, so avoid depending on clocks
 		}
 	}
 	var faults []error
@@ -311,12 +310,11 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 	return p, errors.Join(faults...)
 }
 
-// keeping are the settings of a topic that say when its records go.
+// keeping lists the topic settings that control the deletion of records.
 var keeping = []string{"cleanup.policy", "retention.ms", "retention.bytes"}
 
-// Drift returns, for each topic whose records the brokers would delete otherwise than
-// the configuration says, the settings that put it right. Somebody has changed them
-// by hand, or an older program has made the topic.
+// Drift finds topics whose deletion settings differ from the configuration, typically because they
+// were changed manually. It returns the correct values, by topic and setting.
 func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (map[string]map[string]string, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {

@@ -14,20 +14,22 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Removal is a platform that is to be thrown away.
+// Removal is the planned deletion of a platform.
 type Removal struct {
-	// Version is the published one.
+	// Version is the published version.
 	Version *rkcyv1.PlatformVersion
-	// Topics and Groups are all that it has on the brokers.
-	Topics, Groups []string
+	// Topics are the platform's topics, sorted.
+	Topics []string
+	// Groups are the platform's consumer groups.
+	Groups []string
 
 	log   kafka.Config
 	names topology.Names
 }
 
-// PrepareRemoval looks whether a platform may be thrown away: it is marked as
-// development in its published version, and no process of it runs. It changes
-// nothing. Anything else is an Error with errcode.FailedPrecondition.
+// PrepareRemoval plans the deletion of a platform without changing anything. It returns a
+// FailedPrecondition error unless the published version has development set and no process is
+// running.
 func PrepareRemoval(ctx context.Context, log kafka.Config, names topology.Names) (*Removal, error) {
 	version, err := registry.Current(ctx, log, names)
 	if err != nil {
@@ -35,7 +37,7 @@ func PrepareRemoval(ctx context.Context, log kafka.Config, names topology.Names)
 	}
 	if !version.GetConfig().GetDevelopment() {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"platform %s in %s is not marked as one for development, so it is not thrown away; version %d would have to say development: true", names.Platform, names.Environment, version.GetVersion())
+			"platform %s in %s cannot be deleted, because version %d does not have development: true", names.Platform, names.Environment, version.GetVersion())
 	}
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
@@ -75,13 +77,13 @@ func PrepareRemoval(ctx context.Context, log kafka.Config, names topology.Names)
 			who = append(who, client)
 		}
 		slices.Sort(who)
-		return nil, txn.Errorf(errcode.FailedPrecondition, "processes of platform %s run still: %s; stop them first", names.Platform, strings.Join(who, ", "))
+		return nil, txn.Errorf(errcode.FailedPrecondition, "processes of platform %s are still running: %s; stop them first", names.Platform, strings.Join(who, ", "))
 	}
 	return r, nil
 }
 
-// Apply deletes topics and groups, the platform topic last, so that it can be
-// repeated after a failure.
+// Apply deletes the groups and topics. The platform topic is deleted last, so that the removal can
+// be repeated after a failure.
 func (r *Removal) Apply(ctx context.Context) error {
 	admin, err := kafka.NewAdmin(r.log)
 	if err != nil {

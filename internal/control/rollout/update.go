@@ -1,5 +1,6 @@
-// Package rollout brings the brokers in line with a platform file: it plans the changes, creates and alters
-// topics, and publishes the new version. Package repartition does the updates that move data.
+// Package rollout applies a platform file to the brokers: it plans the changes, creates and alters
+// topics, and publishes the new version. Updates that change a partition count are applied by
+// package repartition.
 //
 //	file ─ platformfile.Parse ─► Config ─ PrepareUpdate ─► Update ─ Apply ─► published version
 package rollout
@@ -22,29 +23,28 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Update is a change of the platform that was prepared and can be looked at
-// before it is applied. It is used by one goroutine.
+// Update is a planned change to the platform, which can be inspected before it is applied. It is
+// not safe for concurrent use.
 type Update struct {
 	// Current is the published version, nil if there is none.
 	Current *rkcyv1.PlatformVersion
-	// Wanted is what will be published.
+	// Wanted is the configuration to publish.
 	Wanted *rkcyv1.PlatformConfig
-	// Actions is what has to be done. Empty: everything is as wanted.
+	// Actions lists the steps of the update. It is empty if the platform is up to date.
 	Actions []Action
-	// Reason is why, for the audit log, and Time is when it is published. They may be set
-	// before Apply.
+	// Reason is recorded in the audit log. It may be set before Apply.
 	Reason string
-	Time   time.Time
+	// Time is the new version's timestamp. It may be changed before Apply.
+	Time time.Time
 
 	log        kafka.Config
 	rollbackTo uint64
 }
 
-// PrepareUpdate looks at the brokers and plans how to get from what is there to
-// what cfg wants. It changes nothing. Errors have errcode.Unavailable while the
-// brokers are away (bounded by ctx), errcode.FailedPrecondition for a change that
-// cannot be made, and name everything that is wrong with it. errcode.Aborted says that
-// the file was written for another version than the published one.
+// PrepareUpdate compares cfg with the state of the brokers and plans the update, without changing
+// anything. The error's code is Unavailable if the brokers do not respond before ctx is done,
+// FailedPrecondition if a change is not allowed, and Aborted if cfg is based on a version other
+// than the published one.
 func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Config) (*Update, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
@@ -59,18 +59,18 @@ func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Confi
 	})
 }
 
-// PrepareRollback plans how to get back to the configuration of an earlier
-// version, which is published again as a new one.
+// PrepareRollback plans an update that publishes the configuration of an earlier version as a new
+// version.
 func PrepareRollback(ctx context.Context, log kafka.Config, names topology.Names, version uint64) (*Update, error) {
 	u, err := prepare(ctx, log, names, func(s *registry.State) (*rkcyv1.PlatformConfig, error) {
 		switch v := s.Version(version); {
 		case s.Current == nil:
-			return nil, txn.Errorf(errcode.NotFound, "platform %s has no configuration in environment %s, so there is nothing to go back to",
+			return nil, txn.Errorf(errcode.NotFound, "platform %s has no configuration in environment %s, so there is nothing to roll back to",
 				names.Platform, names.Environment)
 		case v == nil:
-			return nil, txn.Errorf(errcode.NotFound, "there is no version %d; there are %d to %d", version, s.Versions[0].GetVersion(), s.Current.GetVersion())
+			return nil, txn.Errorf(errcode.NotFound, "there is no version %d; versions %d to %d are available", version, s.Versions[0].GetVersion(), s.Current.GetVersion())
 		case v == s.Current:
-			return nil, txn.Errorf(errcode.FailedPrecondition, "version %d is the published one", version)
+			return nil, txn.Errorf(errcode.FailedPrecondition, "version %d is already the published version", version)
 		default:
 			return proto.CloneOf(v.GetConfig()), nil
 		}
@@ -81,8 +81,8 @@ func PrepareRollback(ctx context.Context, log kafka.Config, names topology.Names
 	return u, err
 }
 
-// Expect refuses the update, with errcode.Aborted, if another version than the given
-// one is published. 0 stands for none.
+// Expect returns an Aborted error unless the given version is the published one. Version 0 means
+// that nothing is published.
 func (u *Update) Expect(version uint64) error {
 	return expect(&registry.State{Current: u.Current}, version)
 }
@@ -93,7 +93,7 @@ func expect(s *registry.State, version uint64) error {
 		if a := s.Current.GetAuthor(); a != "" {
 			by = ", by " + a
 		}
-		return txn.Errorf(errcode.Aborted, "version %d is expected, but version %d is published%s; look at the difference first", version, have, by)
+		return txn.Errorf(errcode.Aborted, "version %d is expected, but version %d is published%s; review the changes with \"platform diff\" first", version, have, by)
 	}
 	return nil
 }
@@ -128,7 +128,7 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 	case unfit == nil && unplanned == nil:
 		return u, nil
 	case unfit == nil:
-		return nil, unplanned // which has its code
+		return nil, unplanned // already has an error code
 	}
 	if e, ok := errors.AsType[*txn.Error](unplanned); ok {
 		unplanned = errors.New(e.Message)
@@ -136,9 +136,9 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 	return nil, txn.Errorf(errcode.FailedPrecondition, "%w", errors.Join(unfit, unplanned))
 }
 
-// Apply does what is planned, and returns the version that is then published.
-// Every step can be repeated: after a failure, prepare and apply again. When
-// somebody else publishes at the same time, one of the two gets errcode.Aborted.
+// Apply performs the actions and returns the published version. Every action is idempotent, so
+// after a failure, prepare and apply the update again. If two updates publish concurrently, one
+// fails with code Aborted.
 func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVersion, error) {
 	if r := u.Repartitions(); len(r) > 0 {
 		return nil, errNotHere(r)
@@ -174,15 +174,16 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 			return nil, err
 		}
 	}
-	// Settings change after the version has won: the loser of two updates must not
-	// have changed anything that the winner did not want.
+	// Alter topics only after publishing, so that the loser of two concurrent updates changes
+	// nothing.
 	if err := admin.AlterTopics(ctx, settings); err != nil {
-		return nil, registry.Unavailable(fmt.Errorf("version %d is published, but settings of topics are not changed yet; the process that does the chores, admin if there is one, changes them: %w", version.GetVersion(), err))
+		return nil, registry.Unavailable(fmt.Errorf("version %d is published, but the topic settings could not be changed; maintenance will apply them later: %w", version.GetVersion(), err))
 	}
 	return version, nil
 }
 
-// Changes says in what a configuration differs from another, nil for none.
+// Changes describes the differences between two configurations, including those that an update
+// would reject. from may be nil.
 func Changes(from, to *rkcyv1.PlatformConfig) []string {
 	changes, faults := compare(from, to)
 	for _, f := range faults {

@@ -79,7 +79,7 @@ func TestUpdate(t *testing.T) {
 	u, v = registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, burst: 9}`))
 	if text := fmt.Sprint(u.Actions); len(v.GetConfig().GetCallers()) != 1 || text != "[publish version 4: "+
 		"edge.callers[*]: 5 requests per second, 9 at once, share 100 % instead of 5 requests per second, share 10 %; "+
-		"edge.callers[key:ci]: no limit of its own instead of any rate, share 100 %]" {
+		"edge.callers[key:ci]: no specific limit instead of any rate, share 100 %]" {
 		t.Errorf("%v\n%s", v, text)
 	}
 	if got, err := registry.Current(t.Context(), log, names); err != nil || !proto.Equal(got, v) {
@@ -117,7 +117,7 @@ func TestChangesThatAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, other))
-	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), topic+" exists with 7 partitions, but 2 are wanted") {
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), topic+" exists with 7 partitions, but the configuration needs 2") {
 		t.Errorf("a topic in the way: %v", err)
 	}
 }
@@ -261,7 +261,7 @@ func TestStorageTargets(t *testing.T) {
 		t.Errorf("targets %q", got)
 	}
 	u, v := registrytest.Update(t, log, text+"storage: {targets: [{name: other, role: primary}, {name: copy, role: secondary}]}\n")
-	want := []string{"add storage target copy", "add storage target other", "remove storage target main, for which nothing is kept any more"}
+	want := []string{"add storage target copy", "add storage target other", "remove storage target main, for which changes are no longer retained"}
 	if got := v.GetConfig().GetStorageTargets(); v.GetVersion() != 2 || !slices.Equal(got, []string{"copy", "other"}) || !slices.Equal(u.Actions[0].Changes, want) {
 		t.Errorf("version %d, targets %q, changes %q", v.GetVersion(), got, u.Actions[0].Changes)
 	}

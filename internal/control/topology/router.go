@@ -10,8 +10,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Router knows where the instances of every Concern live. It implements
-// txnplan.Router and is safe for concurrent use, also while it is updated.
+// Router maps instances to process topics and partitions. It implements txnplan.Router. All
+// methods, including Update, are safe for concurrent use.
 type Router struct {
 	table atomic.Pointer[table]
 }
@@ -27,15 +27,15 @@ type route struct {
 	partitions int32
 }
 
-// NewRouter returns a router for a published configuration, which must not be
-// changed afterwards.
+// NewRouter returns a router for a published configuration. The caller must not modify p
+// afterwards.
 func NewRouter(p *rkcyv1.PlatformConfig) *Router {
 	r := &Router{}
 	r.Update(p)
 	return r
 }
 
-// Update makes the router follow another version of the configuration.
+// Update switches the router to another version of the configuration.
 func (r *Router) Update(p *rkcyv1.PlatformConfig) {
 	t := &table{config: p, names: NewNames(p), concerns: map[string]route{}}
 	for _, c := range p.GetConcerns() {
@@ -44,8 +44,8 @@ func (r *Router) Update(p *rkcyv1.PlatformConfig) {
 	r.table.Store(t)
 }
 
-// Route returns the process topic of a Concern and the partition of a key in
-// it. An unknown Concern is an Error with errcode.Unimplemented.
+// Route returns the process topic and the partition of an instance. For an unknown Concern, it
+// returns an error with code Unimplemented.
 func (r *Router) Route(concern, key string) (topic string, partition int32, err error) {
 	t := r.table.Load()
 	to, ok := t.concerns[concern]
@@ -55,20 +55,18 @@ func (r *Router) Route(concern, key string) (topic string, partition int32, err 
 	return to.topic, record.PartitionFor([]byte(key), to.partitions), nil
 }
 
-// IdempotencyCoordinator returns the Concern whose partitions remember idempotency
-// keys.
+// IdempotencyCoordinator returns the Concern whose partitions store idempotency records.
 func (r *Router) IdempotencyCoordinator() string {
 	return r.table.Load().config.GetIdempotencyCoordinator()
 }
 
-// Partitions returns how many partitions a Concern has, 0 for an unknown one.
+// Partitions returns a Concern's partition count, or 0 if the Concern is unknown.
 func (r *Router) Partitions(concern string) int32 { return r.table.Load().concerns[concern].partitions }
 
 // Names returns the names of topics and groups.
 func (r *Router) Names() Names { return r.table.Load().names }
 
-// Config returns the configuration that the router follows. It must not be
-// changed.
+// Config returns the current configuration. The caller must not modify it.
 func (r *Router) Config() *rkcyv1.PlatformConfig { return r.table.Load().config }
 
 // IdempotencyWindow returns how long the platform keeps idempotency records.

@@ -11,35 +11,34 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxRecordBatch bounds a batch of records. It has room for the largest
-// record; producers stay below it.
+// maxRecordBatch is max.message.bytes for all topics except journals. It leaves room for the
+// largest record.
 const maxRecordBatch = 10 << 20
 
-// maxCommitBatch does the same for journals, whose records have all that a batch decides.
+// maxCommitBatch is max.message.bytes for journals, where one record holds all effects of a batch.
 const maxCommitBatch = 70 << 20
 
-// ResponseRetention is how long results are kept for those who ask for them. They are kept
-// longer while the history does not have them, but for responseMost at most.
+// ResponseRetention is the minimum retention of responses. A response that is not in the history
+// yet is kept longer, until the brokers delete it after responseMost.
 const (
 	ResponseRetention = time.Hour
 	responseMost      = 7 * quantity.Day
 )
 
-// sourceRetention is how long a record that was redriven waits for its source.
+// sourceRetention is the retention of redriven source records.
 const sourceRetention = 7 * quantity.Day
 
-// What brokers delete, they delete in whole segments, and never the last one of a
-// partition. So the size of a segment is what a partition may have too much.
+// Brokers delete only whole segments, and never the active one, so a partition can exceed its
+// retention by one segment.
 const (
-	// stateSegment is small: there are many state partitions, and what is live in
-	// them is little.
+	// stateSegment is small, because state partitions are numerous and hold little live data.
 	stateSegment = 32 << 20
 	// journalSegment is larger than the largest record.
 	journalSegment = 128 << 20
-	// largeSegment is for the rest. It is below the default of the brokers, 1 GiB.
+	// largeSegment is for all other topics. The brokers' default is 1 GiB.
 	largeSegment = 256 << 20
-	// A segment is closed after a quarter of the retention, so that records of a
-	// quiet partition are not kept for a week longer than they have to be.
+	// A segment is rolled after a quarter of the retention, within these bounds. With the brokers'
+	// default, a quiet partition would keep its records for an extra week.
 	shortestRoll, longestRoll = 10 * time.Minute, 7 * quantity.Day
 )
 
@@ -58,9 +57,8 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		maps.Copy(all, config)
 		return kafka.TopicSpec{Name: name, Partitions: int(partitions), Replication: int(p.GetReplicationFactor()), Config: all}
 	}
-	// Versions are a chain whose every link must stay readable, so the first two are
-	// not compacted: of two updates at the same time the first in the log wins,
-	// and compaction would keep the last.
+	// The platform and config topics are not compacted. If two records have the same version, the
+	// first wins, but compaction would keep the last.
 	specs := []kafka.TopicSpec{
 		spec(n.PlatformTopic(), 1, nil),
 		spec(n.ConfigTopic(), 1, nil),
@@ -73,16 +71,15 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 	}
 	for _, c := range p.GetConcerns() {
 		specs = append(specs,
-			// Bounded by the chores of the platform, which know what the processors
-			// have read.
+			// Trimmed by maintenance, once the processors have read the records.
 			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), rolled(c.GetProcessRetentionMs())),
-			// Bounded by its owner, who knows what is still needed.
+			// Trimmed by the partition's owner, after a snapshot.
 			spec(n.StateTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(stateSegment)}),
-			// Bounded by the chores, which know what may not have arrived yet.
+			// Trimmed by maintenance, once no checkpoint needs the commits.
 			spec(n.JournalTopic(c.GetName()), c.GetPartitions(), map[string]string{
 				"segment.bytes": strconv.Itoa(journalSegment), "max.message.bytes": strconv.Itoa(maxCommitBatch),
 			}),
-			// Bounded by the chores, which know what every target has.
+			// Trimmed by maintenance, once every target has applied the changes.
 			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), rolled(c.GetStorageRetentionMs())),
 			spec(n.DeadLetterTopic(c.GetName()), 1, deletedAfter(c.GetDeadLetterRetentionMs())),
 		)
@@ -93,14 +90,15 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 	return slices.Clip(specs)
 }
 
-// deletedAfter is for topics whose records nobody needs after a time, read or not.
+// deletedAfter returns the settings of a topic whose records the brokers may delete by age, whether
+// or not they have been read.
 func deletedAfter(ms int64) map[string]string {
 	config := rolled(ms)
 	config["retention.ms"] = strconv.FormatInt(ms, 10)
 	return config
 }
 
-// rolled closes segments in time for a retention.
+// rolled returns the segment.ms setting for a retention of ms.
 func rolled(ms int64) map[string]string {
 	roll := longestRoll
 	if ms > 0 {
@@ -109,7 +107,8 @@ func rolled(ms int64) map[string]string {
 	return map[string]string{"segment.ms": strconv.FormatInt(roll.Milliseconds(), 10)}
 }
 
-// KeptMs returns how long records of a topic are kept, as people are told.
+// KeptMs returns a topic's effective retention in ms, whether the brokers or maintenance enforce
+// it. It returns -1 if records are not deleted by age.
 func KeptMs(p *rkcyv1.PlatformConfig, topic string) int64 {
 	n := NewNames(p)
 	for _, c := range p.GetConcerns() {

@@ -1,5 +1,5 @@
 // Package topology derives topics, consumer groups and the partition of each key from the published
-// configuration, so that all processes agree on them. It talks to no server.
+// configuration, so that all processes agree on them. It never contacts a server.
 package topology
 
 import (
@@ -14,28 +14,28 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Kind is what a topic is for.
+// Kind is the purpose of a topic. It is part of the topic's name.
 type Kind string
 
 // The kinds of topics.
 const (
-	// KindProcess has steps and markers.
+	// KindProcess topics carry visits and markers.
 	KindProcess Kind = "process"
-	// KindState has what a new owner of a partition must know besides instances.
+	// KindState topics hold the locks, waiters, timers and checkpoints that a new owner restores.
 	KindState Kind = "state"
-	// KindJournal has what processors have committed, and may not have sent yet.
+	// KindJournal topics hold one record per committed batch.
 	KindJournal Kind = "journal"
-	// KindStorage has committed after-images: the change feed.
+	// KindStorage topics hold committed changes: the change feed.
 	KindStorage Kind = "storage"
-	// KindDeadLetter has quarantined records.
+	// KindDeadLetter topics hold records that could not be processed.
 	KindDeadLetter Kind = "dead-letter"
-	// KindResponse has results of transactions, one partition per edge slot.
+	// KindResponse is the topic of transaction outcomes, with one partition per edge slot.
 	KindResponse Kind = "response"
-	// KindSource has records of sources that are redriven.
+	// KindSource is the topic of redriven source records.
 	KindSource Kind = "source"
-	// KindPlatform has the published versions of the configuration.
+	// KindPlatform is the topic of the configuration, membership and audit log.
 	KindPlatform Kind = "platform"
-	// KindConfig has the instances of config Concerns.
+	// KindConfig is the topic of the instances of config Concerns.
 	KindConfig Kind = "config"
 )
 
@@ -45,7 +45,7 @@ type Names struct {
 	generations           map[string]uint32
 }
 
-// NewNames returns the names that a published configuration leads to.
+// NewNames returns the names for a published configuration.
 func NewNames(p *rkcyv1.PlatformConfig) Names {
 	n := Names{Platform: p.GetName(), Environment: p.GetEnvironment(), generations: map[string]uint32{}}
 	for _, c := range p.GetConcerns() {
@@ -54,13 +54,12 @@ func NewNames(p *rkcyv1.PlatformConfig) Names {
 	return n
 }
 
-// TopicName puts a name together:
-// rkcy.<platform>.<environment>.<concern>.<kind>.<generation>.
+// TopicName returns the name rkcy.<platform>.<environment>.<concern>.<kind>.<generation>.
 func TopicName(platform, environment, concern string, kind Kind, generation uint32) string {
 	return fmt.Sprintf("rkcy.%s.%s.%s.%s.%04d", platform, environment, concern, kind, generation)
 }
 
-// ParseTopic takes a topic name apart. ok is false for topics of others.
+// ParseTopic is the inverse of TopicName. ok is false if the topic does not belong to any platform.
 func ParseTopic(topic string) (platform, environment, concern string, kind Kind, generation uint32, ok bool) {
 	p := strings.Split(topic, ".")
 	if len(p) != 6 || p[0] != "rkcy" || len(p[5]) < 4 {
@@ -81,31 +80,31 @@ func (n Names) topic(concern string, kind Kind) string {
 	return TopicName(n.Platform, n.Environment, concern, kind, generation)
 }
 
-// Generation returns that of a Concern's topics; 0 if there is no such Concern.
+// Generation returns the current generation of a Concern's topics, or 0 if the Concern is unknown.
 func (n Names) Generation(concern string) uint32 { return n.generations[concern] }
 
-// ProcessTopic returns the topic of a Concern's steps and markers.
+// ProcessTopic returns the topic of a Concern's visits and markers.
 func (n Names) ProcessTopic(concern string) string { return n.topic(concern, KindProcess) }
 
-// StateTopic returns the topic of a Concern's holds and parked steps.
+// StateTopic returns the topic of a Concern's locks, waiters and checkpoints.
 func (n Names) StateTopic(concern string) string { return n.topic(concern, KindState) }
 
-// JournalTopic returns the topic of the journals of a Concern's owners.
+// JournalTopic returns the topic of a Concern's journals.
 func (n Names) JournalTopic(concern string) string { return n.topic(concern, KindJournal) }
 
 // StorageTopic returns the topic of a Concern's committed changes.
 func (n Names) StorageTopic(concern string) string { return n.topic(concern, KindStorage) }
 
-// DeadLetterTopic returns the topic of a Concern's quarantined records. It has one
-// partition, and stays when the others get a new generation.
+// DeadLetterTopic returns the topic of a Concern's dead letters. It has one partition, and is not
+// replaced when the Concern gets a new generation.
 func (n Names) DeadLetterTopic(concern string) string {
 	return n.Of(concern, KindDeadLetter, FirstGeneration)
 }
 
-// ResponseTopic returns the topic of results, one partition per edge slot.
+// ResponseTopic returns the topic of transaction outcomes.
 func (n Names) ResponseTopic() string { return n.topic(ReservedConcern, KindResponse) }
 
-// SourceTopic returns the topic of records of sources that are to be used once more.
+// SourceTopic returns the topic of redriven source records.
 func (n Names) SourceTopic() string { return n.topic(ReservedConcern, KindSource) }
 
 // PlatformTopic returns the topic of the published configuration.
@@ -114,27 +113,26 @@ func (n Names) PlatformTopic() string { return n.topic(ReservedConcern, KindPlat
 // ConfigTopic returns the topic of the instances of config Concerns.
 func (n Names) ConfigTopic() string { return n.topic(ReservedConcern, KindConfig) }
 
-// Prefix is how all topics and groups of the platform begin, without the dot.
+// Prefix returns the common prefix of the platform's topics and groups, without a trailing dot.
 func (n Names) Prefix() string { return "rkcy." + n.Platform + "." + n.Environment }
 
 // ProcessGroup returns the consumer group of the processors.
 func (n Names) ProcessGroup() string { return n.Prefix() + ".process" }
 
-// StorageGroup returns the consumer group of the writers that bring a Concern's
-// changes into a storage target, or of a consumer.
+// StorageGroup returns the consumer group that reads a Concern's changes for a storage target or a
+// change handler.
 func (n Names) StorageGroup(concern, target string) string {
 	return n.Prefix() + ".storage." + concern + "." + target
 }
 
-// HistoryGroup returns the consumer group of those that bring ended transactions into a
-// storage target.
+// HistoryGroup returns the consumer group that writes the transaction history to a storage target.
 func (n Names) HistoryGroup(target string) string { return n.StorageGroup(ReservedConcern, target) }
 
-// SourceGroup returns the consumer group of the edges that use the records of a source.
+// SourceGroup returns the consumer group in which the edges read a source.
 func (n Names) SourceGroup(source string) string { return n.Prefix() + ".source." + source }
 
-// ConcernOf returns the part of a published configuration that describes a
-// Concern. An unknown one is an Error with errcode.Unimplemented.
+// ConcernOf returns the published configuration of a Concern. For an unknown Concern, it returns an
+// error with code Unimplemented.
 func ConcernOf(p *rkcyv1.PlatformConfig, name string) (*rkcyv1.ConcernConfig, error) {
 	for _, c := range p.GetConcerns() {
 		if c.GetName() == name {
@@ -144,7 +142,7 @@ func ConcernOf(p *rkcyv1.PlatformConfig, name string) (*rkcyv1.ConcernConfig, er
 	return nil, unknownConcern(p, name)
 }
 
-// ChangeHandlerOf returns a consumer of a Concern's changes, nil if it is not published.
+// ChangeHandlerOf returns the named change handler of a Concern, or nil if it is not published.
 func ChangeHandlerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ChangeHandlerConfig {
 	for _, own := range c.GetChangeHandlers() {
 		if own.GetName() == name {
@@ -154,7 +152,8 @@ func ChangeHandlerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ChangeHandler
 	return nil
 }
 
-// Readers returns who needs the changes of a Concern: storage targets and consumers.
+// Readers returns the names of the storage targets and change handlers that read a Concern's
+// changes.
 func Readers(p *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig) []string {
 	out := slices.Clone(p.GetStorageTargets())
 	for _, own := range c.GetChangeHandlers() {
@@ -172,15 +171,16 @@ func unknownConcern(p *rkcyv1.PlatformConfig, name string) error {
 		p.GetName(), name, strings.Join(known, ", ")).With(errdetail.Concern, name)
 }
 
-// FirstGeneration is that of the topics of a new Concern.
+// FirstGeneration is the generation of a new Concern's topics.
 const FirstGeneration = 1
 
-// Of returns the topic of one generation of a Concern.
+// Of returns the name of a Concern's topic in the given generation.
 func (n Names) Of(concern string, kind Kind, generation uint32) string {
 	return TopicName(n.Platform, n.Environment, concern, kind, generation)
 }
 
-// MembersGroup returns the consumer group whose sessions tell who lives.
+// MembersGroup returns the consumer group that every process joins. A live session in it shows that
+// the process is running.
 func (n Names) MembersGroup() string { return n.Prefix() + ".members" }
 
 // ReservedConcern is used in the names of platform-wide topics.

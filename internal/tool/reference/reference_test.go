@@ -80,7 +80,7 @@ func TestJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	upToDate(t, "json.md", page,
-		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |", "| `watch` | message `rkcy.admin.v1.WatchedRecord`, one a line |", "| `db status` | list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus` |")
+		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |", "| `watch` | message `rkcy.admin.v1.WatchedRecord`, one per line |", "| `db status` | list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus` |")
 	if _, err := JSON(cli.NewTool(scaffold.Commands()...), folders...); err == nil || !strings.Contains(err.Error(), "doctor") {
 		t.Errorf("commands that are not there: %v", err)
 	}

@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/v1/change.proto
 
-// The change feed: the values on storage topics.
+// The change feed: the records on storage topics.
 
 package rkcyv1
 
@@ -23,24 +23,24 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Change is a committed after-image of one instance. The record's key is the
-// instance's key. Changes that are sent together share a record, a Pack.
+// Change is the committed state of one instance after a transaction. The record's key is the
+// instance's key. Changes that are sent together share an AggregatedRecord.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The new state; version 0 means that the instance was deleted.
 	After *Instance `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
-	// Who made it: receivers ignore what they have already applied.
+	// txn_id, attempt and visit identify the visit that made the change.
 	TxnId           []byte `protobuf:"bytes,3,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Attempt         uint32 `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Visit           uint32 `protobuf:"varint,5,opt,name=visit,proto3" json:"visit,omitempty"`
 	EffectiveTimeMs int64  `protobuf:"varint,6,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
-	// The last cut before its transaction was decided, see PositionRequest. A snapshot has what has a
-	// lower one than its own.
+	// The read epoch in which the transaction was decided. A snapshot includes the changes whose read
+	// epoch is lower than the snapshot's.
 	ReadEpoch uint64 `protobuf:"varint,7,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
-	// The message before, if there was an instance. Only Concerns with consumers have it.
+	// The previous value, if the instance existed. Set only for Concerns that have change handlers.
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
-	// What its commands have published.
+	// The events that the visit's commands published.
 	Events []*Event `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
 	// If set, the record is not a change of an instance, and no other field is set.
 	Idempotency   *IdempotencyBlock `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
@@ -148,12 +148,12 @@ func (x *Change) GetIdempotency() *IdempotencyBlock {
 	return nil
 }
 
-// UniqueEntry is the instance of an index Concern: a value that is taken. Its
-// key is the value.
+// UniqueEntry reserves a unique value. It is the instance type of index Concerns, and the value is
+// its key.
 type UniqueEntry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Value string                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	// Key of the instance that has it.
+	// Key of the instance that has reserved the value.
 	Owner         string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -23,16 +23,15 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ConfigVersion is the value of a record on the config topic: all instances of
-// one config Concern, which replace those before. The record's key is the name
-// of the Concern.
+// ConfigVersion is the value of a record on the config topic. It replaces all instances of one
+// config Concern. The record's key is the name of the Concern.
 type ConfigVersion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 for the first record of the topic, one more with every later one, of
-	// whichever Concern. Of several records with the same number the first counts.
+	// Starts at 1 and increases with every record, across all config Concerns. If several records
+	// have the same version, the first in the log wins.
 	Version uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	Concern string `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
-	// In order of key.
+	// Sorted by key.
 	Instances     []*ConfigInstance `protobuf:"bytes,3,rep,name=instances,proto3" json:"instances,omitempty"`
 	TimeMs        int64             `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Author        string            `protobuf:"bytes,5,opt,name=author,proto3" json:"author,omitempty"`
@@ -105,10 +104,11 @@ func (x *ConfigVersion) GetAuthor() string {
 	return ""
 }
 
+// ConfigInstance is one instance of a config Concern.
 type ConfigInstance struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// The Concern's message.
+	// The Concern's message, serialized.
 	Value         []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

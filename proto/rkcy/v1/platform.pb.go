@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/v1/platform.proto
 
-// Platform configuration as published on the platform topic.
+// The records on the platform topic: configuration, membership and the audit log.
 
 package rkcyv1
 
@@ -24,18 +24,18 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// PlatformVersion is the value of a record on the platform topic. The record's
-// key is "config".
+// PlatformVersion is a published version of the configuration. It is the value of the records on
+// the platform topic whose key is "config".
 type PlatformVersion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 for the first, one more with every update.
+	// Starts at 1 and increases with every update.
 	Version uint64          `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	Config  *PlatformConfig `protobuf:"bytes,2,opt,name=config,proto3" json:"config,omitempty"`
 	TimeMs  int64           `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Author  string          `protobuf:"bytes,4,opt,name=author,proto3" json:"author,omitempty"`
-	// Why it was published.
+	// The reason that the author gave.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Of a rollback: the version whose configuration this is again.
+	// For a rollback, the version whose configuration was restored.
 	RollbackTo uint64 `protobuf:"varint,6,opt,name=rollback_to,json=rollbackTo,proto3" json:"rollback_to,omitempty"`
 	// Offset of the announcement of the repartitioning that publishes this version; 0 for other
 	// versions. Readers ignore the version if that repartitioning was aborted first.
@@ -123,29 +123,29 @@ func (x *PlatformVersion) GetAnnouncement() int64 {
 	return 0
 }
 
+// PlatformConfig is the part of the platform file on which all processes must agree.
 type PlatformConfig struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Environment string                 `protobuf:"bytes,2,opt,name=environment,proto3" json:"environment,omitempty"`
 	Concerns    []*ConcernConfig       `protobuf:"bytes,3,rep,name=concerns,proto3" json:"concerns,omitempty"`
-	// Partitions of the response topic.
+	// Number of partitions of the response topic.
 	EdgeSlots         int32 `protobuf:"varint,4,opt,name=edge_slots,json=edgeSlots,proto3" json:"edge_slots,omitempty"`
 	ReplicationFactor int32 `protobuf:"varint,5,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
 	MinInsyncReplicas int32 `protobuf:"varint,6,opt,name=min_insync_replicas,json=minInsyncReplicas,proto3" json:"min_insync_replicas,omitempty"`
-	// Names of the storage targets, in order of name: what one of them has not
-	// applied is kept.
+	// Names of the storage targets, sorted. A change is retained until all of them have applied it.
 	StorageTargets []string `protobuf:"bytes,7,rep,name=storage_targets,json=storageTargets,proto3" json:"storage_targets,omitempty"`
-	// The platform may be thrown away.
+	// Allows "platform replace" to delete the platform and its data.
 	Development bool `protobuf:"varint,8,opt,name=development,proto3" json:"development,omitempty"`
-	// The Concern whose partitions remember idempotency keys. It never changes.
+	// The Concern whose partitions store idempotency records. It never changes.
 	IdempotencyCoordinator string `protobuf:"bytes,9,opt,name=idempotency_coordinator,json=idempotencyCoordinator,proto3" json:"idempotency_coordinator,omitempty"`
 	// How long idempotency records are kept, in ms.
 	IdempotencyWindowMs int64          `protobuf:"varint,17,opt,name=idempotency_window_ms,json=idempotencyWindowMs,proto3" json:"idempotency_window_ms,omitempty"`
 	Schedules           []*v1.Schedule `protobuf:"bytes,10,rep,name=schedules,proto3" json:"schedules,omitempty"`
 	Sources             []*v1.Source   `protobuf:"bytes,11,rep,name=sources,proto3" json:"sources,omitempty"`
-	// What callers may use of each edge.
+	// Per-caller limits, which each edge enforces separately.
 	Callers []*v1.CallerLimit `protobuf:"bytes,14,rep,name=callers,proto3" json:"callers,omitempty"`
-	// Topics of published events, in order of name.
+	// The topics to which events are published, sorted by name.
 	EventTopics   []*v1.EventTopic `protobuf:"bytes,15,rep,name=event_topics,json=eventTopics,proto3" json:"event_topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -279,23 +279,26 @@ func (x *PlatformConfig) GetEventTopics() []*v1.EventTopic {
 	return nil
 }
 
+// ConcernConfig is the published configuration of one Concern.
 type ConcernConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Partitions of the process, state and storage topics.
+	// Number of partitions of the process, journal, state and storage topics.
 	Partitions int32 `protobuf:"varint,2,opt,name=partitions,proto3" json:"partitions,omitempty"`
-	// Version of the Concern's topics, 1 for the first.
+	// Generation of the Concern's topics. It starts at 1 and increases when the partition count
+	// changes.
 	Generation uint32 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
-	// How long process records are kept, ms.
+	// Retention of process records, in ms.
 	ProcessRetentionMs int64 `protobuf:"varint,4,opt,name=process_retention_ms,json=processRetentionMs,proto3" json:"process_retention_ms,omitempty"`
-	// How long storage records are kept, ms; -1: for ever. Never before every
-	// target has applied them.
+	// Retention of storage records, in ms; -1 for unlimited. A record is never deleted before every
+	// target has applied it.
 	StorageRetentionMs int64 `protobuf:"varint,5,opt,name=storage_retention_ms,json=storageRetentionMs,proto3" json:"storage_retention_ms,omitempty"`
-	// How long quarantined records are kept, ms.
+	// Retention of dead letters, in ms.
 	DeadLetterRetentionMs int64 `protobuf:"varint,6,opt,name=dead_letter_retention_ms,json=deadLetterRetentionMs,proto3" json:"dead_letter_retention_ms,omitempty"`
-	// Generations before this one, oldest first.
+	// Earlier generations, oldest first.
 	Retired []*RetiredGeneration `protobuf:"bytes,7,rep,name=retired,proto3" json:"retired,omitempty"`
-	// Consumers of its changes, in order of name: what one of them has not dealt with is kept.
+	// The Concern's change handlers, sorted by name. A change is retained until all of them have
+	// processed it.
 	ChangeHandlers []*ChangeHandlerConfig `protobuf:"bytes,8,rep,name=change_handlers,json=changeHandlers,proto3" json:"change_handlers,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -387,13 +390,14 @@ func (x *ConcernConfig) GetChangeHandlers() []*ChangeHandlerConfig {
 	return nil
 }
 
-// ChangeHandlerConfig is a consumer of the changes of a Concern.
+// ChangeHandlerConfig is the published configuration of a change handler.
 type ChangeHandlerConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// When it was first published, Unix time in ms: it begins with the changes after that.
+	// Time at which the handler was first published, in Unix ms. Unless all is set, the handler
+	// starts with the changes after that time.
 	SinceMs int64 `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// It begins with all changes that the log still has.
+	// The handler starts with the oldest change in the log.
 	All           bool `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -450,21 +454,21 @@ func (x *ChangeHandlerConfig) GetAll() bool {
 	return false
 }
 
-// RetiredGeneration tells of topics that a change of the number of partitions
-// has replaced.
+// RetiredGeneration describes topics that were replaced when the partition count changed.
 type RetiredGeneration struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Generation uint32                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	Partitions int32                  `protobuf:"varint,2,opt,name=partitions,proto3" json:"partitions,omitempty"`
-	// By partition: what a storage target has to have applied before it may begin
-	// with the next generation.
+	// For each partition, the offset that a storage target must reach before it may start on the next
+	// generation.
 	StorageEnds []int64 `protobuf:"varint,3,rep,packed,name=storage_ends,json=storageEnds,proto3" json:"storage_ends,omitempty"`
 	TimeMs      int64   `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// The storage target whose missing changes the next generation begins with. Processors
-	// that read from another one wait until that has all of this generation.
+	// The storage target that was the primary during the repartitioning. The next generation starts
+	// with the changes that this target lacked, so a processor with a different primary waits until
+	// that one has applied all of this generation.
 	Primary string `protobuf:"bytes,5,opt,name=primary,proto3" json:"primary,omitempty"`
-	// By partition: up to where its process records went to the next generation. What
-	// comes later is passed on.
+	// For each partition, the offset up to which process records were copied to the next generation.
+	// Later records are forwarded.
 	ProcessEnds   []int64 `protobuf:"varint,6,rep,packed,name=process_ends,json=processEnds,proto3" json:"process_ends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -542,8 +546,7 @@ func (x *RetiredGeneration) GetProcessEnds() []int64 {
 	return nil
 }
 
-// PlatformRecord is the value of every other record on the platform topic. The
-// record's key is not "config".
+// PlatformRecord is the value of the records on the platform topic whose key is not "config".
 type PlatformRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
@@ -849,27 +852,27 @@ func (x *ReaderStart) GetResumedPartitions() []int32 {
 	return nil
 }
 
-// ScheduleRun is a call that a schedule makes. The first record of a run says that a process
-// begins it; of several the first one counts. Another process can take it over, as the next
-// attempt. The last record has the end.
+// ScheduleRun records the progress of one run of a schedule. A member leases the run by appending a
+// record; if several do, the first in the log wins. Another member can take over the run as the
+// next attempt. The final record has the result.
 type ScheduleRun struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Schedule string                 `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
-	// The planned time in RFC 3339, or the id of the operation that asked for the run. It is
-	// part of the idempotency key.
+	// The planned time in RFC 3339 format or, for a manual run, the ID of the operation that
+	// requested it. It is part of the idempotency key.
 	Id        string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	PlannedMs int64  `protobuf:"varint,3,opt,name=planned_ms,json=plannedMs,proto3" json:"planned_ms,omitempty"`
-	// The member that makes the call; empty: nobody yet.
+	// ID of the member that holds the lease; empty if the run has not started.
 	Member string `protobuf:"bytes,4,opt,name=member,proto3" json:"member,omitempty"`
-	// How many members have made the call.
+	// Number of times the run has been leased.
 	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// When the first of them began.
+	// Start of the first attempt, in Unix ms.
 	BegunMs int64  `protobuf:"varint,6,opt,name=begun_ms,json=begunMs,proto3" json:"begun_ms,omitempty"`
 	EndedMs int64  `protobuf:"varint,7,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
 	TxnId   string `protobuf:"bytes,8,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Why it failed.
+	// Set if the run failed.
 	Error *Error `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
-	// What is called, as it was published when the run began; not set once it has ended.
+	// The schedule as published when the run began. Unset once the run has ended.
 	Call          *v1.Schedule `protobuf:"bytes,10,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -975,13 +978,13 @@ func (x *ScheduleRun) GetCall() *v1.Schedule {
 	return nil
 }
 
-// ScheduleState is what has become of a schedule.
+// ScheduleState is the progress of a schedule.
 type ScheduleState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Times up to this one are done, or not to be done.
+	// All planned times up to this one have been run or skipped, in Unix ms.
 	SinceMs int64 `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// The newest, oldest first. Only the last one may not have ended.
+	// The most recent runs, oldest first. All but the last have ended.
 	Runs          []*ScheduleRun `protobuf:"bytes,3,rep,name=runs,proto3" json:"runs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1041,21 +1044,21 @@ func (x *ScheduleState) GetRuns() []*ScheduleRun {
 // Member announces a process of the platform.
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A new one with every start.
+	// Changes every time the process starts.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// edge, process, storage.
+	// The roles that the process runs, such as edge, process or storage.
 	Roles []string `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
 	Host  string   `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
-	// How the brokers know it.
+	// The process's Kafka client ID.
 	Client string `protobuf:"bytes,4,opt,name=client,proto3" json:"client,omitempty"`
-	// Version of the messages that it speaks.
+	// The protocol version that the process implements.
 	WireVersion uint32 `protobuf:"varint,5,opt,name=wire_version,json=wireVersion,proto3" json:"wire_version,omitempty"`
 	StartedMs   int64  `protobuf:"varint,6,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
-	// By which its visits name it, of an edge.
+	// For an edge, the ID that it puts in ReplyTo.edge.
 	Edge uint64 `protobuf:"fixed64,7,opt,name=edge,proto3" json:"edge,omitempty"`
-	// It has stopped in order.
+	// The process has shut down cleanly.
 	Gone bool `protobuf:"varint,8,opt,name=gone,proto3" json:"gone,omitempty"`
-	// Where it hears gossip, as host:port, so that others find it; empty: nowhere.
+	// The process's gossip address, as host:port; empty if gossip is off.
 	Gossip string `protobuf:"bytes,9,opt,name=gossip,proto3" json:"gossip,omitempty"`
 	// The member writes this record again whenever its stalls change. They are
 	// valid only while its session with the brokers lasts.
@@ -1272,14 +1275,14 @@ func (x *Stall) GetSource() string {
 	return ""
 }
 
-// Acknowledgement says that a member goes by a version. With a phase it says so of
-// a part of a change that has several.
+// Acknowledgement confirms that a member has applied a version of the configuration.
 type Acknowledgement struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Member  string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
 	Version uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	Phase   string                 `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
-	// Everything before this offset of the platform topic was applied.
+	// For a change with several phases, the phase that the member has completed.
+	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
+	// The member has applied all records of the platform topic before this offset.
 	Offset        int64 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1343,20 +1346,20 @@ func (x *Acknowledgement) GetOffset() int64 {
 	return 0
 }
 
-// Operation is what somebody does with the platform: the entry of the audit log. A
-// second one with the same id tells how the first ended.
+// Operation is an entry in the audit log. It is written before the action runs; a second record
+// with the same id adds the outcome.
 type Operation struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	TimeMs int64                  `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Author string                 `protobuf:"bytes,3,opt,name=author,proto3" json:"author,omitempty"`
-	// pause, resume, run, cancel, retry, redrive, purge, …
+	// The kind of action, such as pause, resume, run, cancel, retry, redrive or purge.
 	Action string `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
-	// On what, in words.
+	// Human-readable description of the action's target.
 	Subject string `protobuf:"bytes,5,opt,name=subject,proto3" json:"subject,omitempty"`
 	Reason  string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	Outcome string `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// Of pause, resume and run.
+	// Set for pause, resume and run.
 	Scope         *PauseScope `protobuf:"bytes,8,opt,name=scope,proto3" json:"scope,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1448,15 +1451,15 @@ func (x *Operation) GetScope() *PauseScope {
 	return nil
 }
 
-// PauseScope is a Concern, a partition of it, a storage target, a schedule, or a source.
+// PauseScope selects a Concern, one of its partitions, a storage target, a schedule or a source.
+// Exactly one of concern, target, schedule and source is set.
 type PauseScope struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// -1: all of the Concern.
+	// A partition of the Concern, or -1 for all of them.
 	Partition int32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	// Not empty: a storage target, and the others are not set.
-	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
-	// The same for a schedule, and for a source.
+	// A storage target or a change handler.
+	Target        string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
 	Schedule      string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	Source        string `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1528,15 +1531,17 @@ func (x *PauseScope) GetSource() string {
 	return ""
 }
 
-// Fence says that first visits of some edges are refused from here on.
+// Fence excludes members that failed to acknowledge a version. Processors reject new transactions
+// from a fenced edge, and a fenced process exits when it reads the fence.
 type Fence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// That they did not acknowledge.
-	Version uint64   `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	Author  string   `protobuf:"bytes,2,opt,name=author,proto3" json:"author,omitempty"`
-	TimeMs  int64    `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	Edges   []uint64 `protobuf:"fixed64,4,rep,packed,name=edges,proto3" json:"edges,omitempty"`
-	// Ids of all members that are fenced.
+	// The version that the members did not acknowledge.
+	Version uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Author  string `protobuf:"bytes,2,opt,name=author,proto3" json:"author,omitempty"`
+	TimeMs  int64  `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// Member.edge of each fenced edge.
+	Edges []uint64 `protobuf:"fixed64,4,rep,packed,name=edges,proto3" json:"edges,omitempty"`
+	// IDs of all fenced members.
 	Members       []string `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1607,12 +1612,14 @@ func (x *Fence) GetMembers() []string {
 	return nil
 }
 
-// PlatformSnapshot repeats what the records before it say. It counts only at the
-// very offset that it names, so that nothing can come between.
+// PlatformSnapshot summarizes all earlier records of the platform topic, so that they can be
+// deleted.
 type PlatformSnapshot struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Offset int64                  `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	// The newest of them, oldest first; the last is the current one.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The offset at which the writer expected the snapshot. If it is at another offset, a concurrent
+	// record came first, and readers ignore the snapshot.
+	Offset int64 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	// The most recent versions, oldest first. The last one is current.
 	Versions         []*PlatformVersion `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"`
 	Members          []*Member          `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
 	Acknowledgements []*Acknowledgement `protobuf:"bytes,4,rep,name=acknowledgements,proto3" json:"acknowledgements,omitempty"`

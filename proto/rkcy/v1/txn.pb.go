@@ -4,8 +4,8 @@
 // 	protoc        (unknown)
 // source: rkcy/v1/txn.proto
 
-// The transaction protocol on the wire: what travels on process, state and
-// response topics. docs/design.md walks a transaction through these messages.
+// The wire format of the transaction protocol: the records on the process, journal, state, response
+// and dead-letter topics. docs/design.md follows a transaction through these messages.
 
 package rkcyv1
 
@@ -24,8 +24,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Code says why a transaction was refused or failed. The numbers are part of
-// the wire format; the edge maps each one to a gRPC code.
+// Code classifies an error. The numbers are part of the wire format; the edge maps each code to a
+// gRPC code.
 type Code int32
 
 const (
@@ -111,13 +111,13 @@ func (Code) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{0}
 }
 
-// Mode is the isolation of a transaction.
+// Mode selects a transaction's isolation guarantee.
 type Mode int32
 
 const (
-	// Two-phase commit in the log, strictly serializable.
+	// Strictly serializable: instances stay locked until the transaction commits or aborts.
 	Mode_MODE_ISOLATED Mode = 0
-	// Every visit commits at once; compensations undo it on failure.
+	// Each visit commits immediately. If a later one fails, compensations undo the earlier ones.
 	Mode_MODE_SAGA Mode = 1
 )
 
@@ -160,7 +160,7 @@ func (Mode) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{1}
 }
 
-// Access is how a step touches its instance.
+// Access distinguishes steps that modify their instance from steps that only read it.
 type Access int32
 
 const (
@@ -207,22 +207,23 @@ func (Access) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{2}
 }
 
-// Disposition is what became of the transaction of a quarantined record.
+// Disposition describes what happened to the transaction of a dead letter, and so determines
+// whether the dead letter can be redriven.
 type Disposition int32
 
 const (
 	Disposition_DISPOSITION_UNSPECIFIED Disposition = 0
-	// Nobody could read the record, so nobody acted on it.
+	// The record could not be decoded and had no effect.
 	Disposition_DISPOSITION_UNREADABLE Disposition = 1
-	// The transaction ended, and nothing of it took effect.
+	// The transaction was aborted and had no effect.
 	Disposition_DISPOSITION_ABORTED Disposition = 2
-	// A saga: what it had done is being undone.
+	// The transaction is a saga whose earlier steps are being undone.
 	Disposition_DISPOSITION_UNDOING Disposition = 3
-	// A saga's compensation failed. It is tried again, and is stuck in the end.
+	// A saga's compensation failed. It is retried, and the saga becomes stuck if it keeps failing.
 	Disposition_DISPOSITION_COMPENSATING Disposition = 4
-	// A saga ended, and some of what it had done stays.
+	// A saga failed, and some of its effects remain.
 	Disposition_DISPOSITION_PARTIALLY_UNDONE Disposition = 5
-	// A parent was not told of a child.
+	// An update about a child could not be applied to its parent.
 	Disposition_DISPOSITION_PARENT_NOT_UPDATED Disposition = 6
 	// A request or a source record that may be a duplicate of one that took effect.
 	Disposition_DISPOSITION_UNCERTAIN Disposition = 7
@@ -350,11 +351,13 @@ func (Condition_Operator) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{4, 0}
 }
 
+// Error describes why a transaction or a request failed.
 type Error struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=rkcy.v1.Code" json:"code,omitempty"`
-	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	Details       map[string]string      `protobuf:"bytes,3,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Code    Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=rkcy.v1.Code" json:"code,omitempty"`
+	Message string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// Machine-readable context. Package errdetail lists the keys that the platform sets.
+	Details       map[string]string `protobuf:"bytes,3,rep,name=details,proto3" json:"details,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,11 +419,11 @@ type Input struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Index of the step whose result is read.
 	FromStep uint32 `protobuf:"varint,1,opt,name=from_step,json=fromStep,proto3" json:"from_step,omitempty"`
-	// Full protobuf name of that result's message.
+	// Full name of the result's message type.
 	FromType string `protobuf:"bytes,2,opt,name=from_type,json=fromType,proto3" json:"from_type,omitempty"`
-	// Field path in the result, dotted. Empty means the whole message.
+	// Dotted field path in the result. If empty, the whole result is copied.
 	FromPath string `protobuf:"bytes,3,opt,name=from_path,json=fromPath,proto3" json:"from_path,omitempty"`
-	// Field path in this step's payload, dotted. Empty means the whole payload.
+	// Dotted field path in this step's payload. If empty, the whole payload is replaced.
 	ToPath        string `protobuf:"bytes,4,opt,name=to_path,json=toPath,proto3" json:"to_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -491,22 +494,22 @@ type Step struct {
 	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Command string                 `protobuf:"bytes,3,opt,name=command,proto3" json:"command,omitempty"`
 	Payload []byte                 `protobuf:"bytes,4,opt,name=payload,proto3" json:"payload,omitempty"`
-	// What the submitter expects; the processor goes by the command itself.
+	// The access that the submitter expects. The processor uses the command's own definition.
 	Access Access   `protobuf:"varint,5,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
 	Inputs []*Input `protobuf:"bytes,6,rep,name=inputs,proto3" json:"inputs,omitempty"`
-	// Saga: the command that undoes this one; empty if none is needed.
+	// In a saga, the command that undoes this step; empty if none is needed.
 	Compensation string `protobuf:"bytes,7,opt,name=compensation,proto3" json:"compensation,omitempty"`
-	// Saga: the compensation's payload is this step's result, not its payload.
+	// In a saga, pass the step's result to the compensation instead of the step's payload.
 	CompensateWithResult bool `protobuf:"varint,8,opt,name=compensate_with_result,json=compensateWithResult,proto3" json:"compensate_with_result,omitempty"`
-	// The step does not run if all of these hold.
+	// The step is skipped if all of these conditions are true.
 	SkipWhen []*Condition `protobuf:"bytes,9,rep,name=skip_when,json=skipWhen,proto3" json:"skip_when,omitempty"`
-	// The transaction is refused unless this holds. Only on the first step of its
-	// instance.
+	// The transaction aborts unless the instance meets this precondition. Only the first step on an
+	// instance may have one.
 	Precondition *Precondition `protobuf:"bytes,10,opt,name=precondition,proto3" json:"precondition,omitempty"`
-	// Of a create: the key was made for this transaction, so there can be no instance
-	// and nobody has to look for one.
+	// Set on a create step whose key was generated for this transaction. The instance cannot exist
+	// yet, so the processor skips the database lookup.
 	NewKey bool `protobuf:"varint,11,opt,name=new_key,json=newKey,proto3" json:"new_key,omitempty"`
-	// The command calls another service, so the step has a visit of its own.
+	// The command makes external calls, so the step runs in a separate visit.
 	External      bool `protobuf:"varint,12,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -626,17 +629,17 @@ func (x *Step) GetExternal() bool {
 	return false
 }
 
-// Precondition is what must be so of an instance before the transaction changes
-// it. All that is set must hold.
+// Precondition is a requirement on the state of an instance before the transaction changes it.
+// Every field that is set must be satisfied.
 type Precondition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// It has one of these versions.
+	// The instance's version must be one of these.
 	Versions []uint64 `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"`
-	// It has none of these versions.
+	// The instance's version must not be any of these.
 	OtherThan []uint64 `protobuf:"varint,2,rep,packed,name=other_than,json=otherThan,proto3" json:"other_than,omitempty"`
-	// It exists, in whichever version.
+	// The instance must exist.
 	Exists bool `protobuf:"varint,3,opt,name=exists,proto3" json:"exists,omitempty"`
-	// It does not exist.
+	// The instance must not exist.
 	Absent        bool `protobuf:"varint,4,opt,name=absent,proto3" json:"absent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -702,14 +705,15 @@ func (x *Precondition) GetAbsent() bool {
 
 // Condition compares a field of an earlier step's result with a value.
 type Condition struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	FromStep uint32                 `protobuf:"varint,1,opt,name=from_step,json=fromStep,proto3" json:"from_step,omitempty"`
-	FromType string                 `protobuf:"bytes,2,opt,name=from_type,json=fromType,proto3" json:"from_type,omitempty"`
-	// Field path in the result, dotted: a scalar, or any field for SET.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Index of the step whose result is tested.
+	FromStep uint32 `protobuf:"varint,1,opt,name=from_step,json=fromStep,proto3" json:"from_step,omitempty"`
+	// Full name of the result's message type.
+	FromType string `protobuf:"bytes,2,opt,name=from_type,json=fromType,proto3" json:"from_type,omitempty"`
+	// Dotted field path in the result. The field must be a scalar, except with SET and NOT_SET.
 	FromPath string             `protobuf:"bytes,3,opt,name=from_path,json=fromPath,proto3" json:"from_path,omitempty"`
 	Operator Condition_Operator `protobuf:"varint,4,opt,name=operator,proto3,enum=rkcy.v1.Condition_Operator" json:"operator,omitempty"`
-	// The value as text: numbers in decimal, bools as true and false, enums as
-	// numbers.
+	// The operand as text: a decimal number, "true" or "false", or the number of an enum value.
 	Value         string `protobuf:"bytes,5,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -825,12 +829,13 @@ func (x *VisitPlan) GetSteps() []uint32 {
 	return nil
 }
 
-// ReplyTo addresses the waiting edge: a partition of the response topic, and
-// within it the edge process that asked.
+// ReplyTo is the address of the edge that waits for a response.
 type ReplyTo struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Partition     int32                  `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
-	Edge          uint64                 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Partition of the response topic.
+	Partition int32 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	// ID of the edge process, since several edges can share a partition.
+	Edge          uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -879,36 +884,37 @@ func (x *ReplyTo) GetEdge() uint64 {
 	return 0
 }
 
-// Transaction is what the submitter wrote. It does not change on its way.
+// Transaction is a transaction as submitted. Every visit carries it; progress is recorded in Visit.
 type Transaction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// UUIDv7, 16 bytes.
 	Id []byte `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// First submission, Unix time in ms. With id it is the age of wait-die.
+	// Time of the first submission, in Unix ms. Together with id, it defines the transaction's age
+	// for wait-die.
 	SubmitTimeMs int64 `protobuf:"varint,2,opt,name=submit_time_ms,json=submitTimeMs,proto3" json:"submit_time_ms,omitempty"`
-	// Unix time in ms after which the transaction is aborted.
+	// Time after which the transaction is aborted, in Unix ms.
 	DeadlineMs int64 `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// The time that handlers see, Unix time in ms.
+	// The time that handlers see, in Unix ms.
 	EffectiveTimeMs int64        `protobuf:"varint,4,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
 	Mode            Mode         `protobuf:"varint,5,opt,name=mode,proto3,enum=rkcy.v1.Mode" json:"mode,omitempty"`
 	ReplyTo         *ReplyTo     `protobuf:"bytes,6,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
 	Steps           []*Step      `protobuf:"bytes,7,rep,name=steps,proto3" json:"steps,omitempty"`
 	Visits          []*VisitPlan `protobuf:"bytes,8,rep,name=visits,proto3" json:"visits,omitempty"`
-	// W3C trace context and the like.
+	// Propagated metadata, such as the W3C trace context.
 	Headers     map[string]string `protobuf:"bytes,9,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Idempotency *Idempotency      `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
-	// Unix time in ms before which the first visit does not run. 0: at once.
+	// Earliest time at which the first visit may run, in Unix ms; 0 for no delay.
 	NotBeforeMs int64 `protobuf:"varint,11,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
-	// How many of the steps were submitted, where a processor has added others to
-	// keep values unique; else 0.
+	// The original number of steps, if a processor has appended steps that reserve unique values;
+	// otherwise 0.
 	SubmittedSteps uint32 `protobuf:"varint,12,opt,name=submitted_steps,json=submittedSteps,proto3" json:"submitted_steps,omitempty"`
-	// The version of this protocol that whoever works on it must know; 0 is 1. It is
-	// the lowest one that has all that the transaction uses.
+	// The lowest protocol version that supports every feature the transaction uses. 0 means 1.
 	Wire uint32 `protobuf:"varint,13,opt,name=wire,proto3" json:"wire,omitempty"`
-	// The request that it is the work of, as the name of its method, and who made it.
-	// Empty: it did not come through an edge, or nobody had to say who he is.
+	// Name of the edge method that submitted the transaction; empty if it did not come through an
+	// edge.
 	Request string `protobuf:"bytes,14,opt,name=request,proto3" json:"request,omitempty"`
-	Caller  string `protobuf:"bytes,15,opt,name=caller,proto3" json:"caller,omitempty"`
+	// Identity of the client that called the method; empty if unknown.
+	Caller string `protobuf:"bytes,15,opt,name=caller,proto3" json:"caller,omitempty"`
 	// The submitter does not wait for the outcome, so processors retry the transaction until an
 	// outage ends. deadline_ms then limits one attempt. not_before_ms implies it.
 	Accepted      bool `protobuf:"varint,16,opt,name=accepted,proto3" json:"accepted,omitempty"`
@@ -1058,14 +1064,14 @@ func (x *Transaction) GetAccepted() bool {
 	return false
 }
 
-// Idempotency makes repeats of a request one transaction.
+// Idempotency makes all retries of a request resolve to one transaction.
 type Idempotency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Chosen by the client.
+	// The idempotency key, chosen by the client.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Of the request; the same key with another one is refused.
+	// Hash of the request. Reusing the key with a different fingerprint is rejected.
 	Fingerprint []byte `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
-	// The partition that has the entry.
+	// The partition that stores the key's idempotency record.
 	Coordinator *Participant `protobuf:"bytes,3,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
 	// Identifies the commands and instances of a transaction that writes. The
 	// coordinator stores it; the client compares it with that of a retry.
@@ -1142,13 +1148,14 @@ func (x *Idempotency) GetProbe() bool {
 	return false
 }
 
-// StepResult is what a handler returned.
+// StepResult is the result of one step.
 type StepResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Value []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	// Version of the instance that the step saw or made. 0: it does not exist.
+	// The message that the handler returned, serialized.
+	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	// Version of the instance that the step read or wrote; 0 if the instance does not exist.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// The step did not run, since its condition held.
+	// The step did not run because its skip_when conditions were true.
 	Skipped       bool `protobuf:"varint,3,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1205,10 +1212,10 @@ func (x *StepResult) GetSkipped() bool {
 	return false
 }
 
-// Participant is a partition that holds something for a transaction.
+// Participant identifies a process partition that takes part in a transaction.
 type Participant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Process topic, which names the Concern and its generation.
+	// The process topic. Its name identifies the Concern and the generation.
 	Topic         string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	Partition     int32  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1263,22 +1270,24 @@ func (x *Participant) GetPartition() int32 {
 type Visit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Txn   *Transaction           `protobuf:"bytes,1,opt,name=txn,proto3" json:"txn,omitempty"`
-	// 1 for the first; raised when wait-die makes the transaction start again.
+	// Starts at 1 and increases each time the transaction restarts.
 	Attempt uint32 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Index into txn.visits.
 	Visit uint32 `protobuf:"varint,3,opt,name=visit,proto3" json:"visit,omitempty"`
-	// By step index; steps that have not run yet have an empty result.
-	Results      []*StepResult  `protobuf:"bytes,4,rep,name=results,proto3" json:"results,omitempty"`
+	// Indexed by step. Steps that have not run yet have an empty result.
+	Results []*StepResult `protobuf:"bytes,4,rep,name=results,proto3" json:"results,omitempty"`
+	// The partitions in which the transaction holds locks, and which therefore need a marker.
 	Participants []*Participant `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
-	// Asks the home of the idempotency key; the first visit follows.
+	// The message is addressed to the coordinator partition of the idempotency key, which checks the
+	// key before the first visit runs.
 	CheckIdempotency bool `protobuf:"varint,6,opt,name=check_idempotency,json=checkIdempotency,proto3" json:"check_idempotency,omitempty"`
-	// Set while a saga is undone: why.
+	// Set while a saga is being undone: the error that made it fail.
 	Undo *Error `protobuf:"bytes,7,opt,name=undo,proto3" json:"undo,omitempty"`
 	// How often a compensation was rejected, or this visit of accepted work was retried.
 	Tries uint32 `protobuf:"varint,8,opt,name=tries,proto3" json:"tries,omitempty"`
-	// What the parents of changed children will be told at the commit point.
+	// Updates about changed children, to be sent to their parents when the transaction commits.
 	Related []*Related `protobuf:"bytes,9,rep,name=related,proto3" json:"related,omitempty"`
-	// The last cut that the sender knew.
+	// The highest read epoch that the sender knew.
 	ReadEpoch     uint64 `protobuf:"varint,10,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1384,11 +1393,12 @@ func (x *Visit) GetReadEpoch() uint64 {
 	return 0
 }
 
-// Cancel asks a partition to refuse a transaction.
+// Cancel asks a partition to abort a transaction.
 type Cancel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Unix time in ms after which the transaction cannot exist any more.
+	// Time after which the transaction can no longer be running and the partition may forget the
+	// cancellation, in Unix ms.
 	ExpiresMs     int64 `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1438,7 +1448,7 @@ func (x *Cancel) GetExpiresMs() int64 {
 	return 0
 }
 
-// Retry asks a partition to go on with a stuck saga.
+// Retry asks a partition to resume a stuck saga.
 type Retry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TxnId         []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
@@ -1483,7 +1493,7 @@ func (x *Retry) GetTxnId() []byte {
 	return nil
 }
 
-// Outcome tells the home of an idempotency key how a transaction ended.
+// Outcome reports a transaction's response to the coordinator partition of its idempotency key.
 type Outcome struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1536,17 +1546,18 @@ func (x *Outcome) GetResponse() *Response {
 	return nil
 }
 
-// Related tells a parent's partition of a child that refers to it.
+// Related notifies a parent's partition of a change to a child that refers to the parent.
 type Related struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Parent string                 `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	Child  *RelatedInstance       `protobuf:"bytes,2,opt,name=child,proto3" json:"child,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The parent's key.
+	Parent string           `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
+	Child  *RelatedInstance `protobuf:"bytes,2,opt,name=child,proto3" json:"child,omitempty"`
 	// The child no longer refers to the parent.
 	Removed bool `protobuf:"varint,3,opt,name=removed,proto3" json:"removed,omitempty"`
 	// The parent's Concern.
 	Concern string `protobuf:"bytes,4,opt,name=concern,proto3" json:"concern,omitempty"`
-	// In the state of a partition: the parent exists and knows of it, which was not
-	// written with the parent yet.
+	// Used in state records only: the update has been applied to the parent in memory, but the parent
+	// has not been written since.
 	Known         bool `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1617,12 +1628,12 @@ func (x *Related) GetKnown() bool {
 	return false
 }
 
-// RelatedInstance is what a parent knows of a child.
+// RelatedInstance is a parent's copy of a child.
 type RelatedInstance struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// The child's message with the copied fields only, serialized.
+	// The child's message, serialized, with only the copied fields set.
 	Value         []byte `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1679,13 +1690,13 @@ func (x *RelatedInstance) GetValue() []byte {
 	return nil
 }
 
-// Marker ends a transaction at a participant.
+// Marker commits or aborts one attempt of a transaction at a participant, releasing its locks.
 type Marker struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TxnId   []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Commit  bool                   `protobuf:"varint,3,opt,name=commit,proto3" json:"commit,omitempty"`
-	// The last cut that lay before the decision.
+	// The read epoch in which the transaction was decided.
 	ReadEpoch     uint64 `protobuf:"varint,4,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1912,14 +1923,15 @@ func (*ProcessRecord_Related) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_PositionRequest) isProcessRecord_Kind() {}
 
-// PositionRequest asks a partition how many changes it has made. The answer counts the changes of
-// every transaction that was answered before.
+// PositionRequest asks a partition for the sequence number of its last change. The result covers
+// every transaction whose response was sent before the request.
 type PositionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of the answer; no transaction has it.
+	// Returned as Response.txn_id. It is not the ID of any transaction.
 	Id      []byte   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	ReplyTo *ReplyTo `protobuf:"bytes,2,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
-	// What the partition's worker decides from now on lies behind this cut; 0: there is none.
+	// Advances the worker to this read epoch, so that its later decisions are excluded from the
+	// snapshot that the epoch defines. 0 leaves the epoch unchanged.
 	ReadEpoch     uint64 `protobuf:"varint,3,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1976,13 +1988,12 @@ func (x *PositionRequest) GetReadEpoch() uint64 {
 	return 0
 }
 
-// AggregatedRecord is the value of a record, of a process, storage or response topic, that has several
-// records in it: those that were on their way to one partition at the same time. Its
-// key is "\0pack", which is no key of anything else.
+// AggregatedRecord combines several records for the same partition of a process, storage or
+// response topic into one Kafka record. Its key is "\0pack", which no other record uses.
 type AggregatedRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ProcessRecord and Change have no field of this number, so that a damaged pack is
-	// not taken for one of them.
+	// ProcessRecord and Change do not use this field number, so a damaged AggregatedRecord cannot be
+	// mistaken for either.
 	Records       []*InnerRecord `protobuf:"bytes,15,rep,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2025,15 +2036,15 @@ func (x *AggregatedRecord) GetRecords() []*InnerRecord {
 	return nil
 }
 
-// InnerRecord is a record in a Pack, as it would be by itself.
+// InnerRecord is one of the records in an AggregatedRecord.
 type InnerRecord struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Key     []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value   []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Headers []*RecordHeader        `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
-	// Sequence number of a change or a request. A record outside a pack has it in header "n".
+	// Sequence number of a change or a request. A standalone record has it in the header "n".
 	Sequence uint64 `protobuf:"varint,4,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// Commit time of a change, Unix ms.
+	// Commit time of a change, in Unix ms.
 	TimeMs        int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2104,7 +2115,7 @@ func (x *InnerRecord) GetTimeMs() int64 {
 	return 0
 }
 
-// RecordHeader is a header of a record in a Pack.
+// RecordHeader is a Kafka record header.
 type RecordHeader struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -2157,23 +2168,21 @@ func (x *RecordHeader) GetValue() []byte {
 	return nil
 }
 
-// Commit is the value of a record in a journal: all that a batch of a processor
-// decided. Once it is there the batch is committed; what follows from it is sent
-// afterwards, by the processor or by whoever takes its partitions over.
+// Commit is the value of a journal record: all effects of one batch. Appending it commits the
+// batch. The effects are sent afterwards, by the worker or by the next owner of its partitions.
 type Commit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The partitions that the batch touched.
 	Partitions []*CommittedPartition `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
-	// Names of topics, to which topic in CommittedPartition and CommittedRecord is an
-	// index.
+	// Topic names. The topic fields of CommittedPartition and CommittedRecord index this list.
 	Topics []string `protobuf:"bytes,2,rep,name=topics,proto3" json:"topics,omitempty"`
-	// What became of holds and parked visits, for state topics. Empty value: it is gone.
+	// Records for state topics, such as locks and suspended visits. An empty value deletes the key.
 	State []*CommittedRecord `protobuf:"bytes,3,rep,name=state,proto3" json:"state,omitempty"`
-	// For storage topics.
+	// Records for storage topics.
 	Changes []*CommittedRecord `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
-	// For process and error topics.
+	// Records for process and dead-letter topics.
 	Messages []*CommittedRecord `protobuf:"bytes,5,rep,name=messages,proto3" json:"messages,omitempty"`
-	// For the response topic. They are sent once all messages have arrived.
+	// Records for the response topic. They are sent after all messages have been acknowledged.
 	Responses []*CommittedRecord `protobuf:"bytes,6,rep,name=responses,proto3" json:"responses,omitempty"`
 	// The offset at which the writer expected this commit. It identifies a late duplicate of a commit
 	// that a checkpoint already covers.
@@ -2261,14 +2270,14 @@ func (x *Commit) GetOffset() int64 {
 	return 0
 }
 
-// CommittedPartition is what a batch did to a process partition.
+// CommittedPartition is the position of a process partition after a batch.
 type CommittedPartition struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	// Offset of the next record to process.
 	Next int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
-	// Number of the last record for its storage partition.
+	// Sequence number of the last record for the corresponding storage partition.
 	Changes       uint64 `protobuf:"varint,4,opt,name=changes,proto3" json:"changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2332,7 +2341,7 @@ func (x *CommittedPartition) GetChanges() uint64 {
 	return 0
 }
 
-// CommittedRecord is a record to send.
+// CommittedRecord is a record that must be sent once its batch has committed.
 type CommittedRecord struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -2340,10 +2349,10 @@ type CommittedRecord struct {
 	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
 	Headers   []*RecordHeader        `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// Changes are numbered per partition, messages per writer and partition. State records
-	// have the stamp of their batch; the highest stamp of a key counts.
+	// Changes are numbered per partition, and messages per writer and partition. For a state record,
+	// this is the stamp of its batch; the record with the highest stamp is current for its key.
 	Sequence uint64 `protobuf:"varint,6,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// The writer of a message.
+	// ID of the writer, for messages.
 	Writer        uint64 `protobuf:"varint,7,opt,name=writer,proto3" json:"writer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2428,11 +2437,13 @@ func (x *CommittedRecord) GetWriter() uint64 {
 	return 0
 }
 
-// Snapshot begins a repetition of all that is live in a state partition: that many
-// records with its stamp follow. Once all are there, nothing with an earlier stamp is live.
+// Snapshot starts a full copy of the live records of a state partition. The copies have the same
+// stamp as the Snapshot. Once all of them are in the log, records with an earlier stamp are
+// obsolete.
 type Snapshot struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Records       uint32                 `protobuf:"varint,1,opt,name=records,proto3" json:"records,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of records in the copy.
+	Records       uint32 `protobuf:"varint,1,opt,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2642,9 +2653,9 @@ func (x *MessageStream) GetHighest() uint64 {
 // RequestSet holds the sequence numbers of accepted requests.
 type RequestSet struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// First and last number of each range, ascending. Each is the difference to the one before.
+	// The first and last number of each range, in ascending order and delta-encoded.
 	Ranges []uint64 `protobuf:"varint,1,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`
-	// Numbers up to floor were evicted: it is unknown whether they were accepted.
+	// Numbers up to floor were evicted, so it is unknown whether they were accepted.
 	Floor         uint64 `protobuf:"varint,2,opt,name=floor,proto3" json:"floor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2694,15 +2705,14 @@ func (x *RequestSet) GetFloor() uint64 {
 	return 0
 }
 
-// Instance is the state of one instance. An absent instance has version 0.
+// Instance is the state of one instance.
 type Instance struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The Concern message, serialized. Empty together with version 0 when the
-	// instance does not exist.
+	// The Concern's message, serialized; empty if the instance does not exist.
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	// 1 at creation, one more with every commit.
+	// Starts at 1 and increases with every committed change; 0 if the instance does not exist.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// Children that refer to it, in order of (concern, key).
+	// The children that refer to the instance, sorted by Concern and key.
 	Related       []*RelatedInstance `protobuf:"bytes,3,rep,name=related,proto3" json:"related,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2759,7 +2769,7 @@ func (x *Instance) GetRelated() []*RelatedInstance {
 	return nil
 }
 
-// Lock is a transaction's lock on an instance, with what it prepared.
+// Lock is a transaction's lock on an instance.
 type Lock struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TxnId   []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
@@ -2767,12 +2777,13 @@ type Lock struct {
 	Visit   uint32                 `protobuf:"varint,3,opt,name=visit,proto3" json:"visit,omitempty"`
 	Key     string                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
 	Access  Access                 `protobuf:"varint,5,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
-	// The prepared after-image; for a shared hold it is absent.
+	// The write intent: the instance's state if the transaction commits. Unset for a shared lock.
 	Intent          *Instance `protobuf:"bytes,6,opt,name=intent,proto3" json:"intent,omitempty"`
 	SubmitTimeMs    int64     `protobuf:"varint,7,opt,name=submit_time_ms,json=submitTimeMs,proto3" json:"submit_time_ms,omitempty"`
 	EffectiveTimeMs int64     `protobuf:"varint,8,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
-	// What the Change will have.
-	Before        []byte   `protobuf:"bytes,9,opt,name=before,proto3,oneof" json:"before,omitempty"`
+	// Becomes Change.before on commit.
+	Before []byte `protobuf:"bytes,9,opt,name=before,proto3,oneof" json:"before,omitempty"`
+	// Becomes Change.events on commit.
 	Events        []*Event `protobuf:"bytes,10,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2878,10 +2889,10 @@ func (x *Lock) GetEvents() []*Event {
 	return nil
 }
 
-// Event is a message for another program.
+// Event is a message that a handler publishes to other programs.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Full name of its type.
+	// Full name of the message type.
 	Type          string `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
 	Topic         string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
 	Value         []byte `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
@@ -2940,24 +2951,26 @@ func (x *Event) GetValue() []byte {
 	return nil
 }
 
-// SuspendedVisit is a visit that waits behind a hold.
+// SuspendedVisit is a visit that waits for a lock, a timer, an external call or an operator.
 type SuspendedVisit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Order of arrival within the partition.
 	Sequence uint64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	Visit    *Visit `protobuf:"bytes,2,opt,name=visit,proto3" json:"visit,omitempty"`
-	// The instance whose hold is waited for.
+	// Key of the visit's instance.
 	Key    string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Access Access `protobuf:"varint,4,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
-	// The transaction died here and gave up what it held. It takes no hold when
-	// its turn comes: visit, its next attempt, starts then.
+	// A restart placeholder: wait-die aborted the transaction at this instance. When the placeholder
+	// reaches the head of the queue, it takes no lock; it starts visit, the transaction's next
+	// attempt.
 	Placeholder bool `protobuf:"varint,5,opt,name=placeholder,proto3" json:"placeholder,omitempty"`
-	// Unix time in ms at which it goes on by itself; it then waits for a time, not
-	// behind a hold.
+	// If nonzero, the visit waits for a timer instead of a lock, and resumes at this time, in Unix
+	// ms.
 	DueMs int64 `protobuf:"varint,6,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
-	// It goes on only when somebody asks for it.
+	// The visit is a compensation of a stuck saga, and resumes only on a Retry.
 	Stuck bool `protobuf:"varint,7,opt,name=stuck,proto3" json:"stuck,omitempty"`
-	// Its step calls another service. due_ms is when the last call began, or the next one will.
+	// Set if the visit's step makes an external call. due_ms is then the start of the last call or of
+	// the next one.
 	Call          *CallState `protobuf:"bytes,8,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3049,13 +3062,14 @@ func (x *SuspendedVisit) GetCall() *CallState {
 	return nil
 }
 
-// CallState is what is known of a step that calls another service.
+// CallState tracks the attempts of an external call.
 type CallState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unix time in ms of the first call.
+	// Time of the first call, in Unix ms.
 	SinceMs int64 `protobuf:"varint,1,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// How many calls have failed, and what the last one said.
-	Failed        uint32 `protobuf:"varint,2,opt,name=failed,proto3" json:"failed,omitempty"`
+	// Number of failed calls.
+	Failed uint32 `protobuf:"varint,2,opt,name=failed,proto3" json:"failed,omitempty"`
+	// Error of the last failed call.
 	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3112,8 +3126,8 @@ func (x *CallState) GetError() string {
 	return ""
 }
 
-// IdempotencyRecord is the idempotency record of a key. It is a state record while its
-// transaction runs, and part of an IdempotencyBlock afterwards.
+// IdempotencyRecord associates an idempotency key with the transaction that first used it. It is a
+// state record while the transaction runs, and part of an IdempotencyBlock afterwards.
 type IdempotencyRecord struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Key         string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -3215,12 +3229,12 @@ type IdempotencyBlock struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 16 bytes for each record: the start of the SHA-256 hash of its key.
 	Digests []byte `protobuf:"bytes,1,opt,name=digests,proto3" json:"digests,omitempty"`
-	// The Entry messages, each preceded by its length as a varint, compressed with S2.
+	// The IdempotencyRecord messages, each preceded by its length as a varint, compressed with S2.
 	Entries []byte `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
 	// Index terms for the database: time intervals, and hashes (negative).
 	Terms  []int64            `protobuf:"fixed64,3,rep,packed,name=terms,proto3" json:"terms,omitempty"`
 	Bounds *IdempotencyBounds `protobuf:"bytes,4,opt,name=bounds,proto3" json:"bounds,omitempty"`
-	// When the block was made, Unix time in ms.
+	// Creation time of the block, in Unix ms.
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The idempotency window at that time, in ms.
 	WindowMs      int64 `protobuf:"varint,6,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
@@ -3373,7 +3387,7 @@ func (x *IdempotencyBounds) GetFiltered() bool {
 	return false
 }
 
-// WaitingRetry is a repeat of a request that waits for the first one's outcome.
+// WaitingRetry is a retried request that waits for the outcome of the original.
 type WaitingRetry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TxnId         []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
@@ -3604,7 +3618,7 @@ type StateRecord_Cancel struct {
 }
 
 type StateRecord_Related struct {
-	// What a parent could not be told, since the database was away.
+	// An update about a child that has not been written with its parent yet. See Related.known.
 	Related *Related `protobuf:"bytes,5,opt,name=related,proto3,oneof"`
 }
 
@@ -3655,30 +3669,31 @@ func (*StateRecord_Checkpoint) isStateRecord_Kind() {}
 
 func (*StateRecord_IdempotencyBounds) isStateRecord_Kind() {}
 
-// Checkpoint is the position from which a new owner resumes a process partition. The one with the
-// highest (epoch, sequence) is current; of equal ones, the first in the log. Its record has no stamp.
+// Checkpoint is the position from which a new owner resumes a process partition. The checkpoint
+// with the highest (epoch, sequence) is current; on a tie, the first in the log wins. Its record
+// has no stamp.
 type Checkpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Increases with every takeover and every change of journal. The first is 1.
 	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Counts the checkpoints of an epoch. The one that begins the epoch has 0.
+	// Numbers the checkpoints within an epoch, starting at 0.
 	Sequence uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Offset of the next process record.
 	Next int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
 	// Sequence number of the last change.
 	Changes uint64 `protobuf:"varint,4,opt,name=changes,proto3" json:"changes,omitempty"`
-	// All changes up to that one precede this offset of the storage partition.
+	// An offset in the storage partition that follows all changes up to that sequence number.
 	StorageEnd int64 `protobuf:"varint,5,opt,name=storage_end,json=storageEnd,proto3" json:"storage_end,omitempty"`
 	// Offset in the platform topic of the latest announcement of a repartitioning that has taken the
 	// partition over; 0 if none has. Every later checkpoint repeats it.
 	Announcement int64 `protobuf:"varint,6,opt,name=announcement,proto3" json:"announcement,omitempty"`
 	// The writer that may have later commits for the partition; 0 if there is none.
 	Writer uint64 `protobuf:"fixed64,7,opt,name=writer,proto3" json:"writer,omitempty"`
-	// Where those commits begin.
+	// The journal topic, partition and offset at which those commits begin.
 	JournalTopic     string `protobuf:"bytes,8,opt,name=journal_topic,json=journalTopic,proto3" json:"journal_topic,omitempty"`
 	JournalPartition int32  `protobuf:"varint,9,opt,name=journal_partition,json=journalPartition,proto3" json:"journal_partition,omitempty"`
 	JournalOffset    int64  `protobuf:"varint,10,opt,name=journal_offset,json=journalOffset,proto3" json:"journal_offset,omitempty"`
-	// How many owners in a row have died before they had proved stable.
+	// Number of consecutive owners that died before they had proved stable.
 	Crashes       uint32     `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	Suspects      []*Suspect `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3879,7 +3894,8 @@ func (x *Suspect) GetLastMs() int64 {
 	return 0
 }
 
-// ReadEpoch is the last one that the partition's worker knew, see PositionRequest.
+// ReadEpoch records the highest read epoch that the partition's worker has seen. Read epochs order
+// transactions relative to snapshots; see PositionRequest.
 type ReadEpoch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
@@ -3999,30 +4015,34 @@ func (x *Deferred) GetValue() []byte {
 type Response struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	Edge  uint64                 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
-	// Absent when the transaction committed.
+	// ID of the edge process that the response is addressed to.
+	Edge uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
+	// Unset if the transaction committed.
 	Error *Error `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
-	// By step index, when the transaction committed.
+	// Indexed by step; set only if the transaction committed.
 	Results  []*StepResult `protobuf:"bytes,4,rep,name=results,proto3" json:"results,omitempty"`
 	Attempts uint32        `protobuf:"varint,5,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// The transaction that did the work, where this one was a repeat of it.
+	// If the request was a retry with a known idempotency key, the ID of the original transaction.
 	OriginalTxnId []byte `protobuf:"bytes,6,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
-	// Of an PositionRequest: the partition, and the number of its last storage record.
+	// For a PositionRequest: the responding partition.
 	Partition *Participant `protobuf:"bytes,7,opt,name=partition,proto3" json:"partition,omitempty"`
-	Changes   uint64       `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
-	// The last cut that the worker knew; of an PositionRequest, before that came.
+	// For a PositionRequest: the sequence number of the partition's last storage record.
+	Changes uint64 `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
+	// The highest read epoch that the worker knew. For a PositionRequest, the value before the
+	// request was applied.
 	ReadEpoch uint64 `protobuf:"varint,9,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
-	// Of an PositionRequest: the partition has no holds, so no more changes from before the cut can follow.
+	// For a PositionRequest: the partition has no locks, so no further changes from an earlier read
+	// epoch can follow.
 	LocksResolved bool `protobuf:"varint,10,opt,name=locks_resolved,json=locksResolved,proto3" json:"locks_resolved,omitempty"`
 	// Set with an error if the attempt had locks and abort markers were sent for them.
 	// The rejection of a duplicate request never has it.
 	AbortedLocks bool `protobuf:"varint,13,opt,name=aborted_locks,json=abortedLocks,proto3" json:"aborted_locks,omitempty"`
 	// With original_txn_id: Idempotency.signature of that transaction.
 	Signature []byte `protobuf:"bytes,14,opt,name=signature,proto3" json:"signature,omitempty"`
-	// The Transaction, serialized, for the history of ended ones. Only the record in the
-	// topic has it, not what an edge is told directly.
+	// The serialized Transaction, for the history. It is set in the response topic, but not in
+	// responses returned directly to an edge.
 	Txn []byte `protobuf:"bytes,15,opt,name=txn,proto3" json:"txn,omitempty"`
-	// When the record came into the topic, Unix time in ms. Only the history has it.
+	// Timestamp of the record in the response topic, in Unix ms. Set only in the history.
 	EndedMs       int64 `protobuf:"varint,16,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4156,7 +4176,8 @@ func (x *Response) GetEndedMs() int64 {
 	return 0
 }
 
-// DeadLetter is the value of a record on an error topic.
+// DeadLetter is the value of a record on a dead-letter topic. topic, partition and offset locate
+// the original record.
 type DeadLetter struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -4165,17 +4186,19 @@ type DeadLetter struct {
 	Reason    string                 `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	TxnId     []byte                 `protobuf:"bytes,5,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Key       []byte                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
-	// The record; of a step whose handler panicked, the Step.
-	Value       []byte      `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"`
+	// The value of the original record or, if a handler panicked, the serialized Step.
+	Value []byte `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"`
+	// Time at which the record was dead-lettered, in Unix ms.
 	TimeMs      int64       `protobuf:"varint,8,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Disposition Disposition `protobuf:"varint,9,opt,name=disposition,proto3,enum=rkcy.v1.Disposition" json:"disposition,omitempty"`
-	// The transaction as it was submitted, if it ended without effect.
+	// The transaction as submitted, if it ended without effect.
 	Txn *Transaction `protobuf:"bytes,10,opt,name=txn,proto3" json:"txn,omitempty"`
-	// Present: nothing was quarantined; this tells of an earlier record.
+	// If set, this record is not a dead letter but a decision about an earlier one.
 	Redrive *Redrive `protobuf:"bytes,11,opt,name=redrive,proto3" json:"redrive,omitempty"`
-	// Timestamp of the record, Unix time in ms.
+	// Timestamp of the original record, in Unix ms.
 	RecordTimeMs int64 `protobuf:"varint,12,opt,name=record_time_ms,json=recordTimeMs,proto3" json:"record_time_ms,omitempty"`
-	// Of a record of a source: its name. The record is as it was on its topic.
+	// Name of the source, if the record came from one. key and value are then copied unchanged from
+	// the source's topic.
 	Source        string `protobuf:"bytes,13,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4302,18 +4325,19 @@ func (x *DeadLetter) GetSource() string {
 	return ""
 }
 
-// Redrive notes what is done with a quarantined record of the same topic. The first
-// note on a record decides.
+// Redrive records the decision to redrive or discard a dead letter in the same topic. The first
+// decision for a dead letter is binding.
 type Redrive struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Offset int64                  `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	// The transaction that it became; empty if it went back as it was, or was
-	// discarded.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Offset of the dead letter.
+	Offset int64 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	// ID of the new transaction; empty if the record is resent unchanged or discarded.
 	TxnId     []byte `protobuf:"bytes,2,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Discarded bool   `protobuf:"varint,3,opt,name=discarded,proto3" json:"discarded,omitempty"`
 	Author    string `protobuf:"bytes,4,opt,name=author,proto3" json:"author,omitempty"`
 	Reason    string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	// What the record leads to has arrived. Until there is such a note it may not have.
+	// The brokers have acknowledged the redriven records. Until a Redrive with sent is written, they
+	// may or may not be in the log.
 	Sent          bool `protobuf:"varint,6,opt,name=sent,proto3" json:"sent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4391,12 +4415,12 @@ func (x *Redrive) GetSent() bool {
 	return false
 }
 
-// UpdatePayload is the payload of the provided update command.
+// UpdatePayload is the payload of the built-in update command.
 type UpdatePayload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A message of the Concern, serialized.
+	// The Concern's message, serialized.
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	// Dotted field paths to take from value. Empty: every field but the key.
+	// Dotted paths of the fields to copy from value. If empty, every field except the key is copied.
 	Paths         []string `protobuf:"bytes,2,rep,name=paths,proto3" json:"paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4446,7 +4470,7 @@ func (x *UpdatePayload) GetPaths() []string {
 	return nil
 }
 
-// Empty is the payload of the provided read and delete commands.
+// Empty is the payload of the built-in read and delete commands.
 type Empty struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields

@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/admin/v1/activity.proto
 
-// What the pages of the portal are made of, besides the other services.
+// Recent activity, for the portal and the command line.
 
 package adminv1
 
@@ -63,24 +63,24 @@ func (*GetPortalRequest) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_activity_proto_rawDescGZIP(), []int{0}
 }
 
+// Portal describes the platform and the caller to the portal's pages.
 type Portal struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Application string                 `protobuf:"bytes,1,opt,name=application,proto3" json:"application,omitempty"`
 	Platform    string                 `protobuf:"bytes,2,opt,name=platform,proto3" json:"platform,omitempty"`
 	Environment string                 `protobuf:"bytes,3,opt,name=environment,proto3" json:"environment,omitempty"`
 	Version     uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
-	// In the order of the platform file, with those of unique fields.
+	// Names of the Concerns in platform file order, including the index Concerns of unique fields.
 	Concerns       []string `protobuf:"bytes,5,rep,name=concerns,proto3" json:"concerns,omitempty"`
 	StorageTargets []string `protobuf:"bytes,6,rep,name=storage_targets,json=storageTargets,proto3" json:"storage_targets,omitempty"`
-	// Address of a trace, with {trace_id} where its id belongs. Empty: traces are
-	// shown nowhere.
+	// URL template for links to traces, with the placeholder {trace_id}; empty if none is configured.
 	TraceUrl string `protobuf:"bytes,7,opt,name=trace_url,json=traceUrl,proto3" json:"trace_url,omitempty"`
-	// Who asks, as the audit log would name it.
+	// The caller, as named in the audit log.
 	User string `protobuf:"bytes,8,opt,name=user,proto3" json:"user,omitempty"`
-	// viewer, submitter, operator or admin. Empty: nobody is asked who he is, and
-	// everybody may do everything.
+	// The caller's role: viewer, submitter, operator or admin. Empty if authentication is off, in
+	// which case every action is allowed.
 	Role string `protobuf:"bytes,9,opt,name=role,proto3" json:"role,omitempty"`
-	// The time here, to tell ages by.
+	// The server's current time, for computing ages.
 	NowMs         int64 `protobuf:"varint,10,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -188,24 +188,24 @@ func (x *Portal) GetNowMs() int64 {
 
 type ListActivityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// running, parked, timed, calling, stuck, committed, refused. Empty: any.
+	// Match only these states: running, waiting, delayed, calling, stuck, committed, aborted.
 	States []string `protobuf:"bytes,1,rep,name=states,proto3" json:"states,omitempty"`
-	// One of its steps is on this Concern.
+	// Match only transactions with a step on this Concern.
 	Concern string `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
-	// One of its steps is on the instance with this key, or its own id begins with
-	// this.
+	// Match only transactions with a step on the instance with this key, or whose ID has this prefix.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// Submitted longer ago than this, ms; and not longer ago than that.
+	// Match only transactions with at least this age, in ms.
 	OlderThanMs int64 `protobuf:"varint,4,opt,name=older_than_ms,json=olderThanMs,proto3" json:"older_than_ms,omitempty"`
+	// Match only transactions with at most this age, in ms.
 	NewerThanMs int64 `protobuf:"varint,5,opt,name=newer_than_ms,json=newerThanMs,proto3" json:"newer_than_ms,omitempty"`
-	// Part of the code or message of its error, in any case.
+	// Match only transactions whose error code or message contains this text, ignoring case.
 	Error string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
-	// At most so many, up to 1000. 0: 100.
+	// Maximum number of results, up to 1000 (default 100).
 	PageSize int32 `protobuf:"varint,7,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// Leaves so many out at the beginning.
+	// Number of matches to skip.
 	Skip int32 `protobuf:"varint,8,opt,name=skip,proto3" json:"skip,omitempty"`
-	// Leaves out what came after this transaction, so that pages do not move while
-	// one reads: newest of the first answer.
+	// Ignore transactions newer than the one with this ID. Pass newest from the first response, so
+	// that pages do not shift as transactions arrive.
 	NotAfter      string `protobuf:"bytes,9,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -306,20 +306,20 @@ func (x *ListActivityRequest) GetNotAfter() string {
 
 type WatchActivityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only those that come into one of these states: running, parked, timed, calling,
-	// stuck, committed, refused. Default: all but running.
+	// Show only transactions that enter these states: running, waiting, delayed, calling, stuck,
+	// committed, aborted (default: all but running).
 	States []string `protobuf:"bytes,1,rep,name=states,proto3" json:"states,omitempty"`
-	// Only with a step on this Concern.
+	// Show only transactions with a step on this Concern.
 	Concern string `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only with a step on the instance with this key.
+	// Show only transactions with a step on the instance with this key.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// Only with this text in the code or message of their error.
+	// Show only transactions whose error code or message contains this text.
 	Error string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
-	// Begin in the past, an hour ago at most; SearchTransactions has what ended before. Default: now.
+	// Start at this time instead of now, up to an hour back.
 	SinceMs int64 `protobuf:"varint,5,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// End after so many. Default: never.
+	// Stop after this many transactions.
 	Count int32 `protobuf:"varint,6,opt,name=count,proto3" json:"count,omitempty"`
-	// End at what is there now.
+	// Stop at the current end of the log.
 	Once          bool `protobuf:"varint,7,opt,name=once,proto3" json:"once,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -407,15 +407,15 @@ func (x *WatchActivityRequest) GetOnce() bool {
 type ListActivityResponse struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Transactions []*Activity            `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
-	// How many the filter names, on all pages.
+	// Number of matches on all pages.
 	Total int64 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
-	// How many there would be of each state, if the filter named none.
+	// Number of matches in each state, ignoring the states filter.
 	Counts map[string]int64 `protobuf:"bytes,3,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Id of the newest transaction that is known.
+	// ID of the newest known transaction.
 	Newest string `protobuf:"bytes,4,opt,name=newest,proto3" json:"newest,omitempty"`
-	// The memory of the log is still being read: there is more to come.
+	// The index is still being built, so the results are incomplete.
 	Loading bool `protobuf:"varint,5,opt,name=loading,proto3" json:"loading,omitempty"`
-	// Nothing before this is remembered, but for what waits.
+	// Start of the indexed period. Older transactions are listed only if they are still waiting.
 	SinceMs       int64 `protobuf:"varint,6,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -537,33 +537,35 @@ func (x *TraceTransactionRequest) GetId() string {
 	return ""
 }
 
+// TransactionTrace is the detailed record of one transaction.
 type TransactionTrace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// As in Activity; unknown: the log has nothing of it any more.
+	// As in Activity, or "unknown" if the transaction was not found.
 	State       string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	SubmittedMs int64  `protobuf:"varint,3,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	EndedMs     int64  `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
 	DeadlineMs  int64  `protobuf:"varint,5,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// Not run before this.
+	// For a delayed transaction, its earliest start.
 	NotBeforeMs    int64     `protobuf:"varint,6,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
 	Attempts       uint32    `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	Saga           bool      `protobuf:"varint,8,opt,name=saga,proto3" json:"saga,omitempty"`
 	Error          *v1.Error `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
 	IdempotencyKey string    `protobuf:"bytes,10,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
-	// The transaction whose outcome this one repeats.
+	// If the request was a retry with a known idempotency key, the ID of the original transaction.
 	OriginalTxnId string `protobuf:"bytes,11,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
-	// Id of its trace, if it has one.
+	// The OpenTelemetry trace ID, if any.
 	TraceId string        `protobuf:"bytes,12,opt,name=trace_id,json=traceId,proto3" json:"trace_id,omitempty"`
 	Steps   []*TracedStep `protobuf:"bytes,13,rep,name=steps,proto3" json:"steps,omitempty"`
-	// Its records, in order of time.
+	// The transaction's log records, in chronological order.
 	Records []*WatchedRecord `protobuf:"bytes,14,rep,name=records,proto3" json:"records,omitempty"`
-	// There are more records than are remembered.
+	// The transaction has more records than are listed.
 	Truncated bool `protobuf:"varint,15,opt,name=truncated,proto3" json:"truncated,omitempty"`
-	// The request that it was the work of, and who made it, as in Activity.
+	// Name of the edge method that submitted the transaction.
 	Request string `protobuf:"bytes,16,opt,name=request,proto3" json:"request,omitempty"`
-	Caller  string `protobuf:"bytes,17,opt,name=caller,proto3" json:"caller,omitempty"`
-	// What was asked, by whom, what came of it, and why.
+	// As in Activity.
+	Caller string `protobuf:"bytes,17,opt,name=caller,proto3" json:"caller,omitempty"`
+	// A human-readable summary of the request, its caller and its outcome.
 	Summary       string `protobuf:"bytes,18,opt,name=summary,proto3" json:"summary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -725,36 +727,39 @@ func (x *TransactionTrace) GetSummary() string {
 	return ""
 }
 
+// TracedStep is one step of a TransactionTrace.
 type TracedStep struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Concern   string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	Key       string                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Command   string                 `protobuf:"bytes,4,opt,name=command,proto3" json:"command,omitempty"`
-	// read, write, or outside: it calls another service.
+	// One of read, write and external.
 	Access string `protobuf:"bytes,5,opt,name=access,proto3" json:"access,omitempty"`
-	// The visit that it belongs to, from 0 on.
+	// Zero-based index of the step's visit.
 	Visit int32 `protobuf:"varint,6,opt,name=visit,proto3" json:"visit,omitempty"`
-	// The processor added it, to keep a value unique.
+	// The processor added the step to reserve or release a unique value.
 	Added   bool            `protobuf:"varint,7,opt,name=added,proto3" json:"added,omitempty"`
 	Skipped bool            `protobuf:"varint,8,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	Payload *structpb.Value `protobuf:"bytes,9,opt,name=payload,proto3" json:"payload,omitempty"`
 	Result  *structpb.Value `protobuf:"bytes,10,opt,name=result,proto3" json:"result,omitempty"`
-	// The instance before the transaction and after it, where the change feed has
-	// them. Of several steps on one instance the last one has them.
-	Before        *structpb.Value `protobuf:"bytes,11,opt,name=before,proto3" json:"before,omitempty"`
+	// The instance before the transaction, if the change feed has it. If several steps touch the same
+	// instance, only the last has before and after.
+	Before *structpb.Value `protobuf:"bytes,11,opt,name=before,proto3" json:"before,omitempty"`
+	// The instance after the transaction.
 	After         *structpb.Value `protobuf:"bytes,12,opt,name=after,proto3" json:"after,omitempty"`
 	BeforeVersion uint64          `protobuf:"varint,13,opt,name=before_version,json=beforeVersion,proto3" json:"before_version,omitempty"`
 	AfterVersion  uint64          `protobuf:"varint,14,opt,name=after_version,json=afterVersion,proto3" json:"after_version,omitempty"`
 	Deleted       bool            `protobuf:"varint,15,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	// In what they differ.
+	// Human-readable differences between before and after.
 	Changes []string `protobuf:"bytes,16,rep,name=changes,proto3" json:"changes,omitempty"`
-	// The part of the change feed that was read does not have what was before.
+	// The previous version was not found in the part of the change feed that was searched.
 	BeforeUnknown bool `protobuf:"varint,17,opt,name=before_unknown,json=beforeUnknown,proto3" json:"before_unknown,omitempty"`
-	// The instance was changed; before and after are of this step.
+	// The instance was changed, and this step has its before and after.
 	Changed bool `protobuf:"varint,18,opt,name=changed,proto3" json:"changed,omitempty"`
-	// What became of the step: done, skipped, failed, not run; without effect, if others
-	// failed; of a saga undone, or kept, if it needs no compensation. Empty: it goes on.
+	// One of "done", "skipped", "failed", "not run" and "without effect" (another step failed). A
+	// saga's step can also be "undone", "to be undone" or "kept" (it has no compensation). Empty
+	// while the transaction runs.
 	Outcome       string `protobuf:"bytes,19,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -959,13 +964,16 @@ func (*GetThroughputRequest) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_activity_proto_rawDescGZIP(), []int{8}
 }
 
+// Throughput is a time series of recent activity, in buckets of equal length.
 type Throughput struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Start of the first bucket, and length of each. The last one is not over yet.
-	StartMs  int64 `protobuf:"varint,1,opt,name=start_ms,json=startMs,proto3" json:"start_ms,omitempty"`
+	// Start of the first bucket.
+	StartMs int64 `protobuf:"varint,1,opt,name=start_ms,json=startMs,proto3" json:"start_ms,omitempty"`
+	// Length of each bucket. The last bucket is incomplete.
 	BucketMs int64 `protobuf:"varint,2,opt,name=bucket_ms,json=bucketMs,proto3" json:"bucket_ms,omitempty"`
-	// Of the whole platform, by bucket.
-	Committed     []uint32               `protobuf:"varint,3,rep,packed,name=committed,proto3" json:"committed,omitempty"`
+	// Committed transactions per bucket.
+	Committed []uint32 `protobuf:"varint,3,rep,packed,name=committed,proto3" json:"committed,omitempty"`
+	// Aborted transactions per bucket.
 	Aborted       []uint32               `protobuf:"varint,4,rep,packed,name=aborted,proto3" json:"aborted,omitempty"`
 	Partitions    []*PartitionThroughput `protobuf:"bytes,5,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	Loading       bool                   `protobuf:"varint,6,opt,name=loading,proto3" json:"loading,omitempty"`
@@ -1049,8 +1057,9 @@ type PartitionThroughput struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Concern   string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	// Records of the process topic, and changes, by bucket.
-	Processed     []uint32 `protobuf:"varint,3,rep,packed,name=processed,proto3" json:"processed,omitempty"`
+	// Process records per bucket.
+	Processed []uint32 `protobuf:"varint,3,rep,packed,name=processed,proto3" json:"processed,omitempty"`
+	// Changes per bucket.
 	Changes       []uint32 `protobuf:"varint,4,rep,packed,name=changes,proto3" json:"changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/admin/v1/activity.proto
 
-// What the pages of the portal are made of, besides the other services.
+// Recent activity, for the portal and the command line.
 
 package adminv1
 
@@ -32,22 +32,21 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ActivityService tells what happens on a platform, from a bounded memory of its
-// log: the newest transactions, those that have ended too, each with the places of
-// its records. The log is read while somebody asks, and some minutes longer. Points
-// in time are Unix time in ms.
+// ActivityService reports recent transactions, both open and ended, from a bounded in-memory index
+// of the log. The log is read while there are requests, and for a few minutes after the last one.
+// Timestamps are in Unix ms.
 type ActivityServiceClient interface {
-	// Tells about the platform, and about who asks.
+	// Describes the platform and the caller.
 	GetPortal(ctx context.Context, in *GetPortalRequest, opts ...grpc.CallOption) (*Portal, error)
-	// Lists transactions, the newest first.
+	// Lists recent transactions, newest first.
 	ListActivity(ctx context.Context, in *ListActivityRequest, opts ...grpc.CallOption) (*ListActivityResponse, error)
-	// Follows transactions as they end, park or get stuck, the newest last.
+	// Follows transactions as they end, start to wait or get stuck.
 	WatchActivity(ctx context.Context, in *WatchActivityRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Activity], error)
-	// Shows what a transaction did: its steps, the instances before and after, its records.
+	// Shows a transaction's steps, changes and log records.
 	//
-	// It is told as far as the log still has it.
+	// Parts that have been deleted from the log are omitted.
 	TraceTransaction(ctx context.Context, in *TraceTransactionRequest, opts ...grpc.CallOption) (*TransactionTrace, error)
-	// Tells how much was done lately, by partition.
+	// Shows the recent throughput of each partition.
 	GetThroughput(ctx context.Context, in *GetThroughputRequest, opts ...grpc.CallOption) (*Throughput, error)
 }
 
@@ -122,22 +121,21 @@ func (c *activityServiceClient) GetThroughput(ctx context.Context, in *GetThroug
 // All implementations must embed UnimplementedActivityServiceServer
 // for forward compatibility.
 //
-// ActivityService tells what happens on a platform, from a bounded memory of its
-// log: the newest transactions, those that have ended too, each with the places of
-// its records. The log is read while somebody asks, and some minutes longer. Points
-// in time are Unix time in ms.
+// ActivityService reports recent transactions, both open and ended, from a bounded in-memory index
+// of the log. The log is read while there are requests, and for a few minutes after the last one.
+// Timestamps are in Unix ms.
 type ActivityServiceServer interface {
-	// Tells about the platform, and about who asks.
+	// Describes the platform and the caller.
 	GetPortal(context.Context, *GetPortalRequest) (*Portal, error)
-	// Lists transactions, the newest first.
+	// Lists recent transactions, newest first.
 	ListActivity(context.Context, *ListActivityRequest) (*ListActivityResponse, error)
-	// Follows transactions as they end, park or get stuck, the newest last.
+	// Follows transactions as they end, start to wait or get stuck.
 	WatchActivity(*WatchActivityRequest, grpc.ServerStreamingServer[Activity]) error
-	// Shows what a transaction did: its steps, the instances before and after, its records.
+	// Shows a transaction's steps, changes and log records.
 	//
-	// It is told as far as the log still has it.
+	// Parts that have been deleted from the log are omitted.
 	TraceTransaction(context.Context, *TraceTransactionRequest) (*TransactionTrace, error)
-	// Tells how much was done lately, by partition.
+	// Shows the recent throughput of each partition.
 	GetThroughput(context.Context, *GetThroughputRequest) (*Throughput, error)
 	mustEmbedUnimplementedActivityServiceServer()
 }

@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/admin/v1/admin.proto
 
-// What operators and clients ask about transactions, by id.
+// Access to single transactions by ID, for clients and operators.
 
 package adminv1
 
@@ -31,17 +31,17 @@ type TransactionStatus_State int32
 
 const (
 	TransactionStatus_STATE_UNSPECIFIED TransactionStatus_State = 0
-	// Nothing is known: it was never submitted, it is between two partitions
-	// just now, or it ended more than an hour ago.
+	// The transaction was not found: it was never submitted, is in transit between two partitions,
+	// or its outcome has expired.
 	TransactionStatus_STATE_UNKNOWN TransactionStatus_State = 1
-	// It holds or waits for instances, or repeats a request that has not ended.
+	// The transaction holds or waits for locks, or is a retry that waits for the original request.
 	TransactionStatus_STATE_RUNNING TransactionStatus_State = 2
-	// It waits for its time.
+	// The transaction waits for a timer.
 	TransactionStatus_STATE_DELAYED   TransactionStatus_State = 3
 	TransactionStatus_STATE_COMMITTED TransactionStatus_State = 4
-	// It ended without effect.
+	// The transaction failed; see error.
 	TransactionStatus_STATE_ABORTED TransactionStatus_State = 5
-	// A saga whose compensation is refused.
+	// The transaction is a saga whose compensation keeps failing, and needs an operator.
 	TransactionStatus_STATE_STUCK TransactionStatus_State = 6
 )
 
@@ -97,7 +97,7 @@ func (TransactionStatus_State) EnumDescriptor() ([]byte, []int) {
 type GetTransactionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Tell what each step was, and what it returned.
+	// Include each step and its result.
 	Steps         bool `protobuf:"varint,2,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -150,7 +150,7 @@ func (x *GetTransactionRequest) GetSteps() bool {
 type WaitTransactionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Tell what each step was, and what it returned.
+	// Include each step and its result.
 	Steps         bool `protobuf:"varint,2,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -203,9 +203,9 @@ func (x *WaitTransactionRequest) GetSteps() bool {
 type CancelTransactionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Why, for the audit log, which has the cancel with or without it.
+	// Reason to record in the audit log (optional).
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Tell what each step was, and what it returned.
+	// Include each step and its result.
 	Steps         bool `protobuf:"varint,3,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -265,9 +265,9 @@ func (x *CancelTransactionRequest) GetSteps() bool {
 type RetryTransactionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Why, for the audit log, which has the retry with or without it.
+	// Reason to record in the audit log (optional).
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Tell what each step was, and what it returned.
+	// Include each step and its result.
 	Steps         bool `protobuf:"varint,3,opt,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -324,19 +324,19 @@ func (x *RetryTransactionRequest) GetSteps() bool {
 	return false
 }
 
+// TransactionStatus is the outcome or progress of a transaction.
 type TransactionStatus struct {
 	state protoimpl.MessageState  `protogen:"open.v1"`
 	Id    string                  `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	State TransactionStatus_State `protobuf:"varint,2,opt,name=state,proto3,enum=rkcy.admin.v1.TransactionStatus_State" json:"state,omitempty"`
-	// Why it was refused, or is stuck.
+	// Why the transaction was aborted or is stuck.
 	Error    *v1.Error `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	Attempts uint32    `protobuf:"varint,4,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// By step, once it has committed, as the messages that the commands return. Empty
-	// where steps has them.
+	// The serialized results of a committed transaction, indexed by step. Empty if steps is set.
 	Results []*v1.StepResult `protobuf:"bytes,5,rep,name=results,proto3" json:"results,omitempty"`
-	// Where it holds or waits.
+	// The transaction's locks and waiting visits.
 	At []*WaitingTransaction `protobuf:"bytes,6,rep,name=at,proto3" json:"at,omitempty"`
-	// Once it has committed, if they were asked for and the log still has them.
+	// The steps of a committed transaction, if they were requested and are still in the log.
 	Steps         []*v11.EventStep `protobuf:"bytes,7,rep,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -421,31 +421,32 @@ func (x *TransactionStatus) GetSteps() []*v11.EventStep {
 	return nil
 }
 
-// WaitingTransaction is a transaction that holds an instance, or waits for one or for a time.
-// One that does both, or holds several, is there as often.
+// WaitingTransaction is one lock or one waiting visit of a transaction. A transaction has an entry
+// for each.
 type WaitingTransaction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// holds, parked, restarts, timed, calling, stuck. In a TransactionStatus also claims: its
-	// idempotency key is claimed, and it has not ended; and repeats: it repeats a request,
-	// and waits for the outcome of the first one.
+	// One of prepared, waiting, restarting, delayed, calling and stuck; see ListTransactions. A
+	// TransactionStatus can also have key_running (the transaction's idempotency record has no
+	// outcome yet) and key_waiting (the transaction is a retry that waits for that outcome).
 	State     string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	Concern   string `protobuf:"bytes,3,opt,name=concern,proto3" json:"concern,omitempty"`
 	Partition int32  `protobuf:"varint,4,opt,name=partition,proto3" json:"partition,omitempty"`
-	// Of the instance; of claims and repeats the idempotency key.
+	// Key of the instance or, for key_running and key_waiting, the idempotency key.
 	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
-	// exclusive or shared.
+	// The lock mode: exclusive or shared.
 	Access      string   `protobuf:"bytes,6,opt,name=access,proto3" json:"access,omitempty"`
 	SubmittedMs int64    `protobuf:"varint,7,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	DeadlineMs  int64    `protobuf:"varint,8,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
 	DueMs       int64    `protobuf:"varint,9,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	Attempt     uint32   `protobuf:"varint,10,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Commands    []string `protobuf:"bytes,11,rep,name=commands,proto3" json:"commands,omitempty"`
-	// Why a saga is undone.
+	// For a saga that is being undone, the error that made it fail.
 	Reason string `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
-	// What a hold has prepared.
+	// The write intent of an exclusive lock.
 	Intent *structpb.Value `protobuf:"bytes,13,opt,name=intent,proto3" json:"intent,omitempty"`
-	// Of calling: since when which step calls another service, and how the last call failed.
+	// In the calling state, a description of the external call: its step, its start and its last
+	// error.
 	Calls         string `protobuf:"bytes,14,opt,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

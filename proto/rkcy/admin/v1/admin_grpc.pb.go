@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/admin/v1/admin.proto
 
-// What operators and clients ask about transactions, by id.
+// Access to single transactions by ID, for clients and operators.
 
 package adminv1
 
@@ -30,17 +30,22 @@ const (
 // TransactionServiceClient is the client API for TransactionService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// TransactionService looks up, waits for, cancels and retries single transactions.
 type TransactionServiceClient interface {
-	// Tells how a transaction ended, or where it is. Results are known for an
-	// hour.
+	// Shows a transaction's outcome or progress.
+	//
+	// Outcomes are available for an hour, and after that from the history, if it is enabled.
 	GetTransaction(ctx context.Context, in *GetTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
-	// Returns when the transaction has ended, or when the deadline of the request
-	// comes near, with what is known then.
+	// Waits for a transaction to end, and shows its outcome.
+	//
+	// If the request's deadline is about to pass first, the result is the current status.
 	WaitTransaction(ctx context.Context, in *WaitTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
-	// Asks for a transaction to be refused, and returns how it ended: cancelled,
-	// or committed before.
+	// Cancels a transaction, and shows its outcome.
+	//
+	// A transaction that commits before the cancellation reaches it stays committed.
 	CancelTransaction(ctx context.Context, in *CancelTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
-	// Goes on with a saga that is stuck.
+	// Retries the failed compensation of a stuck saga.
 	RetryTransaction(ctx context.Context, in *RetryTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
 }
 
@@ -95,17 +100,22 @@ func (c *transactionServiceClient) RetryTransaction(ctx context.Context, in *Ret
 // TransactionServiceServer is the server API for TransactionService service.
 // All implementations must embed UnimplementedTransactionServiceServer
 // for forward compatibility.
+//
+// TransactionService looks up, waits for, cancels and retries single transactions.
 type TransactionServiceServer interface {
-	// Tells how a transaction ended, or where it is. Results are known for an
-	// hour.
+	// Shows a transaction's outcome or progress.
+	//
+	// Outcomes are available for an hour, and after that from the history, if it is enabled.
 	GetTransaction(context.Context, *GetTransactionRequest) (*TransactionStatus, error)
-	// Returns when the transaction has ended, or when the deadline of the request
-	// comes near, with what is known then.
+	// Waits for a transaction to end, and shows its outcome.
+	//
+	// If the request's deadline is about to pass first, the result is the current status.
 	WaitTransaction(context.Context, *WaitTransactionRequest) (*TransactionStatus, error)
-	// Asks for a transaction to be refused, and returns how it ended: cancelled,
-	// or committed before.
+	// Cancels a transaction, and shows its outcome.
+	//
+	// A transaction that commits before the cancellation reaches it stays committed.
 	CancelTransaction(context.Context, *CancelTransactionRequest) (*TransactionStatus, error)
-	// Goes on with a saga that is stuck.
+	// Retries the failed compensation of a stuck saga.
 	RetryTransaction(context.Context, *RetryTransactionRequest) (*TransactionStatus, error)
 	mustEmbedUnimplementedTransactionServiceServer()
 }

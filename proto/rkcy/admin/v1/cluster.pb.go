@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/admin/v1/cluster.proto
 
-// What gossip tells the nodes of a platform of each other.
+// The cluster as seen through gossip.
 
 package adminv1
 
@@ -62,7 +62,7 @@ func (*ListCallersRequest) Descriptor() ([]byte, []int) {
 
 type ListCallersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Those of each edge that did most in the last minute.
+	// The busiest callers of each edge in the last minute.
 	Callers       []*CallerUse `protobuf:"bytes,1,rep,name=callers,proto3" json:"callers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -105,19 +105,20 @@ func (x *ListCallersResponse) GetCallers() []*CallerUse {
 	return nil
 }
 
-// CallerUse is what a caller does at one edge.
+// CallerUse is the load from one caller on one edge.
 type CallerUse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in edge.callers of the platform file.
+	// The caller, in the syntax of edge.callers in the platform file.
 	Caller string `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	// Entry of edge.callers that it goes by; empty: it has no limit.
+	// The entry of edge.callers that applies; empty if the caller has no limit.
 	Limit string `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Requests in progress.
 	InFlight int32 `protobuf:"varint,3,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
-	// Requests in about the last minute, and how many more were refused by its limit.
+	// Requests admitted in roughly the last minute.
 	Requests int32 `protobuf:"varint,4,opt,name=requests,proto3" json:"requests,omitempty"`
+	// Requests rejected by the caller's limit in the same period.
 	Rejected int32 `protobuf:"varint,5,opt,name=rejected,proto3" json:"rejected,omitempty"`
-	// Id of the node.
+	// Node ID of the edge.
 	Edge          string `protobuf:"bytes,6,opt,name=edge,proto3" json:"edge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -197,7 +198,7 @@ func (x *CallerUse) GetEdge() string {
 
 type ListNodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only those of it, e.g. edge/default. Empty: all.
+	// List only the nodes in this replica set, such as edge/default.
 	ReplicaSet    string `protobuf:"bytes,1,opt,name=replica_set,json=replicaSet,proto3" json:"replica_set,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -243,7 +244,7 @@ func (x *ListNodesRequest) GetReplicaSet() string {
 type ListNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Nodes []*ClusterNode         `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// Id of the node that was asked.
+	// ID of the responding node.
 	Self          string `protobuf:"bytes,2,opt,name=self,proto3" json:"self,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -296,18 +297,19 @@ func (x *ListNodesResponse) GetSelf() string {
 // ClusterNode is a process of the platform. Addresses are host:port.
 type ClusterNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A new one with every start.
+	// Changes every time the process starts.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// edge, process, storage.
+	// The roles that the node runs, such as edge, process or storage.
 	Roles []string `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
-	// Groups of like nodes, as role/name.
+	// The groups of equivalent nodes to which the node belongs, as ROLE/NAME.
 	ReplicaSets []string `protobuf:"bytes,3,rep,name=replica_sets,json=replicaSets,proto3" json:"replica_sets,omitempty"`
-	// Where it hears gossip.
+	// The gossip address.
 	Gossip string `protobuf:"bytes,4,opt,name=gossip,proto3" json:"gossip,omitempty"`
-	// Where other nodes call it; empty: it serves nothing to them.
+	// The address for calls from other nodes; empty if the node accepts none.
 	Tunnel string `protobuf:"bytes,5,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
-	// Where clients call it, of an edge.
-	Http          string `protobuf:"bytes,6,opt,name=http,proto3" json:"http,omitempty"`
+	// For an edge, the HTTP address.
+	Http string `protobuf:"bytes,6,opt,name=http,proto3" json:"http,omitempty"`
+	// For an edge, the gRPC address.
 	Grpc          string `protobuf:"bytes,7,opt,name=grpc,proto3" json:"grpc,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -491,10 +493,10 @@ func (x *ListOwnersResponse) GetPartitions() []*PartitionOwner {
 type PartitionOwner struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Partition int32                  `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
-	// Unset: nobody who is there says so.
+	// Unset if no live node has announced that it owns the partition.
 	Owner *ClusterNode `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	// When it said so, by its clock, Unix time in ms. It rises with every change of
-	// what a node owns.
+	// Time of the owner's announcement by its own clock, in Unix ms. It increases whenever the node's
+	// set of partitions changes.
 	Epoch         int64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

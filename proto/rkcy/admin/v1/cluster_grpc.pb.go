@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/admin/v1/cluster.proto
 
-// What gossip tells the nodes of a platform of each other.
+// The cluster as seen through gossip.
 
 package adminv1
 
@@ -30,15 +30,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ClusterService tells what the node that is asked knows of the others. It is a
-// hint: it may be late, and another node may know something else.
+// ClusterService reports the responding node's view of the cluster. The view is eventually
+// consistent: it may be stale, and nodes may disagree.
 type ClusterServiceClient interface {
-	// Lists the nodes that are thought to be there, the one that is asked included.
+	// Lists the live nodes, including the one that responds.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
-	// Tells for each partition of a Concern which node says that it owns it.
+	// Shows which node owns each partition of a Concern.
 	ListOwners(ctx context.Context, in *ListOwnersRequest, opts ...grpc.CallOption) (*ListOwnersResponse, error)
-	// Tells who uses the edges most, and what is refused to whom. Limits are in the platform
-	// file, as edge.callers.
+	// Lists the busiest callers of each edge and their rejected requests.
+	//
+	// Set limits with edge.callers in the platform file.
 	ListCallers(ctx context.Context, in *ListCallersRequest, opts ...grpc.CallOption) (*ListCallersResponse, error)
 }
 
@@ -84,15 +85,16 @@ func (c *clusterServiceClient) ListCallers(ctx context.Context, in *ListCallersR
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
 //
-// ClusterService tells what the node that is asked knows of the others. It is a
-// hint: it may be late, and another node may know something else.
+// ClusterService reports the responding node's view of the cluster. The view is eventually
+// consistent: it may be stale, and nodes may disagree.
 type ClusterServiceServer interface {
-	// Lists the nodes that are thought to be there, the one that is asked included.
+	// Lists the live nodes, including the one that responds.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
-	// Tells for each partition of a Concern which node says that it owns it.
+	// Shows which node owns each partition of a Concern.
 	ListOwners(context.Context, *ListOwnersRequest) (*ListOwnersResponse, error)
-	// Tells who uses the edges most, and what is refused to whom. Limits are in the platform
-	// file, as edge.callers.
+	// Lists the busiest callers of each edge and their rejected requests.
+	//
+	// Set limits with edge.callers in the platform file.
 	ListCallers(context.Context, *ListCallersRequest) (*ListCallersResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }

@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/admin/v1/platform.proto
 
-// What operators see of a whole platform, and do with it.
+// The operators' API for inspecting and managing a platform.
 
 package adminv1
 
@@ -29,7 +29,7 @@ const (
 
 type GetPlatformRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 0: the current one.
+	// Show this version instead of the current one.
 	Version       uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -74,9 +74,9 @@ func (x *GetPlatformRequest) GetVersion() uint64 {
 
 type ListVersionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many at most. Default 100.
+	// Maximum number of results (default 100).
 	PageSize int32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the previous answer, to go on behind it.
+	// Token from the previous page.
 	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -129,7 +129,7 @@ func (x *ListVersionsRequest) GetPageToken() string {
 type ListVersionsResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Versions []*VersionEntry        `protobuf:"bytes,1,rep,name=versions,proto3" json:"versions,omitempty"`
-	// Empty: there are no more.
+	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -182,7 +182,7 @@ func (x *ListVersionsResponse) GetNextPageToken() string {
 type VersionEntry struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Version *v1.PlatformVersion    `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	// In what it differs from the one before.
+	// Human-readable differences from the previous version.
 	Changes       []string `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -234,11 +234,11 @@ func (x *VersionEntry) GetChanges() []string {
 
 type DiffVersionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default: the one before to; with a file the published one.
+	// The old version. Defaults to the version before to or, with a file, to the published version.
 	From uint64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
-	// Default: the published one.
+	// The new version. Defaults to the published version.
 	To uint64 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
-	// A platform file, YAML or JSON, instead of to.
+	// Contents of a platform file, in YAML or JSON, to use as the new version.
 	File          string `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -357,15 +357,16 @@ func (x *DiffVersionsResponse) GetChanges() []string {
 
 type UpdatePlatformRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The platform file, YAML or JSON.
+	// Contents of the platform file, in YAML or JSON.
 	File string `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
-	// Refuse unless this version is published, 0 for none (default: any).
+	// Fail unless this version is the published one; 0 expects no published version.
 	ExpectedVersion *uint64 `protobuf:"varint,2,opt,name=expected_version,json=expectedVersion,proto3,oneof" json:"expected_version,omitempty"`
-	// Only tell what would be done.
+	// Show the actions without performing them.
 	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Why, for the audit log.
+	// Reason to record in the audit log.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How long to wait for every process to go by the new version, ms (default 10s); 0: not at all.
+	// How long to wait for all processes to acknowledge the new version, in ms (default 10s); 0 does
+	// not wait.
 	AckTimeoutMs  *int64 `protobuf:"varint,5,opt,name=ack_timeout_ms,json=ackTimeoutMs,proto3,oneof" json:"ack_timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -437,15 +438,17 @@ func (x *UpdatePlatformRequest) GetAckTimeoutMs() int64 {
 }
 
 type RollbackPlatformRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Version uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// Refuse unless this version is published, 0 for none (default: any).
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The version whose configuration to restore.
+	Version uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	// Fail unless this version is the published one; 0 expects no published version.
 	ExpectedVersion *uint64 `protobuf:"varint,2,opt,name=expected_version,json=expectedVersion,proto3,oneof" json:"expected_version,omitempty"`
-	// Only tell what would be done.
+	// Show the actions without performing them.
 	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Why, for the audit log.
+	// Reason to record in the audit log.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How long to wait for every process to go by the new version, ms (default 10s); 0: not at all.
+	// How long to wait for all processes to acknowledge the new version, in ms (default 10s); 0 does
+	// not wait.
 	AckTimeoutMs  *int64 `protobuf:"varint,5,opt,name=ack_timeout_ms,json=ackTimeoutMs,proto3,oneof" json:"ack_timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -520,20 +523,20 @@ type UpdatePlatformResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Platform    string                 `protobuf:"bytes,1,opt,name=platform,proto3" json:"platform,omitempty"`
 	Environment string                 `protobuf:"bytes,2,opt,name=environment,proto3" json:"environment,omitempty"`
-	// nothing_to_do, dry_run or published.
+	// One of nothing_to_do, dry_run and published.
 	Result string `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"`
 	// The version that is published now.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
-	// What was done or, of a dry run, would be, in order.
+	// The actions that were performed, or planned in a dry run, in order.
 	Actions []*PlatformAction `protobuf:"bytes,5,rep,name=actions,proto3" json:"actions,omitempty"`
-	// Processes that go by the version.
+	// Processes that have acknowledged the version.
 	Acknowledged []*Member `protobuf:"bytes,6,rep,name=acknowledged,proto3" json:"acknowledged,omitempty"`
-	// Processes that live and have not said so in time.
+	// Live processes that did not acknowledge the version in time.
 	Missing []*Member `protobuf:"bytes,7,rep,name=missing,proto3" json:"missing,omitempty"`
-	// Processes that end and have to start again: the missing ones, and edges that ended
-	// without a word.
+	// Processes that were fenced and must be restarted: the missing ones, and edges that disappeared
+	// without a clean shutdown.
 	Fenced []*Member `protobuf:"bytes,8,rep,name=fenced,proto3" json:"fenced,omitempty"`
-	// There if a number of partitions was changed.
+	// Set if a partition count was changed.
 	Repartition   *Repartition `protobuf:"bytes,9,opt,name=repartition,proto3" json:"repartition,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -632,20 +635,22 @@ func (x *UpdatePlatformResponse) GetRepartition() *Repartition {
 	return nil
 }
 
-// PlatformAction is one thing that publishing a version does.
+// PlatformAction is one step in publishing a version.
 type PlatformAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// create topic, change topic or publish.
+	// One of "create topic", "change topic" and "publish".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Topic that is created or changed, with the partitions and replicas of one that is
-	// created, and the settings of one that is changed.
-	Topic      string            `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Partitions int32             `protobuf:"varint,3,opt,name=partitions,proto3" json:"partitions,omitempty"`
-	Replicas   int32             `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Settings   map[string]string `protobuf:"bytes,5,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// In what the version differs, in words.
+	// The topic that is created or changed.
+	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	// Partition count of a new topic.
+	Partitions int32 `protobuf:"varint,3,opt,name=partitions,proto3" json:"partitions,omitempty"`
+	// Replication factor of a new topic.
+	Replicas int32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// The new settings of a changed topic.
+	Settings map[string]string `protobuf:"bytes,5,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Human-readable differences from the previous version.
 	Changes []string `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
-	// What a person reads.
+	// A human-readable description of the action.
 	Text          string `protobuf:"bytes,7,opt,name=text,proto3" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -730,12 +735,12 @@ func (x *PlatformAction) GetText() string {
 	return ""
 }
 
-// Repartition tells how a number of partitions was changed.
+// Repartition reports on a change of partition counts.
 type Repartition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long no transaction went on; 0 if no processor was running.
+	// How long processing was paused; 0 if no processor was running.
 	PauseMs int64 `protobuf:"varint,1,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
-	// What was told meanwhile.
+	// Progress messages.
 	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -832,14 +837,14 @@ type PlatformStatus struct {
 	Workers     []*Worker              `protobuf:"bytes,7,rep,name=workers,proto3" json:"workers,omitempty"`
 	Concerns    []*ConcernStatus       `protobuf:"bytes,8,rep,name=concerns,proto3" json:"concerns,omitempty"`
 	Storage     []*StorageStatus       `protobuf:"bytes,9,rep,name=storage,proto3" json:"storage,omitempty"`
-	// Every process of the platform that runs.
+	// The running processes.
 	Members []*Member     `protobuf:"bytes,10,rep,name=members,proto3" json:"members,omitempty"`
 	Pauses  []*PauseState `protobuf:"bytes,11,rep,name=pauses,proto3" json:"pauses,omitempty"`
-	// The transaction that has held or waited for longest.
+	// The oldest transaction that holds or waits for a lock.
 	OldestOpen *WaitingTransaction `protobuf:"bytes,12,opt,name=oldest_open,json=oldestOpen,proto3" json:"oldest_open,omitempty"`
 	// Problems that need an operator, each as "CAUSE; remedy: REMEDY".
 	Problems []string `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`
-	// Transactions that hold or wait, by state.
+	// Number of locks and waiting visits in each state.
 	Waiting       map[string]int64  `protobuf:"bytes,14,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	Databases     []*DatabaseStatus `protobuf:"bytes,15,rep,name=databases,proto3" json:"databases,omitempty"`
 	Sources       []*SourceStatus   `protobuf:"bytes,16,rep,name=sources,proto3" json:"sources,omitempty"`
@@ -989,14 +994,14 @@ func (x *PlatformStatus) GetSources() []*SourceStatus {
 	return nil
 }
 
-// SourceStatus says how far the records of a source have been used.
+// SourceStatus is the progress of a source.
 type SourceStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Topic string                 `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	// Edges that use them.
+	// The edges that consume the source.
 	Members []string `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
-	// Records that have not been used yet, counted like those of a partition.
+	// Number of unprocessed records; see PartitionStatus.lag.
 	Lag           int64 `protobuf:"varint,4,opt,name=lag,proto3" json:"lag,omitempty"`
 	Exact         bool  `protobuf:"varint,5,opt,name=exact,proto3" json:"exact,omitempty"`
 	Paused        bool  `protobuf:"varint,6,opt,name=paused,proto3" json:"paused,omitempty"`
@@ -1076,15 +1081,15 @@ func (x *SourceStatus) GetPaused() bool {
 	return false
 }
 
-// DatabaseStatus says whether the database of a storage target answers.
+// DatabaseStatus is the result of connecting to a storage target.
 type DatabaseStatus struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Target string                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	// Without its password; empty: it is not told here.
+	// The connection string without its password; empty if it is not disclosed.
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	// answers, does not answer, not asked.
+	// One of "reachable", "unreachable" and "not checked".
 	State string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
-	// Why it does not answer.
+	// The connection error, if the database is unreachable.
 	Error         string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1148,7 +1153,7 @@ func (x *DatabaseStatus) GetError() string {
 	return ""
 }
 
-// Worker is a member of the consumer group of the processors.
+// Worker is a member of the processors' consumer group.
 type Worker struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Client        string                 `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
@@ -1272,14 +1277,14 @@ func (x *ConcernStatus) GetPartitions() []*PartitionStatus {
 type PartitionStatus struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Partition int32                  `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
-	// Client id of its owner; empty: nobody.
+	// Kafka client ID of the owner; empty if the partition has no owner.
 	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	// Position of the owner, -1: there never was one.
+	// The committed offset; -1 if none has been committed.
 	Committed int64 `protobuf:"varint,3,opt,name=committed,proto3" json:"committed,omitempty"`
-	// Where the partition ends.
+	// The end offset.
 	End int64 `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"`
-	// Records that were not processed yet. Past 2,000 it is the number of their
-	// offsets, which several can share, and exact is false.
+	// Number of unprocessed records. Above 2,000, offsets are counted instead and exact is false,
+	// because aggregated records share an offset.
 	Lag           int64 `protobuf:"varint,5,opt,name=lag,proto3" json:"lag,omitempty"`
 	Exact         bool  `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
 	Paused        bool  `protobuf:"varint,7,opt,name=paused,proto3" json:"paused,omitempty"`
@@ -1371,7 +1376,7 @@ type StorageStatus struct {
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Target  string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	Members []string               `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
-	// Changes that the target does not have yet, counted like those of a partition.
+	// Number of changes that the target has not applied; see PartitionStatus.lag.
 	Lag           int64 `protobuf:"varint,4,opt,name=lag,proto3" json:"lag,omitempty"`
 	Exact         bool  `protobuf:"varint,5,opt,name=exact,proto3" json:"exact,omitempty"`
 	Paused        bool  `protobuf:"varint,6,opt,name=paused,proto3" json:"paused,omitempty"`
@@ -1455,17 +1460,18 @@ func (x *StorageStatus) GetPaused() bool {
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// edge, process, storage.
+	// The roles that the process runs, such as edge, process or storage.
 	Roles  []string `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
 	Host   string   `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	Client string   `protobuf:"bytes,4,opt,name=client,proto3" json:"client,omitempty"`
-	// Version of the messages that it speaks.
+	// The protocol version that the process implements.
 	WireVersion uint32 `protobuf:"varint,5,opt,name=wire_version,json=wireVersion,proto3" json:"wire_version,omitempty"`
 	StartedMs   int64  `protobuf:"varint,6,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
-	// The latest version of the configuration that it acknowledged, and the phase.
+	// The latest configuration version that the process has acknowledged.
 	Version uint64 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
-	Phase   string `protobuf:"bytes,8,opt,name=phase,proto3" json:"phase,omitempty"`
-	// Its session with the brokers lasts.
+	// The acknowledged phase of that version, if the change has several.
+	Phase string `protobuf:"bytes,8,opt,name=phase,proto3" json:"phase,omitempty"`
+	// The process has a live session with the brokers.
 	Alive         bool `protobuf:"varint,9,opt,name=alive,proto3" json:"alive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1567,13 +1573,13 @@ func (x *Member) GetAlive() bool {
 type ResolveTransactionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Commit the locked values if no outcome is recorded.
+	// Commit the write intents if no outcome is recorded.
 	Commit bool `protobuf:"varint,2,opt,name=commit,proto3" json:"commit,omitempty"`
-	// Discard the locked values if no outcome is recorded.
+	// Discard the write intents if no outcome is recorded.
 	Abort bool `protobuf:"varint,3,opt,name=abort,proto3" json:"abort,omitempty"`
-	// Only show the locks, the evidence and what would be done.
+	// Show the locks, the evidence and the decision without applying it.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Why, for the audit log; needed.
+	// Reason to record in the audit log (required).
 	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1651,7 +1657,7 @@ type ResolveTransactionResponse struct {
 	Result string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	// The locks, waiting visits and idempotency record that the transaction had.
 	At []*WaitingTransaction `protobuf:"bytes,2,rep,name=at,proto3" json:"at,omitempty"`
-	// What the logs show about its outcome.
+	// Findings in the logs that bear on the transaction's outcome.
 	Evidence      []string `protobuf:"bytes,3,rep,name=evidence,proto3" json:"evidence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1710,17 +1716,17 @@ func (x *ResolveTransactionResponse) GetEvidence() []string {
 
 type ListTransactionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only these: holds, parked, restarts, timed, calling, stuck.
+	// Match only these states: prepared, waiting, restarting, delayed, calling, stuck.
 	States []string `protobuf:"bytes,1,rep,name=states,proto3" json:"states,omitempty"`
-	// Only on instances of this Concern.
+	// Match only instances of this Concern.
 	Concern string `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only on the instance with this key.
+	// Match only the instance with this key.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// Only those that were submitted longer ago, ms.
+	// Match only transactions older than this, in ms.
 	OlderThanMs int64 `protobuf:"varint,4,opt,name=older_than_ms,json=olderThanMs,proto3" json:"older_than_ms,omitempty"`
-	// Only sagas that are undone for a reason that has this text in it.
+	// Match only sagas that are being undone because of an error containing this text.
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
-	// How many at most. Default 100.
+	// Maximum number of results (default 100).
 	PageSize      int32  `protobuf:"varint,6,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken     string `protobuf:"bytes,7,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1810,7 +1816,7 @@ type ListTransactionsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Transactions  []*WaitingTransaction  `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
 	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// How many the filter names, on all pages.
+	// Number of matches on all pages.
 	Total         int64 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1869,30 +1875,30 @@ func (x *ListTransactionsResponse) GetTotal() int64 {
 
 type SearchTransactionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only those with a step on the instance with this key, or with this id. What is unique
-	// of an instance, as the name of a player, stands for it and for those that refer to it.
+	// An instance key, a transaction ID, or a unique value such as a player's name. A unique value
+	// matches its owner and the instances that refer to the owner.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Only those that ended later.
+	// Match only transactions that ended after this time.
 	SinceMs int64 `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// Only those that ended earlier.
+	// Match only transactions that ended before this time.
 	UntilMs int64 `protobuf:"varint,3,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
-	// Only those with a step on this Concern; with a key, on that instance of it.
+	// Match only transactions with a step on this Concern, or on its instance with the given key.
 	Concern string `protobuf:"bytes,4,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only those with a step of this command.
+	// Match only transactions with a step that runs this command.
 	Command string `protobuf:"bytes,5,opt,name=command,proto3" json:"command,omitempty"`
-	// Only those that are the work of this request, as Trade.
+	// Match only transactions submitted by this edge method, such as Trade.
 	Request string `protobuf:"bytes,6,opt,name=request,proto3" json:"request,omitempty"`
-	// Only those that ended so: committed, refused, stuck.
+	// Match only these outcomes: committed, aborted, stuck.
 	States []string `protobuf:"bytes,7,rep,name=states,proto3" json:"states,omitempty"`
-	// Only those with all of these words in the code or message of their error.
+	// Match only transactions whose error code or message contains all of these words.
 	Error string `protobuf:"bytes,8,opt,name=error,proto3" json:"error,omitempty"`
-	// Only those that this caller asked for.
+	// Match only transactions submitted by this caller.
 	Caller string `protobuf:"bytes,9,opt,name=caller,proto3" json:"caller,omitempty"`
-	// Only those that took longer, ms.
+	// Match only transactions that took longer than this, in ms.
 	LongerThanMs int64 `protobuf:"varint,10,opt,name=longer_than_ms,json=longerThanMs,proto3" json:"longer_than_ms,omitempty"`
-	// Only those with this text, in any case, in what a step was given or returned. Needs a key.
+	// Match only transactions with this text in a payload or result, ignoring case (requires a key).
 	Text string `protobuf:"bytes,11,opt,name=text,proto3" json:"text,omitempty"`
-	// How many at most. Default 100.
+	// Maximum number of results (default 100).
 	PageSize      int32  `protobuf:"varint,12,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken     string `protobuf:"bytes,13,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2024,7 +2030,7 @@ type SearchTransactionsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Transactions  []*Activity            `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
 	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The instances that the key stands for.
+	// The instances that the key matched.
 	Instances     []*InstanceName `protobuf:"bytes,3,rep,name=instances,proto3" json:"instances,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2133,28 +2139,30 @@ func (x *InstanceName) GetKey() string {
 	return ""
 }
 
-// Activity is a transaction in a list.
+// Activity summarizes a transaction.
 type Activity struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	TxnId       string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	State       string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	SubmittedMs int64                  `protobuf:"varint,3,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
-	// When it ended, 0 if it has not.
+	// 0 if the transaction has not ended.
 	EndedMs int64 `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	// In order, the first 64 of them.
+	// The first 64 steps, in order.
 	Steps    []*ActivityStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
 	Attempts uint32          `protobuf:"varint,6,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	Error    *v1.Error       `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
 	Saga     bool            `protobuf:"varint,8,opt,name=saga,proto3" json:"saga,omitempty"`
-	// How many steps it has.
+	// Total number of steps.
 	StepCount int32 `protobuf:"varint,9,opt,name=step_count,json=stepCount,proto3" json:"step_count,omitempty"`
-	// So many were left out before it, since there are more than the reader takes.
+	// In a stream, the number of transactions dropped before this one because the client read too
+	// slowly.
 	Missed int32 `protobuf:"varint,10,opt,name=missed,proto3" json:"missed,omitempty"`
-	// The request that it was the work of, as the name of its method, and who made it: the
-	// principal, or, where nobody has to say who he is, the address of his machine.
+	// Name of the edge method that submitted the transaction.
 	Request string `protobuf:"bytes,11,opt,name=request,proto3" json:"request,omitempty"`
-	Caller  string `protobuf:"bytes,12,opt,name=caller,proto3" json:"caller,omitempty"`
-	// Nothing that ended before this is remembered, although it was asked for.
+	// The authenticated principal or, if authentication is off, the client's IP address.
+	Caller string `protobuf:"bytes,12,opt,name=caller,proto3" json:"caller,omitempty"`
+	// Set if the request's start time is too early: transactions that ended before this time are no
+	// longer in memory.
 	KnownSinceMs  int64 `protobuf:"varint,13,opt,name=known_since_ms,json=knownSinceMs,proto3" json:"known_since_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2343,15 +2351,15 @@ func (x *ActivityStep) GetCommand() string {
 
 type BulkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its page does not count here.
+	// Selects the transactions. Its paging fields are ignored.
 	Filter *ListTransactionsRequest `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Only show which they are.
+	// List the matching transactions without changing them.
 	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Why, for the audit log; needed unless it is a dry run.
+	// Reason to record in the audit log (required except in a dry run).
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How many at most. Default 1000.
+	// Maximum number of transactions (default 1000).
 	Limit int32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	// All of them; needed without a filter.
+	// Select all transactions; required if there is no filter.
 	All           bool `protobuf:"varint,5,opt,name=all,proto3" json:"all,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2425,9 +2433,9 @@ func (x *BulkRequest) GetAll() bool {
 type BulkResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Items []*BulkItem            `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	// More transactions than the limit match.
+	// More transactions match than the limit allows.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	// Of the entry in the audit log.
+	// ID of the entry in the audit log.
 	AuditId       string `protobuf:"bytes,3,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2487,7 +2495,7 @@ func (x *BulkResponse) GetAuditId() string {
 type BulkItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// What has become of it; with a dry run, what it is.
+	// The transaction's state after the action or, in a dry run, its current state.
 	State         TransactionStatus_State `protobuf:"varint,2,opt,name=state,proto3,enum=rkcy.admin.v1.TransactionStatus_State" json:"state,omitempty"`
 	Error         *v1.Error               `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2547,13 +2555,13 @@ func (x *BulkItem) GetError() *v1.Error {
 
 type ListDeadLettersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only those of this Concern.
+	// Match only dead letters of this Concern.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only later ones.
+	// Match only dead letters written after this time.
 	SinceMs int64 `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// Only those that have this text in the reason for which they were quarantined.
+	// Match only dead letters whose reason contains this text.
 	Error string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
-	// How many at most. Default 100.
+	// Maximum number of results (default 100).
 	PageSize      int32  `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2677,25 +2685,26 @@ func (x *ListDeadLettersResponse) GetNextPageToken() string {
 	return ""
 }
 
+// DeadLetter is a record that could not be processed.
 type DeadLetter struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// In the error topic; with the Concern it names the record.
+	// Offset in the dead-letter topic. Together with concern, it identifies the dead letter.
 	Offset int64  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
 	TimeMs int64  `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	TxnId  string `protobuf:"bytes,4,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Key    string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Where it was read.
+	// The topic, partition and offset of the original record.
 	SourceTopic     string `protobuf:"bytes,7,opt,name=source_topic,json=sourceTopic,proto3" json:"source_topic,omitempty"`
 	SourcePartition int32  `protobuf:"varint,8,opt,name=source_partition,json=sourcePartition,proto3" json:"source_partition,omitempty"`
 	SourceOffset    int64  `protobuf:"varint,9,opt,name=source_offset,json=sourceOffset,proto3" json:"source_offset,omitempty"`
-	// The record, decoded; with GetError only.
+	// The decoded record. Set only by GetDeadLetter.
 	Record *structpb.Value `protobuf:"bytes,10,opt,name=record,proto3" json:"record,omitempty"`
-	// What became of its transaction: refused, unread, …
+	// What happened to the transaction, such as aborted or unreadable; see ListDeadLetters.
 	Disposition string `protobuf:"bytes,11,opt,name=disposition,proto3" json:"disposition,omitempty"`
-	// redriven; discarded; redriving: it was begun, and has to be redriven again if that
-	// was interrupted; empty: nothing yet.
+	// One of "redriven", "discarded" and "redriving" (started, and to be repeated if it was
+	// interrupted). Empty if no action has been taken.
 	RedriveState  string `protobuf:"bytes,12,opt,name=redrive_state,json=redriveState,proto3" json:"redrive_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2818,7 +2827,7 @@ func (x *DeadLetter) GetRedriveState() string {
 type GetDeadLetterRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// In the error topic of the Concern.
+	// Offset in the Concern's dead-letter topic.
 	Offset        int64 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2868,35 +2877,35 @@ func (x *GetDeadLetterRequest) GetOffset() int64 {
 	return 0
 }
 
-// RedriveRequest names quarantined records. An empty field is any; records with
-// which something was done already are only named by their offset.
+// RedriveRequest selects dead letters to redrive or discard. Unset filters match everything. Dead
+// letters that have already been redriven or discarded can be selected only by offset.
 type RedriveRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only those of this Concern.
+	// Match only dead letters of this Concern.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only those at these offsets of the Concern's error topic.
+	// Match only these offsets in the Concern's dead-letter topic.
 	Offsets []int64 `protobuf:"varint,2,rep,packed,name=offsets,proto3" json:"offsets,omitempty"`
-	// Only those of this key.
+	// Match only dead letters with this key.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// Only those that were quarantined later.
+	// Match only dead letters written after this time.
 	SinceMs int64 `protobuf:"varint,4,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// Only those that were quarantined earlier.
+	// Match only dead letters written before this time.
 	UntilMs int64 `protobuf:"varint,5,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
-	// Only those that have this text in the reason for which they were quarantined.
+	// Match only dead letters whose reason contains this text.
 	Error string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
-	// Only show what would be done.
+	// Show the actions without performing them.
 	DryRun bool `protobuf:"varint,7,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Why, for the audit log; needed unless it is a dry run.
+	// Reason to record in the audit log (required except in a dry run).
 	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How many at most. Default 1000.
+	// Maximum number of dead letters (default 1000).
 	Limit int32 `protobuf:"varint,9,opt,name=limit,proto3" json:"limit,omitempty"`
-	// How many in a second. Default 10.
+	// Maximum number of redrives per second (default 10).
 	Rate int32 `protobuf:"varint,10,opt,name=rate,proto3" json:"rate,omitempty"`
-	// How long a transaction that starts again may take, ms. Default 30 s.
+	// Timeout of each new transaction, in ms (default 30s).
 	DeadlineMs int64 `protobuf:"varint,11,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// Wait for the end of each transaction, and show it.
+	// Wait for each transaction to end, and show its outcome.
 	Wait bool `protobuf:"varint,12,opt,name=wait,proto3" json:"wait,omitempty"`
-	// All of them; needed without a filter.
+	// Select all dead letters; required if there is no filter.
 	All           bool `protobuf:"varint,13,opt,name=all,proto3" json:"all,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3026,9 +3035,9 @@ func (x *RedriveRequest) GetAll() bool {
 type RedriveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Items []*RedriveItem         `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	// More records match than the limit, or than there was time for.
+	// More dead letters match than the limit or the request's deadline allowed.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	// Of the entry in the audit log.
+	// ID of the entry in the audit log.
 	AuditId       string `protobuf:"bytes,3,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3089,14 +3098,14 @@ type RedriveItem struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Offset  int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
-	// redriven; discarded; refused: it cannot be; held back: earlier ones of the same
-	// instance come first.
+	// One of "redriven", "discarded", "rejected" (the dead letter cannot be redriven) and "postponed"
+	// (an older dead letter for the same instance comes first).
 	Outcome string `protobuf:"bytes,3,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// The transaction that it is now.
+	// ID of the new transaction.
 	TxnId string `protobuf:"bytes,4,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// What has become of that, if it was waited for.
+	// State of the new transaction, if wait was set.
 	State TransactionStatus_State `protobuf:"varint,5,opt,name=state,proto3,enum=rkcy.admin.v1.TransactionStatus_State" json:"state,omitempty"`
-	// Why it was refused or held back, or how the transaction ended.
+	// Why the redrive was rejected or postponed, or the error of the new transaction.
 	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3257,7 +3266,7 @@ func (x *ListSchedulesResponse) GetSchedules() []*ScheduleStatus {
 type RunScheduleRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Schedule string                 `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
-	// Why, for the audit log; needed.
+	// Reason to record in the audit log (required).
 	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3310,17 +3319,18 @@ func (x *RunScheduleRequest) GetReason() string {
 type ScheduleStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// waiting, running, late, failed, paused.
+	// One of waiting, running, late, failed and paused.
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// The next time that it is planned for; 0 while it is paused.
+	// Planned time of the next run; 0 while the schedule is paused.
 	NextMs   int64  `protobuf:"varint,3,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`
 	Cron     string `protobuf:"bytes,4,opt,name=cron,proto3" json:"cron,omitempty"`
 	TimeZone string `protobuf:"bytes,5,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
 	Method   string `protobuf:"bytes,6,opt,name=method,proto3" json:"method,omitempty"`
-	// The newest first.
+	// The most recent runs, newest first.
 	Runs []*v1.ScheduleRun `protobuf:"bytes,7,rep,name=runs,proto3" json:"runs,omitempty"`
-	// Of the latest run: when it was planned for, and why it failed.
-	LastMs        int64  `protobuf:"varint,8,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	// Planned time of the latest run.
+	LastMs int64 `protobuf:"varint,8,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	// Error of the latest run, if it failed.
 	Error         string `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3419,17 +3429,17 @@ func (x *ScheduleStatus) GetError() string {
 	return ""
 }
 
-// Scope is what is paused: a Concern, a partition of it, a storage target, a consumer, a schedule, or a source.
+// Scope selects what to pause or resume. Set exactly one of concern, target, schedule and source.
 type Scope struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only this partition of the Concern.
+	// Select only this partition of the Concern.
 	Partition *int32 `protobuf:"varint,2,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
-	// A storage target, or a consumer, instead of a Concern.
+	// Select a storage target or change handler instead of a Concern.
 	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
-	// A schedule instead of a Concern.
+	// Select a schedule instead of a Concern.
 	Schedule string `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`
-	// A source instead of a Concern.
+	// Select a source instead of a Concern.
 	Source        string `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3503,7 +3513,7 @@ func (x *Scope) GetSource() string {
 type PauseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Scope *Scope                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
-	// Why, for the audit log; needed.
+	// Reason to record in the audit log (required).
 	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3555,7 +3565,7 @@ func (x *PauseRequest) GetReason() string {
 
 type PauseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// All that is paused now.
+	// All pauses in effect after the request.
 	Pauses        []*PauseState `protobuf:"bytes,1,rep,name=pauses,proto3" json:"pauses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3669,9 +3679,9 @@ func (x *PauseState) GetReason() string {
 type SkipRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ChangeHandler string                 `protobuf:"bytes,1,opt,name=change_handler,json=changeHandler,proto3" json:"change_handler,omitempty"`
-	// Of the change, as the status has it.
+	// ID of the change, as shown in the platform status.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Why, for the audit log; needed.
+	// Reason to record in the audit log (required).
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3730,7 +3740,7 @@ func (x *SkipRequest) GetReason() string {
 
 type SkipResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Changes that the consumer still fails at: the first of each partition.
+	// The first change in each partition on which the handler still fails.
 	Failing       []*SkippableChange `protobuf:"bytes,1,rep,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3843,16 +3853,16 @@ func (x *SkippableChange) GetError() string {
 
 type PurgeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only topics of this Concern.
+	// Purge only the topics of this Concern.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only topics of these kinds: process, error, response.
+	// Purge only these kinds of topics: process, dead-letter, response.
 	Kinds []string `protobuf:"bytes,2,rep,name=kinds,proto3" json:"kinds,omitempty"`
-	// How old a record must be, ms. Default: the published retention, below which only
-	// quarantined records can go.
+	// Minimum age of the records to delete, in ms (default: the retention); only dead letters can be
+	// deleted earlier.
 	OlderThanMs int64 `protobuf:"varint,3,opt,name=older_than_ms,json=olderThanMs,proto3" json:"older_than_ms,omitempty"`
-	// Only show what would be deleted.
+	// Show what would be deleted without deleting it.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Why, for the audit log; needed unless it is a dry run.
+	// Reason to record in the audit log (required except in a dry run).
 	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3979,10 +3989,11 @@ type PurgedPartition struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	// The log began at from, and begins at to now.
+	// The start offset before the purge.
 	From int64 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
-	To   int64 `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
-	// Why it is not more.
+	// The start offset after the purge.
+	To int64 `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
+	// Why the remaining records were kept.
 	Kept          string `protobuf:"bytes,5,opt,name=kept,proto3" json:"kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4055,9 +4066,9 @@ func (x *PurgedPartition) GetKept() string {
 
 type ListAuditRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only later ones.
+	// Show only entries written after this time.
 	SinceMs int64 `protobuf:"varint,1,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// How many at most. Default 100.
+	// Maximum number of results (default 100).
 	PageSize      int32  `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4172,12 +4183,13 @@ type AuditEntry struct {
 	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	TimeMs int64                  `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Author string                 `protobuf:"bytes,3,opt,name=author,proto3" json:"author,omitempty"`
-	// update, rollback, pause, resume, cancel, retry, redrive, purge, fence, …
+	// The kind of action, such as update, rollback, pause, resume, cancel, retry, redrive, purge or
+	// fence.
 	Action string `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
-	// On what.
+	// Human-readable description of the action's target.
 	Subject string `protobuf:"bytes,5,opt,name=subject,proto3" json:"subject,omitempty"`
 	Reason  string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How it ended; empty: it was begun, and nothing is known of its end.
+	// The result; empty if the action was started but no result was recorded.
 	Outcome       string `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4265,13 +4277,13 @@ func (x *AuditEntry) GetOutcome() string {
 type ListInstancesRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only these, as in: player_id = "p1" AND currency.gold >= 100.
+	// Filter expression, such as: player_id = "p1" AND currency.gold >= 100.
 	Filter string `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
-	// As in: currency.gold desc, fullname. Default: by key.
+	// Sort order, such as "currency.gold desc, fullname" (default: by key).
 	OrderBy string `protobuf:"bytes,3,opt,name=order_by,json=orderBy,proto3" json:"order_by,omitempty"`
-	// At most. Default 50.
+	// Maximum number of results (default 50).
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// Of the page before, whose filter and order must be the same.
+	// Token from the previous page. The filter and the order must not change between pages.
 	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4345,9 +4357,9 @@ func (x *ListInstancesRequest) GetPageToken() string {
 type ListInstancesResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Instances []*ListedInstance      `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
-	// Empty: there are no more.
+	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The index without which this list is slow once the table is large, as SQL.
+	// The SQL statement that creates the index this list needs on a large table, if it is missing.
 	MissingIndex  string `protobuf:"bytes,3,opt,name=missing_index,json=missingIndex,proto3" json:"missing_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4521,13 +4533,13 @@ type InstanceView struct {
 	Concern   string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Key       string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Partition int32                  `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
-	// Unset: it does not exist.
+	// Unset if the instance does not exist.
 	Committed *structpb.Value `protobuf:"bytes,4,opt,name=committed,proto3" json:"committed,omitempty"`
 	Version   uint64          `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
-	// Of the change that made it, if the change feed still has that.
+	// The transaction that made the last change, if the change is still in the change feed.
 	TxnId  string `protobuf:"bytes,6,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Offset int64  `protobuf:"varint,7,opt,name=offset,proto3" json:"offset,omitempty"`
-	// feed, or database: where committed was read.
+	// Where committed was read: "feed" or "database".
 	Source        string                `protobuf:"bytes,8,opt,name=source,proto3" json:"source,omitempty"`
 	Holders       []*WaitingTransaction `protobuf:"bytes,9,rep,name=holders,proto3" json:"holders,omitempty"`
 	Queue         []*WaitingTransaction `protobuf:"bytes,10,rep,name=queue,proto3" json:"queue,omitempty"`
@@ -4646,12 +4658,12 @@ func (x *InstanceView) GetDatabases() []*DatabaseRow {
 type DatabaseRow struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Target string                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
-	// Unset: there is none.
+	// Unset if the database has no row for the instance.
 	Row     *structpb.Value `protobuf:"bytes,2,opt,name=row,proto3" json:"row,omitempty"`
 	Version uint64          `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// In what it differs from the committed value, in words.
+	// Human-readable differences from the committed value.
 	Differs []string `protobuf:"bytes,4,rep,name=differs,proto3" json:"differs,omitempty"`
-	// Why it could not be asked.
+	// Set if the query failed.
 	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4726,7 +4738,7 @@ type InstanceHistoryRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// How many at most. Default 100.
+	// Maximum number of results (default 100).
 	PageSize      int32  `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4854,14 +4866,14 @@ func (x *InstanceHistoryResponse) GetIncomplete() bool {
 
 type InstanceChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In the storage topic of its generation.
+	// Offset in the storage topic of the change's generation.
 	Offset   int64           `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
 	TimeMs   int64           `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	TxnId    string          `protobuf:"bytes,3,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Version  uint64          `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	Deleted  bool            `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	Instance *structpb.Value `protobuf:"bytes,6,opt,name=instance,proto3" json:"instance,omitempty"`
-	// In what it differs from the change before.
+	// Human-readable differences from the previous version.
 	Changes []string `protobuf:"bytes,7,rep,name=changes,proto3" json:"changes,omitempty"`
 	// Generation of the Concern's topics.
 	Generation    uint32 `protobuf:"varint,8,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -4957,12 +4969,12 @@ func (x *InstanceChange) GetGeneration() uint32 {
 
 type ReadRecordsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of a topic, or CONCERN.KIND for one of the published generation, with the
-	// kinds process, state, storage and error, or platform, config, response.
+	// A full topic name; one of platform, config and response; or CONCERN.KIND for the current
+	// generation, where KIND is process, state, storage or dead-letter.
 	Topic     string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	Partition int32  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	Offset    int64  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
-	// How many offsets; several records can share one. Default 1.
+	// Number of offsets to read, each of which can hold several records (default 1).
 	Count         int32 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5072,19 +5084,19 @@ func (x *ReadRecordsResponse) GetRecords() []*WatchedRecord {
 
 type WatchRecordsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only what touches this Concern.
+	// Show only transactions that touch this Concern.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Only transactions that touch the instance with this key.
+	// Show only transactions that touch the instance with this key.
 	Key string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// Only this transaction, from its beginning on.
+	// Show only this transaction, from its start.
 	TxnId string `protobuf:"bytes,3,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Only topics of these kinds: process, state, storage, error, response.
+	// Show only these kinds of topics: process, state, storage, dead-letter, response.
 	Kinds []string `protobuf:"bytes,4,rep,name=kinds,proto3" json:"kinds,omitempty"`
-	// Begin in the past. Default: now.
+	// Start at this time instead of now.
 	SinceMs int64 `protobuf:"varint,5,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	// End at what is there now.
+	// Stop at the current end of the log.
 	Once bool `protobuf:"varint,6,opt,name=once,proto3" json:"once,omitempty"`
-	// With payloads and instances.
+	// Include payloads and instances.
 	Details       bool `protobuf:"varint,7,opt,name=details,proto3" json:"details,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5177,7 +5189,7 @@ type WatchedRecord struct {
 	Offset    int64                  `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
 	Kind      string                 `protobuf:"bytes,5,opt,name=kind,proto3" json:"kind,omitempty"`
 	Concern   string                 `protobuf:"bytes,6,opt,name=concern,proto3" json:"concern,omitempty"`
-	// What the record is: visit, commit, hold, change, answer, …
+	// The type of record, such as visit, commit, lock, change or response.
 	What          string          `protobuf:"bytes,7,opt,name=what,proto3" json:"what,omitempty"`
 	TxnId         string          `protobuf:"bytes,8,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Key           string          `protobuf:"bytes,9,opt,name=key,proto3" json:"key,omitempty"`

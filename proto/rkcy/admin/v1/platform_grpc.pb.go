@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/admin/v1/platform.proto
 
-// What operators see of a whole platform, and do with it.
+// The operators' API for inspecting and managing a platform.
 
 package adminv1
 
@@ -55,144 +55,163 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PlatformService looks at a platform and acts on it. Points in time are Unix
-// time in ms. What acts is written to the audit log before it is done: who, when,
-// what, why. Who is the principal of the connection, never a field of a request.
+// PlatformService inspects and manages a platform. Timestamps are in Unix ms. Every action is
+// recorded in the audit log before it runs. The recorded author is the authenticated principal,
+// never a field of the request.
 type PlatformServiceClient interface {
 	// Shows the published configuration.
 	GetPlatform(ctx context.Context, in *GetPlatformRequest, opts ...grpc.CallOption) (*v1.PlatformVersion, error)
-	// Lists the published versions, the newest first: who, when, why, what changed.
+	// Lists the published versions and their changes, newest first.
 	ListVersions(ctx context.Context, in *ListVersionsRequest, opts ...grpc.CallOption) (*ListVersionsResponse, error)
-	// Shows in what two versions differ, or a platform file and the published one.
+	// Compares two versions, or a platform file with the published version.
 	DiffVersions(ctx context.Context, in *DiffVersionsRequest, opts ...grpc.CallOption) (*DiffVersionsResponse, error)
-	// Publishes a platform file: creates topics, then makes it the next version.
+	// Creates missing topics and publishes a platform file as the next version.
 	//
-	// Nothing is changed unless all of it can be. Run again, it finds nothing to do. Of two
-	// that publish at the same time one wins, and the other is told.
+	// If any part of the change is not allowed, nothing is changed. Repeating an update has
+	// no effect. If two updates run concurrently, one succeeds and the other fails with
+	// ABORTED.
 	UpdatePlatform(ctx context.Context, in *UpdatePlatformRequest, opts ...grpc.CallOption) (*UpdatePlatformResponse, error)
-	// Publishes an earlier configuration again, as a new version.
+	// Publishes an earlier configuration as a new version.
 	//
-	// What cannot be undone while the platform exists, a Concern that was added say, is
-	// refused.
+	// A rollback is rejected if it would undo an irreversible change, such as the addition
+	// of a Concern.
 	RollbackPlatform(ctx context.Context, in *RollbackPlatformRequest, opts ...grpc.CallOption) (*UpdatePlatformResponse, error)
-	// Shows who serves what, and how far behind.
+	// Shows partition owners, lag and problems.
 	//
-	// Per Concern and partition: the process that owns it, and its lag, the records that
-	// were not processed yet. Per storage target: the changes that it does not have yet,
-	// and whether its database answers. Processes are named PROGRAM@HOST:PID. Topics are
-	// compared with the published version.
+	// The status includes the owner and the number of unprocessed records of each partition,
+	// and the number of unapplied changes and the database state of each storage target.
+	// Processes are named PROGRAM@HOST:PID. Topics that differ from the published version
+	// are reported as problems.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*PlatformStatus, error)
-	// Lists transactions that hold or wait for instances, the newest first.
+	// Lists transactions that hold locks or are waiting, newest first.
 	//
-	// holds: it has prepared an instance, or reads it, until it ends. parked: it waits
-	// behind a hold. restarts: it has given up all that it held, and begins again when it
-	// can. timed: it waits for a time, a delayed start or the next try of a compensation.
-	// calling: it waits for another service, or for the next try to reach it.
-	// stuck: a saga whose compensation is refused. With a key they are in the order in
-	// which they have the instance. A transaction of one instance, and one that is on its
-	// way, is not among them.
+	// The states are:
+	//
+	// - prepared: holds a lock until the transaction ends.
+	// - waiting: waits for a lock.
+	// - restarting: has released its locks after a conflict, and waits to start again.
+	// - delayed: waits for a delayed start or a retry.
+	// - calling: waits for an external call or its retry.
+	// - stuck: a saga whose compensation keeps failing.
+	//
+	// If a key is given, the results are in lock queue order. Transactions that are in
+	// transit, or that visit a single instance without waiting, are not listed.
 	ListTransactions(ctx context.Context, in *ListTransactionsRequest, opts ...grpc.CallOption) (*ListTransactionsResponse, error)
-	// Searches the transactions that have ended, the latest first.
+	// Searches the history of ended transactions, newest first.
 	//
-	// The primary database has them, some seconds after their end, for as long as the
-	// platform file says (storage.history), 30 days by default.
+	// Transactions appear in the primary database a few seconds after they end, and are kept
+	// for 30 days unless storage.history in the platform file sets another period.
 	SearchTransactions(ctx context.Context, in *SearchTransactionsRequest, opts ...grpc.CallOption) (*SearchTransactionsResponse, error)
-	// Cancels every transaction that a filter names.
+	// Cancels all transactions that match a filter.
 	//
-	// Sagas that are being undone, or are stuck, are not among them: those cannot be
-	// cancelled.
+	// Sagas that are being undone or are stuck cannot be cancelled, and are skipped.
 	CancelTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
-	// Goes on with every stuck saga that a filter names.
+	// Retries all stuck sagas that match a filter.
 	RetryTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
 	// Releases the locks of a transaction whose marker or visit was lost.
 	//
-	// It shows the locks and the evidence, and applies the outcome that the response topic or
-	// the history has recorded. If there is none, choose commit or abort. That cancels the
-	// transaction first, needs every partition to be served, and is rejected if the evidence
-	// contradicts it. An idempotency key that still waits for the outcome is released, too.
+	// The result shows the locks and the evidence. If the response topic or the history has
+	// an outcome, that outcome is applied. Otherwise, choose commit or abort. A choice
+	// cancels the transaction first, requires every partition to have an owner, and is
+	// rejected if the evidence contradicts it. An idempotency key that still waits for the
+	// outcome is also released.
 	ResolveTransaction(ctx context.Context, in *ResolveTransactionRequest, opts ...grpc.CallOption) (*ResolveTransactionResponse, error)
-	// Lists quarantined records, the newest first.
+	// Lists dead letters, newest first.
 	//
-	// These are records that nobody could read, and steps whose handler panicked. Later
-	// records went on. The fate says what became of the transaction, and so what can be
-	// done once the cause is mended: "refused" had no effect, its caller was told so, and
-	// it can be redriven as a new transaction; "unread" is a record that nobody has acted
-	// on, and goes back as it is; "undoing", "compensating" and "cut_off" are of sagas
-	// that had effects, "untold" is of relations: these are not redriven. Records of a source
-	// are here, too; "uncertain" is a source record or request that may have taken effect.
-	// "lost" reports messages between partitions that the brokers lost.
+	// A dead letter is a record that a processor or a source could not handle and has
+	// skipped. Its disposition determines whether it can be redriven after the cause is
+	// fixed:
+	//
+	// - aborted: the transaction had no effect. It can be redriven as a new transaction.
+	// - unreadable: the record could not be decoded. It can be resent unchanged.
+	// - undoing, compensating, partially_undone: part of a saga that had effects.
+	// - parent_not_updated: an update about a child could not be applied to its parent.
+	// - uncertain: a request or source record that may already have taken effect.
+	// - lost: the brokers lost messages between two partitions.
+	//
+	// Only aborted and unreadable dead letters can be redriven.
 	ListDeadLetters(ctx context.Context, in *ListDeadLettersRequest, opts ...grpc.CallOption) (*ListDeadLettersResponse, error)
-	// Shows a quarantined record, decoded as far as it can be.
+	// Shows a dead letter, decoded as far as possible.
 	GetDeadLetter(ctx context.Context, in *GetDeadLetterRequest, opts ...grpc.CallOption) (*DeadLetter, error)
-	// Sends quarantined records again.
+	// Processes dead letters again.
 	//
-	// A transaction that was refused starts again from its first step, as a new one: its
-	// id is made of the record's place, so that it cannot run twice, and it has no
-	// idempotency key. Its caller was told that it failed; be sure that the request was
-	// not sent again. A record that nobody could read goes back as it is.
+	// An aborted transaction runs from its first step as a new transaction, without an
+	// idempotency key. Its caller has received an error, so first check that the request was
+	// not sent again. An unreadable record is resent unchanged.
 	//
-	// Records of one instance go in the order of their age, each when the one before it
-	// has ended. One is held back while an older one of the same instance is neither
-	// redriven nor discarded. What was redriven is never redriven again; if it is
-	// quarantined again, that is a new record. A record that is "redriving" was
-	// interrupted: redrive it again, and nothing happens twice.
+	// Dead letters that share an instance are redriven one at a time, oldest first. A dead
+	// letter is postponed until all older ones for its instance are redriven or discarded.
+	//
+	// Each dead letter is redriven at most once; a repeated failure creates a new dead
+	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
+	// repeat it.
 	Redrive(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
-	// Notes that quarantined records are not to be redriven.
+	// Marks dead letters as not to be redriven.
 	//
-	// Younger ones of the same instance do not wait for them any more. The records stay
-	// until their retention ends. It cannot be taken back.
+	// Newer dead letters for the same instance no longer wait for them. The records remain
+	// until their retention expires. This cannot be undone.
 	Discard(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
-	// Lists the schedules of the platform file, with their latest runs.
+	// Lists the schedules and their latest runs.
 	//
-	// waiting: for the time in next. running: its method has been called. late: a time has
-	// come, and no edge has begun. failed: the latest run did. paused: times that come are
-	// left out.
+	// The states are:
+	//
+	// - waiting: the next run is not due yet.
+	// - running: a run is in progress.
+	// - late: a run is due, but no edge has started it.
+	// - failed: the latest run failed.
+	// - paused: runs are skipped until the schedule is resumed.
 	ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
-	// Runs a schedule now, besides its times, and also while it is paused.
+	// Starts an extra run of a schedule now, even if the schedule is paused.
 	RunSchedule(ctx context.Context, in *RunScheduleRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
-	// Stops the work on a Concern, a partition of it, a storage target, a consumer, a schedule, or a source.
+	// Pauses a Concern, partition, storage target, change handler, schedule or source.
 	//
-	// Nothing is read of its topics, holds remain, and transactions wait until
-	// their deadline. Edges accept until half of what may be in flight is taken,
-	// and then refuse, with the reason. A storage target or a consumer that is paused gets no
-	// changes; they are kept for it. Times of a paused schedule are left out, and a run that
-	// has begun ends. Records of a paused source stay on their topic. A pause survives restarts.
+	// A paused partition keeps its locks, and its transactions wait until their deadline.
+	// Edges accept requests for it until half of their in-flight limit is used, and then
+	// reject them with the reason for the pause.
+	//
+	// Changes for a paused storage target or change handler stay in the log, as do the
+	// records of a paused source. A paused schedule finishes its current run and skips later
+	// ones.
+	//
+	// A pause survives restarts.
 	Pause(ctx context.Context, in *PauseRequest, opts ...grpc.CallOption) (*PauseResponse, error)
-	// Ends a pause.
+	// Resumes a Concern, partition, storage target, change handler, schedule or source.
 	Resume(ctx context.Context, in *PauseRequest, opts ...grpc.CallOption) (*PauseResponse, error)
-	// Has a consumer pass over a change that it fails at.
+	// Skips a change on which a change handler keeps failing.
 	//
-	// The status names the change. The consumer never gets it, and goes on with the next change of
-	// the instance within a minute.
+	// The platform status shows the ID of the change. The handler is not called with it
+	// again, and continues with the instance's next change within a minute.
 	Skip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
-	// Deletes records that are older than they have to be kept.
+	// Deletes expired records now.
 	//
-	// It does so now, where brokers would do it later. Quarantined records may be
-	// deleted before their time. What was not processed yet stays, however old it is.
-	// State and storage topics are not purged: whoever writes them knows what is needed.
+	// Dead letters can also be deleted before they expire. Unprocessed records are never
+	// deleted, regardless of their age. State and storage topics cannot be purged; the
+	// platform trims them automatically.
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
-	// Lists what operators did: who, when, what, why, the newest first.
+	// Lists the audit log, newest first.
 	//
-	// The platform topic keeps the newest 5,000 entries for 90 days. An entry is
-	// written before something is done; one without an outcome was begun only.
+	// The log keeps the latest 5,000 entries for up to 90 days. An entry is written before
+	// its action runs, so an entry without an outcome is an action that is still running or
+	// was interrupted.
 	ListAudit(ctx context.Context, in *ListAuditRequest, opts ...grpc.CallOption) (*ListAuditResponse, error)
-	// Lists instances of a Concern, as the primary database has them.
+	// Lists the instances of a Concern in the primary database.
 	//
-	// That is usually all but the last 200 ms. Sensitive fields are masked, and cannot be searched.
+	// The database typically lags by about 200 ms. Sensitive fields are redacted and cannot
+	// be used in a filter.
 	ListInstances(ctx context.Context, in *ListInstancesRequest, opts ...grpc.CallOption) (*ListInstancesResponse, error)
-	// Shows an instance: its committed state, what is prepared, who waits, and the rows.
+	// Shows an instance with its locks, waiters and database rows.
 	//
-	// The committed state is the last change in the change feed, or the row of the primary
-	// database where the feed has none above the watermark.
+	// The committed state is read from the change feed or, if the feed has no change past
+	// the applied offset, from the primary database.
 	ShowInstance(ctx context.Context, in *ShowInstanceRequest, opts ...grpc.CallOption) (*InstanceView, error)
-	// Lists the changes of an instance that the change feed has, the newest first.
+	// Lists the changes of an instance in the change feed, newest first.
 	InstanceHistory(ctx context.Context, in *InstanceHistoryRequest, opts ...grpc.CallOption) (*InstanceHistoryResponse, error)
-	// Shows what records say, with payloads and instances.
+	// Decodes the records at an offset, including payloads and instances.
 	ReadRecords(ctx context.Context, in *ReadRecordsRequest, opts ...grpc.CallOption) (*ReadRecordsResponse, error)
-	// Follows transactions through the topics, a record at a time.
+	// Follows the log and shows each record as it is written.
 	//
-	// With a Concern or a key the transactions that touch it are followed: their later
-	// records are shown, too, wherever they are.
+	// A Concern or key filter selects the transactions that touch it. Their later records
+	// are also shown, in whichever topic they appear.
 	WatchRecords(ctx context.Context, in *WatchRecordsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchedRecord], error)
 }
 
@@ -487,144 +506,163 @@ type PlatformService_WatchRecordsClient = grpc.ServerStreamingClient[WatchedReco
 // All implementations must embed UnimplementedPlatformServiceServer
 // for forward compatibility.
 //
-// PlatformService looks at a platform and acts on it. Points in time are Unix
-// time in ms. What acts is written to the audit log before it is done: who, when,
-// what, why. Who is the principal of the connection, never a field of a request.
+// PlatformService inspects and manages a platform. Timestamps are in Unix ms. Every action is
+// recorded in the audit log before it runs. The recorded author is the authenticated principal,
+// never a field of the request.
 type PlatformServiceServer interface {
 	// Shows the published configuration.
 	GetPlatform(context.Context, *GetPlatformRequest) (*v1.PlatformVersion, error)
-	// Lists the published versions, the newest first: who, when, why, what changed.
+	// Lists the published versions and their changes, newest first.
 	ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error)
-	// Shows in what two versions differ, or a platform file and the published one.
+	// Compares two versions, or a platform file with the published version.
 	DiffVersions(context.Context, *DiffVersionsRequest) (*DiffVersionsResponse, error)
-	// Publishes a platform file: creates topics, then makes it the next version.
+	// Creates missing topics and publishes a platform file as the next version.
 	//
-	// Nothing is changed unless all of it can be. Run again, it finds nothing to do. Of two
-	// that publish at the same time one wins, and the other is told.
+	// If any part of the change is not allowed, nothing is changed. Repeating an update has
+	// no effect. If two updates run concurrently, one succeeds and the other fails with
+	// ABORTED.
 	UpdatePlatform(context.Context, *UpdatePlatformRequest) (*UpdatePlatformResponse, error)
-	// Publishes an earlier configuration again, as a new version.
+	// Publishes an earlier configuration as a new version.
 	//
-	// What cannot be undone while the platform exists, a Concern that was added say, is
-	// refused.
+	// A rollback is rejected if it would undo an irreversible change, such as the addition
+	// of a Concern.
 	RollbackPlatform(context.Context, *RollbackPlatformRequest) (*UpdatePlatformResponse, error)
-	// Shows who serves what, and how far behind.
+	// Shows partition owners, lag and problems.
 	//
-	// Per Concern and partition: the process that owns it, and its lag, the records that
-	// were not processed yet. Per storage target: the changes that it does not have yet,
-	// and whether its database answers. Processes are named PROGRAM@HOST:PID. Topics are
-	// compared with the published version.
+	// The status includes the owner and the number of unprocessed records of each partition,
+	// and the number of unapplied changes and the database state of each storage target.
+	// Processes are named PROGRAM@HOST:PID. Topics that differ from the published version
+	// are reported as problems.
 	GetStatus(context.Context, *GetStatusRequest) (*PlatformStatus, error)
-	// Lists transactions that hold or wait for instances, the newest first.
+	// Lists transactions that hold locks or are waiting, newest first.
 	//
-	// holds: it has prepared an instance, or reads it, until it ends. parked: it waits
-	// behind a hold. restarts: it has given up all that it held, and begins again when it
-	// can. timed: it waits for a time, a delayed start or the next try of a compensation.
-	// calling: it waits for another service, or for the next try to reach it.
-	// stuck: a saga whose compensation is refused. With a key they are in the order in
-	// which they have the instance. A transaction of one instance, and one that is on its
-	// way, is not among them.
+	// The states are:
+	//
+	// - prepared: holds a lock until the transaction ends.
+	// - waiting: waits for a lock.
+	// - restarting: has released its locks after a conflict, and waits to start again.
+	// - delayed: waits for a delayed start or a retry.
+	// - calling: waits for an external call or its retry.
+	// - stuck: a saga whose compensation keeps failing.
+	//
+	// If a key is given, the results are in lock queue order. Transactions that are in
+	// transit, or that visit a single instance without waiting, are not listed.
 	ListTransactions(context.Context, *ListTransactionsRequest) (*ListTransactionsResponse, error)
-	// Searches the transactions that have ended, the latest first.
+	// Searches the history of ended transactions, newest first.
 	//
-	// The primary database has them, some seconds after their end, for as long as the
-	// platform file says (storage.history), 30 days by default.
+	// Transactions appear in the primary database a few seconds after they end, and are kept
+	// for 30 days unless storage.history in the platform file sets another period.
 	SearchTransactions(context.Context, *SearchTransactionsRequest) (*SearchTransactionsResponse, error)
-	// Cancels every transaction that a filter names.
+	// Cancels all transactions that match a filter.
 	//
-	// Sagas that are being undone, or are stuck, are not among them: those cannot be
-	// cancelled.
+	// Sagas that are being undone or are stuck cannot be cancelled, and are skipped.
 	CancelTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
-	// Goes on with every stuck saga that a filter names.
+	// Retries all stuck sagas that match a filter.
 	RetryTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
 	// Releases the locks of a transaction whose marker or visit was lost.
 	//
-	// It shows the locks and the evidence, and applies the outcome that the response topic or
-	// the history has recorded. If there is none, choose commit or abort. That cancels the
-	// transaction first, needs every partition to be served, and is rejected if the evidence
-	// contradicts it. An idempotency key that still waits for the outcome is released, too.
+	// The result shows the locks and the evidence. If the response topic or the history has
+	// an outcome, that outcome is applied. Otherwise, choose commit or abort. A choice
+	// cancels the transaction first, requires every partition to have an owner, and is
+	// rejected if the evidence contradicts it. An idempotency key that still waits for the
+	// outcome is also released.
 	ResolveTransaction(context.Context, *ResolveTransactionRequest) (*ResolveTransactionResponse, error)
-	// Lists quarantined records, the newest first.
+	// Lists dead letters, newest first.
 	//
-	// These are records that nobody could read, and steps whose handler panicked. Later
-	// records went on. The fate says what became of the transaction, and so what can be
-	// done once the cause is mended: "refused" had no effect, its caller was told so, and
-	// it can be redriven as a new transaction; "unread" is a record that nobody has acted
-	// on, and goes back as it is; "undoing", "compensating" and "cut_off" are of sagas
-	// that had effects, "untold" is of relations: these are not redriven. Records of a source
-	// are here, too; "uncertain" is a source record or request that may have taken effect.
-	// "lost" reports messages between partitions that the brokers lost.
+	// A dead letter is a record that a processor or a source could not handle and has
+	// skipped. Its disposition determines whether it can be redriven after the cause is
+	// fixed:
+	//
+	// - aborted: the transaction had no effect. It can be redriven as a new transaction.
+	// - unreadable: the record could not be decoded. It can be resent unchanged.
+	// - undoing, compensating, partially_undone: part of a saga that had effects.
+	// - parent_not_updated: an update about a child could not be applied to its parent.
+	// - uncertain: a request or source record that may already have taken effect.
+	// - lost: the brokers lost messages between two partitions.
+	//
+	// Only aborted and unreadable dead letters can be redriven.
 	ListDeadLetters(context.Context, *ListDeadLettersRequest) (*ListDeadLettersResponse, error)
-	// Shows a quarantined record, decoded as far as it can be.
+	// Shows a dead letter, decoded as far as possible.
 	GetDeadLetter(context.Context, *GetDeadLetterRequest) (*DeadLetter, error)
-	// Sends quarantined records again.
+	// Processes dead letters again.
 	//
-	// A transaction that was refused starts again from its first step, as a new one: its
-	// id is made of the record's place, so that it cannot run twice, and it has no
-	// idempotency key. Its caller was told that it failed; be sure that the request was
-	// not sent again. A record that nobody could read goes back as it is.
+	// An aborted transaction runs from its first step as a new transaction, without an
+	// idempotency key. Its caller has received an error, so first check that the request was
+	// not sent again. An unreadable record is resent unchanged.
 	//
-	// Records of one instance go in the order of their age, each when the one before it
-	// has ended. One is held back while an older one of the same instance is neither
-	// redriven nor discarded. What was redriven is never redriven again; if it is
-	// quarantined again, that is a new record. A record that is "redriving" was
-	// interrupted: redrive it again, and nothing happens twice.
+	// Dead letters that share an instance are redriven one at a time, oldest first. A dead
+	// letter is postponed until all older ones for its instance are redriven or discarded.
+	//
+	// Each dead letter is redriven at most once; a repeated failure creates a new dead
+	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
+	// repeat it.
 	Redrive(context.Context, *RedriveRequest) (*RedriveResponse, error)
-	// Notes that quarantined records are not to be redriven.
+	// Marks dead letters as not to be redriven.
 	//
-	// Younger ones of the same instance do not wait for them any more. The records stay
-	// until their retention ends. It cannot be taken back.
+	// Newer dead letters for the same instance no longer wait for them. The records remain
+	// until their retention expires. This cannot be undone.
 	Discard(context.Context, *RedriveRequest) (*RedriveResponse, error)
-	// Lists the schedules of the platform file, with their latest runs.
+	// Lists the schedules and their latest runs.
 	//
-	// waiting: for the time in next. running: its method has been called. late: a time has
-	// come, and no edge has begun. failed: the latest run did. paused: times that come are
-	// left out.
+	// The states are:
+	//
+	// - waiting: the next run is not due yet.
+	// - running: a run is in progress.
+	// - late: a run is due, but no edge has started it.
+	// - failed: the latest run failed.
+	// - paused: runs are skipped until the schedule is resumed.
 	ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error)
-	// Runs a schedule now, besides its times, and also while it is paused.
+	// Starts an extra run of a schedule now, even if the schedule is paused.
 	RunSchedule(context.Context, *RunScheduleRequest) (*ListSchedulesResponse, error)
-	// Stops the work on a Concern, a partition of it, a storage target, a consumer, a schedule, or a source.
+	// Pauses a Concern, partition, storage target, change handler, schedule or source.
 	//
-	// Nothing is read of its topics, holds remain, and transactions wait until
-	// their deadline. Edges accept until half of what may be in flight is taken,
-	// and then refuse, with the reason. A storage target or a consumer that is paused gets no
-	// changes; they are kept for it. Times of a paused schedule are left out, and a run that
-	// has begun ends. Records of a paused source stay on their topic. A pause survives restarts.
+	// A paused partition keeps its locks, and its transactions wait until their deadline.
+	// Edges accept requests for it until half of their in-flight limit is used, and then
+	// reject them with the reason for the pause.
+	//
+	// Changes for a paused storage target or change handler stay in the log, as do the
+	// records of a paused source. A paused schedule finishes its current run and skips later
+	// ones.
+	//
+	// A pause survives restarts.
 	Pause(context.Context, *PauseRequest) (*PauseResponse, error)
-	// Ends a pause.
+	// Resumes a Concern, partition, storage target, change handler, schedule or source.
 	Resume(context.Context, *PauseRequest) (*PauseResponse, error)
-	// Has a consumer pass over a change that it fails at.
+	// Skips a change on which a change handler keeps failing.
 	//
-	// The status names the change. The consumer never gets it, and goes on with the next change of
-	// the instance within a minute.
+	// The platform status shows the ID of the change. The handler is not called with it
+	// again, and continues with the instance's next change within a minute.
 	Skip(context.Context, *SkipRequest) (*SkipResponse, error)
-	// Deletes records that are older than they have to be kept.
+	// Deletes expired records now.
 	//
-	// It does so now, where brokers would do it later. Quarantined records may be
-	// deleted before their time. What was not processed yet stays, however old it is.
-	// State and storage topics are not purged: whoever writes them knows what is needed.
+	// Dead letters can also be deleted before they expire. Unprocessed records are never
+	// deleted, regardless of their age. State and storage topics cannot be purged; the
+	// platform trims them automatically.
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
-	// Lists what operators did: who, when, what, why, the newest first.
+	// Lists the audit log, newest first.
 	//
-	// The platform topic keeps the newest 5,000 entries for 90 days. An entry is
-	// written before something is done; one without an outcome was begun only.
+	// The log keeps the latest 5,000 entries for up to 90 days. An entry is written before
+	// its action runs, so an entry without an outcome is an action that is still running or
+	// was interrupted.
 	ListAudit(context.Context, *ListAuditRequest) (*ListAuditResponse, error)
-	// Lists instances of a Concern, as the primary database has them.
+	// Lists the instances of a Concern in the primary database.
 	//
-	// That is usually all but the last 200 ms. Sensitive fields are masked, and cannot be searched.
+	// The database typically lags by about 200 ms. Sensitive fields are redacted and cannot
+	// be used in a filter.
 	ListInstances(context.Context, *ListInstancesRequest) (*ListInstancesResponse, error)
-	// Shows an instance: its committed state, what is prepared, who waits, and the rows.
+	// Shows an instance with its locks, waiters and database rows.
 	//
-	// The committed state is the last change in the change feed, or the row of the primary
-	// database where the feed has none above the watermark.
+	// The committed state is read from the change feed or, if the feed has no change past
+	// the applied offset, from the primary database.
 	ShowInstance(context.Context, *ShowInstanceRequest) (*InstanceView, error)
-	// Lists the changes of an instance that the change feed has, the newest first.
+	// Lists the changes of an instance in the change feed, newest first.
 	InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error)
-	// Shows what records say, with payloads and instances.
+	// Decodes the records at an offset, including payloads and instances.
 	ReadRecords(context.Context, *ReadRecordsRequest) (*ReadRecordsResponse, error)
-	// Follows transactions through the topics, a record at a time.
+	// Follows the log and shows each record as it is written.
 	//
-	// With a Concern or a key the transactions that touch it are followed: their later
-	// records are shown, too, wherever they are.
+	// A Concern or key filter selects the transactions that touch it. Their later records
+	// are also shown, in whichever topic they appear.
 	WatchRecords(*WatchRecordsRequest, grpc.ServerStreamingServer[WatchedRecord]) error
 	mustEmbedUnimplementedPlatformServiceServer()
 }

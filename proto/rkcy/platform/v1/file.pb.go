@@ -4,8 +4,8 @@
 // 	protoc        (unknown)
 // source: rkcy/platform/v1/file.proto
 
-// The platform file, which people write in YAML or JSON. Defaults and limits stand here and
-// nowhere else; docs/reference/configuration.md is made of this file.
+// The schema of the platform file, which is written in YAML or JSON. Defaults and limits are
+// defined only here; docs/reference/configuration.md is generated from this file.
 
 package platformv1
 
@@ -26,18 +26,22 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Rule is what a field may have. Durations and sizes are text: "30s", "7d", "1MiB".
+// Rule constrains the value of a field. Durations and sizes are strings, such as "30s", "7d" and
+// "1MiB".
 type Rule struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Required *bool                  `protobuf:"varint,1,opt,name=required" json:"required,omitempty"`
-	// Of a number, a duration, or a size, as in "1 to 4096", "1h to forever", "1KiB to 2MiB".
-	Range    *string `protobuf:"bytes,2,opt,name=range" json:"range,omitempty"`
+	// Inclusive bounds of an integer, such as "1 to 4096".
+	Range *string `protobuf:"bytes,2,opt,name=range" json:"range,omitempty"`
+	// Inclusive bounds of a duration, such as "1h to forever".
 	Duration *string `protobuf:"bytes,3,opt,name=duration" json:"duration,omitempty"`
-	Size     *string `protobuf:"bytes,4,opt,name=size" json:"size,omitempty"`
-	// The words that are allowed. Of a map: the values.
+	// Inclusive bounds of a size, such as "1KiB to 2MiB".
+	Size *string `protobuf:"bytes,4,opt,name=size" json:"size,omitempty"`
+	// The allowed values. For a map, the rule applies to its values.
 	OneOf []string `protobuf:"bytes,5,rep,name=one_of,json=oneOf" json:"one_of,omitempty"`
-	// A regular expression, and what it says in words.
-	Pattern       *string `protobuf:"bytes,6,opt,name=pattern" json:"pattern,omitempty"`
+	// A regular expression that the whole value must match.
+	Pattern *string `protobuf:"bytes,6,opt,name=pattern" json:"pattern,omitempty"`
+	// A description of the expected format, for error messages and the reference.
 	Form          *string `protobuf:"bytes,7,opt,name=form" json:"form,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -122,26 +126,27 @@ func (x *Rule) GetForm() string {
 	return ""
 }
 
+// File is the root of a platform file.
 type File struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Part of every topic name.
+	// Name of the platform. It is part of every topic name.
 	Name *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// Part of every topic name.
+	// Name of the environment. It is part of every topic name.
 	Environment *string `protobuf:"bytes,2,opt,name=environment,def=dev" json:"environment,omitempty"`
-	// Copies of each topic. Default: 3, or the number of brokers if there are fewer.
+	// Number of replicas of each topic. Default: 3, or the number of brokers if there are fewer.
 	ReplicationFactor *int32 `protobuf:"varint,3,opt,name=replication_factor,json=replicationFactor" json:"replication_factor,omitempty"`
-	// How many copies must have a record before it counts as written. Default: 2 with three
-	// copies or more, else 1.
+	// Number of replicas that must have a record before it is acknowledged. Default: 2 with three or
+	// more replicas, otherwise 1.
 	MinInsyncReplicas *int32     `protobuf:"varint,4,opt,name=min_insync_replicas,json=minInsyncReplicas" json:"min_insync_replicas,omitempty"`
 	Kafka             *Kafka     `protobuf:"bytes,5,opt,name=kafka" json:"kafka,omitempty"`
 	Concerns          []*Concern `protobuf:"bytes,6,rep,name=concerns" json:"concerns,omitempty"`
 	Storage           *Storage   `protobuf:"bytes,7,opt,name=storage" json:"storage,omitempty"`
 	Edge              *Edge      `protobuf:"bytes,8,opt,name=edge" json:"edge,omitempty"`
 	Processor         *Processor `protobuf:"bytes,9,opt,name=processor" json:"processor,omitempty"`
-	// The platform may be deleted, with all its data.
+	// Allows `platform replace` to delete the platform and all its data.
 	Development *bool `protobuf:"varint,10,opt,name=development" json:"development,omitempty"`
-	// The published version that the file was written for. While another one is published, the
-	// file is refused, so that an old file cannot overwrite a newer one.
+	// The published version on which the file is based. If set, the file is rejected while a
+	// different version is published, so that a stale file cannot overwrite a newer one.
 	Version   *int32      `protobuf:"varint,11,opt,name=version" json:"version,omitempty"`
 	Schedules []*Schedule `protobuf:"bytes,12,rep,name=schedules" json:"schedules,omitempty"`
 	Sources   []*Source   `protobuf:"bytes,13,rep,name=sources" json:"sources,omitempty"`
@@ -293,14 +298,14 @@ func (x *File) GetIdempotencyWindow() string {
 	return Default_File_IdempotencyWindow
 }
 
-// Kafka says how to reach the brokers.
+// Kafka configures the connection to the brokers.
 type Kafka struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// host:port of the brokers, separated by commas. Empty: given by the environment, a flag, or
-	// the embedded broker.
+	// Comma-separated host:port addresses of the brokers. May be omitted if an environment variable,
+	// a flag or the embedded broker supplies them.
 	Bootstrap *string   `protobuf:"bytes,1,opt,name=bootstrap" json:"bootstrap,omitempty"`
 	Security  *Security `protobuf:"bytes,2,opt,name=security" json:"security,omitempty"`
-	// librdkafka settings for every client.
+	// Additional librdkafka settings for every client.
 	Extra         map[string]string `protobuf:"bytes,3,rep,name=extra" json:"extra,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -357,19 +362,20 @@ func (x *Kafka) GetExtra() map[string]string {
 	return nil
 }
 
-// Security says how connections to the brokers are encrypted, and who this process is there.
-// Environment variables override it, since processes that share a file may have different names.
+// Security configures TLS and authentication for connections to the brokers. Environment variables
+// override these fields, so processes that share a file can use different credentials.
 type Security struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// File with the authorities of the brokers' certificates, or "system".
+	// File with the CA certificates that verify the brokers, or "system" for the system's roots.
 	Ca *string `protobuf:"bytes,1,opt,name=ca" json:"ca,omitempty"`
-	// File with the certificate that is shown to the brokers.
+	// File with the client certificate.
 	Cert *string `protobuf:"bytes,2,opt,name=cert" json:"cert,omitempty"`
 	// File with the private key of `cert`.
 	Key *string `protobuf:"bytes,3,opt,name=key" json:"key,omitempty"`
 	// SASL user name.
 	Username *string `protobuf:"bytes,4,opt,name=username" json:"username,omitempty"`
-	// File with the SASL password. The password itself may be in RKCY_KAFKA_PASSWORD, never here.
+	// File with the SASL password. Alternatively, set RKCY_KAFKA_PASSWORD; the platform file never
+	// contains the password.
 	PasswordFile *string `protobuf:"bytes,5,opt,name=password_file,json=passwordFile" json:"password_file,omitempty"`
 	// SCRAM-SHA-512 (default), SCRAM-SHA-256 or PLAIN.
 	Mechanism     *string `protobuf:"bytes,6,opt,name=mechanism" json:"mechanism,omitempty"`
@@ -449,14 +455,16 @@ func (x *Security) GetMechanism() string {
 	return ""
 }
 
-// Concern is one part of the data model.
+// Concern configures the topics of one entity type.
 type Concern struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// Partitions of its topics: the largest number of workers that can share its work.
+	// Number of partitions of the Concern's topics, and so the maximum number of workers that can
+	// share its load.
 	Partitions *int32     `protobuf:"varint,2,opt,name=partitions,def=4" json:"partitions,omitempty"`
 	Retention  *Retention `protobuf:"bytes,3,opt,name=retention" json:"retention,omitempty"`
-	// Consumers of its changes, for which these are kept. An application adds its own.
+	// The Concern's change handlers. Changes are retained until they have processed them. An
+	// application adds the handlers that it defines.
 	ChangeHandlers []*ChangeHandler `protobuf:"bytes,4,rep,name=change_handlers,json=changeHandlers" json:"change_handlers,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -525,11 +533,12 @@ func (x *Concern) GetChangeHandlers() []*ChangeHandler {
 	return nil
 }
 
-// Consumer is a program, or a part of one, that deals with every change of a Concern.
+// ChangeHandler registers code that is called for every change of a Concern.
 type ChangeHandler struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// What it gets when it is new: the changes from then on, or all that the log still has.
+	// Where a new handler starts: "now" for future changes only, or "beginning" for all changes that
+	// are still in the log.
 	From          *string `protobuf:"bytes,2,opt,name=from,def=now" json:"from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -584,15 +593,15 @@ func (x *ChangeHandler) GetFrom() string {
 	return Default_ChangeHandler_From
 }
 
-// Retention is how long records are kept.
+// Retention sets the retention periods of a Concern's topics.
 type Retention struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of requests and markers. What processors have not read yet is kept longer.
+	// Retention of requests and markers. Unprocessed records are kept longer.
 	Process *string `protobuf:"bytes,1,opt,name=process,def=7d" json:"process,omitempty"`
-	// Of the change feed. What a storage target has not applied yet is kept longer, and so are
-	// the 10,000 records before that.
+	// Retention of the change feed. Changes that a storage target has not applied yet are kept
+	// longer, as are the 10,000 records before them.
 	Storage *string `protobuf:"bytes,2,opt,name=storage,def=forever" json:"storage,omitempty"`
-	// Of quarantined records.
+	// Retention of dead letters.
 	DeadLetter    *string `protobuf:"bytes,3,opt,name=dead_letter,json=deadLetter,def=30d" json:"dead_letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -656,11 +665,12 @@ func (x *Retention) GetDeadLetter() string {
 	return Default_Retention_DeadLetter
 }
 
-// Storage lists the databases that committed changes flow into.
+// Storage lists the databases to which committed changes are written.
 type Storage struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Targets []*Target              `protobuf:"bytes,1,rep,name=targets" json:"targets,omitempty"`
-	// How long ended transactions can be found, in the primary database. 0s: none is kept there.
+	// How long the primary database keeps the history of ended transactions. 0s turns the history
+	// off.
 	History       *string `protobuf:"bytes,2,opt,name=history,def=30d" json:"history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -719,12 +729,13 @@ func (x *Storage) GetHistory() string {
 type Target struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// What kind of database it is.
+	// The type of database.
 	Type *string `protobuf:"bytes,2,opt,name=type,def=postgres" json:"type,omitempty"`
-	// postgres://user:password@host:port/database, or host=… port=… user=… dbname=…. Empty: given
-	// by the environment, a flag, or the embedded database.
+	// Connection string: postgres://user:password@host:port/database, or host=… port=… user=…
+	// dbname=…. May be omitted if an environment variable, a flag or the embedded database supplies
+	// it.
 	Dsn *string `protobuf:"bytes,3,opt,name=dsn" json:"dsn,omitempty"`
-	// Cache misses are read from the primary. There is exactly one.
+	// Exactly one target is the primary. Processors read from it on a cache miss.
 	Role          *string `protobuf:"bytes,4,opt,name=role,def=primary" json:"role,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -794,40 +805,42 @@ func (x *Target) GetRole() string {
 	return Default_Target_Role
 }
 
-// Edge has limits and addresses of the edges.
+// Edge configures the addresses, limits and security of the edges.
 type Edge struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Partitions of the response topic: how many edges can run without sharing one.
+	// Number of partitions of the response topic. If there are more edges, some of them share a
+	// partition.
 	Slots *int32 `protobuf:"varint,1,opt,name=slots,def=16" json:"slots,omitempty"`
-	// Where to serve HTTP, as host:port. Port 0 picks a free one.
+	// HTTP listen address, as host:port. Port 0 picks a free port.
 	Http *string `protobuf:"bytes,2,opt,name=http,def=127.0.0.1:11370" json:"http,omitempty"`
-	// Where to serve gRPC, as host:port. Port 0 picks a free one.
+	// gRPC listen address, as host:port. Port 0 picks a free port.
 	Grpc *string `protobuf:"bytes,3,opt,name=grpc,def=127.0.0.1:11371" json:"grpc,omitempty"`
-	// The largest request. A larger one than 2MiB would not fit into a record.
+	// Maximum size of a request. A request above 2MiB would not fit in a record.
 	MaxRequestBytes *string `protobuf:"bytes,4,opt,name=max_request_bytes,json=maxRequestBytes,def=1MiB" json:"max_request_bytes,omitempty"`
-	// Requests in progress; one more is refused.
+	// Maximum number of concurrent requests per edge. Further requests are rejected.
 	MaxInFlight *int32 `protobuf:"varint,5,opt,name=max_in_flight,json=maxInFlight,def=4096" json:"max_in_flight,omitempty"`
-	// For requests that bring no deadline.
+	// Timeout for requests that have no deadline.
 	DefaultTimeout *string `protobuf:"bytes,6,opt,name=default_timeout,json=defaultTimeout,def=30s" json:"default_timeout,omitempty"`
-	// Other origins whose pages may call the edge from a browser, as scheme://host[:port]; "*" is
-	// any. An edge on loopback without authentication answers to their hosts, and to names of its
-	// machine.
+	// Origins from which browsers may make cross-origin requests, as scheme://host[:port], or "*" for
+	// any. An unauthenticated edge on loopback accepts only these hosts and its own machine's names
+	// in the Host header.
 	AllowedOrigins []string `protobuf:"bytes,7,rep,name=allowed_origins,json=allowedOrigins" json:"allowed_origins,omitempty"`
-	// Proxies whose X-Forwarded-For says where a request comes from, as addresses or ranges like
+	// Proxies whose X-Forwarded-For header is trusted, as addresses or CIDR ranges such as
 	// 10.0.0.0/8.
 	TrustedProxies []string `protobuf:"bytes,8,rep,name=trusted_proxies,json=trustedProxies" json:"trusted_proxies,omitempty"`
-	// Which requests are logged at level Info: off, failed, all, or 1/N for one in N of those that
-	// succeed. Default: all, at level Debug.
+	// Which requests to log at level Info: off, failed, all, or 1/N for all failures and one in N
+	// successes. Default: all requests, at level Debug.
 	AccessLog *string    `protobuf:"bytes,9,opt,name=access_log,json=accessLog" json:"access_log,omitempty"`
 	Keepalive *Keepalive `protobuf:"bytes,10,opt,name=keepalive" json:"keepalive,omitempty"`
-	// Encrypts the addresses of the edge and those of the portal.
+	// Enables TLS for the edge and the portal.
 	Tls *Tls `protobuf:"bytes,11,opt,name=tls" json:"tls,omitempty"`
-	// Who may call the edge and the portal. Without `keys` and `jwks` everybody may do everything.
+	// Authenticates the callers of the edge and the portal. Without `keys` or `jwks`, every caller
+	// has full access.
 	Auth *Auth `protobuf:"bytes,12,opt,name=auth" json:"auth,omitempty"`
-	// What becomes of a list that would read most of a table with 100,000 rows or more: "reject", or
-	// "report" the index that it lacks, in the log and in the answer.
+	// What to do with a list that would scan most of a table of 100,000 rows or more: "reject" it, or
+	// run it and "report" the missing index in the log and the response.
 	SlowLists *string `protobuf:"bytes,13,opt,name=slow_lists,json=slowLists,def=reject" json:"slow_lists,omitempty"`
-	// What each caller may use of an edge. All edges go by what is published.
+	// Per-caller limits. Edges use the published values, not their local file.
 	Callers       []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -972,19 +985,19 @@ func (x *Edge) GetCallers() []*CallerLimit {
 	return nil
 }
 
-// CallerLimit is what one caller may use of each edge.
+// CallerLimit limits a caller's use of each edge.
 type CallerLimit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Whom it is for: a tenant, jwt, key, certificate, address, schedule or source, as in
-	// "tenant:acme"; "key:*" is each of that kind, "*" each client. Of several the most specific one
-	// counts, and no other.
+	// The caller, as KIND:NAME, where KIND is tenant, jwt, key, certificate, address, schedule or
+	// source. "key:*" applies to each caller of that kind, and "*" to each client. Only the most
+	// specific matching entry applies.
 	Caller *string `protobuf:"bytes,1,opt,name=caller" json:"caller,omitempty"`
-	// Requests per second. Default: any number.
+	// Maximum requests per second. Default: unlimited.
 	Rate *int32 `protobuf:"varint,2,opt,name=rate" json:"rate,omitempty"`
-	// Requests that may come at once after a pause. Default: those of one second.
+	// Maximum number of requests in a burst. Default: the value of `rate`.
 	Burst *int32 `protobuf:"varint,3,opt,name=burst" json:"burst,omitempty"`
-	// Percentage of an edge that the caller may use while more than three quarters of it are in
-	// use: of requests in progress, WebSockets and watches.
+	// Percentage of an edge's concurrent requests, WebSockets and watches that the caller may use
+	// while the edge is more than 75% full.
 	Share         *int32 `protobuf:"varint,4,opt,name=share,def=100" json:"share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1053,18 +1066,18 @@ func (x *CallerLimit) GetShare() int32 {
 	return Default_CallerLimit_Share
 }
 
-// Keepalive says how long connections to an edge last.
+// Keepalive configures the timeouts of connections to an edge.
 type Keepalive struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long an HTTP connection may be without requests. Default: 2m.
+	// Time after which an idle HTTP connection is closed. Default: 2m.
 	HttpIdle *string `protobuf:"bytes,1,opt,name=http_idle,json=httpIdle" json:"http_idle,omitempty"`
-	// After this silence the edge asks a gRPC client whether it is there. Default: 1m.
+	// Idle time after which the edge pings a gRPC client. Default: 1m.
 	Ping *string `protobuf:"bytes,2,opt,name=ping" json:"ping,omitempty"`
-	// How long the client may take to answer. Default: 20s.
+	// Time to wait for the client's reply to a ping. Default: 20s.
 	PingTimeout *string `protobuf:"bytes,3,opt,name=ping_timeout,json=pingTimeout" json:"ping_timeout,omitempty"`
-	// How often a gRPC client may ping at most. Default: 10s.
+	// Minimum interval between pings from a gRPC client. Default: 10s.
 	MinPing *string `protobuf:"bytes,4,opt,name=min_ping,json=minPing" json:"min_ping,omitempty"`
-	// How long a gRPC connection lasts. Default: forever.
+	// Maximum age of a gRPC connection. Default: unlimited.
 	MaxAge        *string `protobuf:"bytes,5,opt,name=max_age,json=maxAge" json:"max_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1135,15 +1148,14 @@ func (x *Keepalive) GetMaxAge() string {
 	return ""
 }
 
-// Tls names PEM files, which are read again when they change.
+// Tls names PEM files, which are reloaded when they change.
 type Tls struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Certificate of the server, with the intermediate ones. Empty: no TLS.
+	// The server's certificate chain. If empty, TLS is off.
 	Cert *string `protobuf:"bytes,1,opt,name=cert" json:"cert,omitempty"`
 	// Private key of `cert`.
 	Key *string `protobuf:"bytes,2,opt,name=key" json:"key,omitempty"`
-	// Authorities, one of which must have signed the certificate of a client. Empty: clients need
-	// none.
+	// CA certificates that verify client certificates. If empty, clients need no certificate.
 	ClientCa      *string `protobuf:"bytes,3,opt,name=client_ca,json=clientCa" json:"client_ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1200,10 +1212,10 @@ func (x *Tls) GetClientCa() string {
 	return ""
 }
 
-// Auth says who may call an edge.
+// Auth configures the authentication of an edge's callers.
 type Auth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// File with hashes of API keys, and names of client certificates, with their roles.
+	// File that assigns roles to API key hashes and client certificate names.
 	Keys          *string `protobuf:"bytes,1,opt,name=keys" json:"keys,omitempty"`
 	Jwt           *Jwt    `protobuf:"bytes,2,opt,name=jwt" json:"jwt,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1254,20 +1266,21 @@ func (x *Auth) GetJwt() *Jwt {
 	return nil
 }
 
-// Jwt says which tokens are accepted.
+// Jwt configures the verification of JSON Web Tokens.
 type Jwt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// File or https URL with the keys of the issuer. Empty: no token is accepted.
+	// File or https URL with the issuer's key set. If empty, tokens are not accepted.
 	Jwks *string `protobuf:"bytes,1,opt,name=jwks" json:"jwks,omitempty"`
-	// Must be in the token. Required with `jwks`.
+	// The audience that a token must name. Required with `jwks`.
 	Audience *string `protobuf:"bytes,2,opt,name=audience" json:"audience,omitempty"`
-	// Where set, must be the issuer of the token.
+	// If set, the issuer that a token must name.
 	Issuer *string `protobuf:"bytes,3,opt,name=issuer" json:"issuer,omitempty"`
-	// The claim with the role, with dots into objects. Default: role.
+	// Dotted path of the claim that contains the role. Default: role.
 	RoleClaim *string `protobuf:"bytes,4,opt,name=role_claim,json=roleClaim" json:"role_claim,omitempty"`
-	// Roles of further names that the claim may have.
+	// Maps additional values of the role claim to roles.
 	Roles map[string]string `protobuf:"bytes,5,rep,name=roles" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The claim with the tenant, whose callers share the limits of `edge.callers`. Default: none.
+	// The claim that contains the tenant. All callers of a tenant share its limits in `edge.callers`.
+	// Default: none.
 	TenantClaim   *string `protobuf:"bytes,6,opt,name=tenant_claim,json=tenantClaim" json:"tenant_claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1345,20 +1358,20 @@ func (x *Jwt) GetTenantClaim() string {
 	return ""
 }
 
-// Processor has limits of a processor.
+// Processor configures the limits of each processor.
 type Processor struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Bounds the instances in memory.
+	// Maximum size of the instance cache.
 	CacheBytes *string `protobuf:"bytes,1,opt,name=cache_bytes,json=cacheBytes,def=256MiB" json:"cache_bytes,omitempty"`
-	// Members of the consumer group in one process, each with a share of the partitions. A
-	// transaction between partitions of one worker needs no hop, so more than one pays only where
-	// a process has more cores than one worker can use.
+	// Number of workers per process, each of which owns a share of the partitions. A transaction
+	// within one worker avoids a round trip through the log, so use more than one only if a single
+	// worker cannot use all cores.
 	Workers *int32 `protobuf:"varint,2,opt,name=workers,def=1" json:"workers,omitempty"`
-	// Records of one commit.
+	// Maximum number of input records per commit.
 	BatchMax *int32 `protobuf:"varint,3,opt,name=batch_max,json=batchMax,def=1000" json:"batch_max,omitempty"`
-	// How partitions move when processors come or go. "eager": all are given out again.
-	// "cooperative": those that stay are worked on meanwhile. It is the same for all processors of
-	// a platform: stop them all to change it.
+	// The rebalance protocol. With "eager", all partitions are reassigned when a processor joins or
+	// leaves. With "cooperative", partitions that do not move keep running. All processors must use
+	// the same protocol, so stop them all to change it.
 	Assignment *string `protobuf:"bytes,4,opt,name=assignment,def=eager" json:"assignment,omitempty"`
 	// Size of the filter that recognizes new idempotency keys other than UUIDv7s, per partition.
 	// Allow 3 bytes per key in the window; with less, more new keys wait for a database lookup.
@@ -1452,25 +1465,26 @@ func (x *Processor) GetHandlerTimeout() string {
 	return Default_Processor_HandlerTimeout
 }
 
-// Schedule calls a method of the application at times of a calendar.
+// Schedule calls a method of the application at the times of a cron expression.
 type Schedule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// Minute, hour, day of the month, month and day of the week, as in "0 3 * * *"; or @hourly,
-	// @daily, @weekly, @monthly, @yearly.
+	// Minute, hour, day of month, month and day of week, as in "0 3 * * *"; or @hourly, @daily,
+	// @weekly, @monthly or @yearly.
 	Cron *string `protobuf:"bytes,2,opt,name=cron" json:"cron,omitempty"`
-	// Whose calendar it is, as in Europe/Berlin.
+	// The IANA time zone of `cron`, such as Europe/Berlin.
 	TimeZone *string `protobuf:"bytes,3,opt,name=time_zone,json=timeZone,def=UTC" json:"time_zone,omitempty"`
-	// What is called, as in shop.v1.ShopService/MakeReport: a method of an edge service that has one
-	// request and one answer, and for which the role submitter is enough.
+	// The method to call, such as shop.v1.ShopService/MakeReport. It must be a unary method of an
+	// edge service that the submitter role may call.
 	Method *string `protobuf:"bytes,4,opt,name=method" json:"method,omitempty"`
-	// The request, as in the body of an HTTP request.
+	// The request message, written like the JSON body of an HTTP request.
 	Request *structpb.Struct `protobuf:"bytes,5,opt,name=request" json:"request,omitempty"`
-	// Field of the request that gets the time for which the run was planned: a
-	// google.protobuf.Timestamp, or a text.
+	// A field of the request that is set to the run's planned time. It must be a
+	// google.protobuf.Timestamp or a string.
 	TimeField *string `protobuf:"bytes,6,opt,name=time_field,json=timeField" json:"time_field,omitempty"`
-	// What becomes of times at which no edge was there, or the run before had not ended. "once": one
-	// run for the latest of them. "all": one for each. "skip": none, if they are over for a minute.
+	// What to do about times that were missed because no edge was running or the previous run had not
+	// ended: run "once" for the latest, run for "all" of them, or "skip" any that is more than a
+	// minute late.
 	Missed        *string `protobuf:"bytes,7,opt,name=missed,def=once" json:"missed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1561,15 +1575,15 @@ func (x *Schedule) GetMissed() string {
 	return Default_Schedule_Missed
 }
 
-// Events says how the events that handlers publish reach other programs.
+// Events configures the publication of events to other programs.
 type Events struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "json" or "protobuf".
+	// Encoding of the events.
 	Format *string `protobuf:"bytes,1,opt,name=format,def=json" json:"format,omitempty"`
-	// URL of a Confluent schema registry. With format protobuf, types are registered there, and each
-	// value begins with the id of its schema. https://user:password@host, if it wants to know who asks.
+	// URL of a Confluent schema registry, optionally with user:password@. Requires the protobuf
+	// format. Event types are registered there, and each value is prefixed with its schema ID.
 	SchemaRegistry *string `protobuf:"bytes,2,opt,name=schema_registry,json=schemaRegistry" json:"schema_registry,omitempty"`
-	// An application adds the topics that its messages name.
+	// An application adds the topics that its event messages name.
 	Topics        []*EventTopic `protobuf:"bytes,3,rep,name=topics" json:"topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1631,13 +1645,13 @@ func (x *Events) GetTopics() []*EventTopic {
 	return nil
 }
 
-// EventTopic is an ordinary topic that events are published to.
+// EventTopic is an ordinary Kafka topic to which events are published.
 type EventTopic struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// An event goes to a partition by the key of its instance.
+	// Number of partitions. Events are partitioned by the key of their instance.
 	Partitions *int32 `protobuf:"varint,2,opt,name=partitions,def=4" json:"partitions,omitempty"`
-	// How long events are kept.
+	// Retention of the events.
 	Retention     *string `protobuf:"bytes,3,opt,name=retention,def=7d" json:"retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1700,19 +1714,20 @@ func (x *EventTopic) GetRetention() string {
 	return Default_EventTopic_Retention
 }
 
-// Source is a Kafka topic of others, whose records become requests to a method.
+// Source calls a method with each record of an external Kafka topic.
 type Source struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// On the brokers of the platform.
+	// The topic to read. It must be on the platform's brokers.
 	Topic *string `protobuf:"bytes,2,opt,name=topic" json:"topic,omitempty"`
-	// What is called with each record, as in shop.v1.ShopService/Deliver, like the method of a schedule.
+	// The method to call with each record, such as shop.v1.ShopService/Deliver. The same rules apply
+	// as for a schedule's method.
 	Method *string `protobuf:"bytes,3,opt,name=method" json:"method,omitempty"`
-	// How the request is written in a record: "json", or "protobuf" for its binary form. The frame of a
-	// schema registry is taken off.
+	// Encoding of the request in each record: "json" or binary "protobuf". A schema registry's prefix
+	// is removed.
 	Format *string `protobuf:"bytes,4,opt,name=format,def=json" json:"format,omitempty"`
-	// Where to begin the first time: "earliest" with all records that there are, "latest" with those
-	// that come from then on.
+	// Where a new source starts: "earliest" for all existing records, or "latest" for future records
+	// only.
 	From          *string `protobuf:"bytes,5,opt,name=from" json:"from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
