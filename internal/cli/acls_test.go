@@ -37,13 +37,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// guardedKafka is an Apache Kafka where everybody may do only what ACLs allow.
+// guardedKafka is an Apache Kafka broker that denies everything that no ACL allows.
 type guardedKafka struct {
 	servers
 	t      *testing.T
 	kafka  *devbroker.Kafka
 	ca     *devtls.Authority
-	secret map[string]string // files with passwords, by user
+	secret map[string]string // password files, by user
 }
 
 func newGuardedKafka(t *testing.T) *guardedKafka {
@@ -95,7 +95,7 @@ func newGuardedKafka(t *testing.T) *guardedKafka {
 	return g
 }
 
-// as makes commands of this process come from a user.
+// as makes in-process commands authenticate as user.
 func (g *guardedKafka) as(user string) {
 	name := "guarded-" + user
 	if user == "root" {
@@ -105,7 +105,7 @@ func (g *guardedKafka) as(user string) {
 	g.t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret[user])
 }
 
-// node makes a node of a role as a user, and returns what it will log.
+// node returns a node that runs roles as user, and the buffer that receives its log.
 func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedBuffer) {
 	g.t.Helper()
 	g.as(user)
@@ -118,7 +118,7 @@ func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedB
 	log := &lockedBuffer{}
 	n, err := node.New(node.Config{
 		Application: clumsyApp(), Platform: cfg, Roles: roles, Portal: node.PortalConfig{HTTP: "127.0.0.1:0"}, Cluster: peers.Config{Off: true},
-		StartTimeout: patience, // each connection makes SCRAM and TLS anew
+		StartTimeout: patience, // every connection repeats the TLS and SCRAM handshakes
 		Logger:       slog.New(slog.NewTextHandler(io.MultiWriter(log, g.t.Output()), nil)).With("role", user),
 	})
 	if err != nil {
@@ -127,8 +127,8 @@ func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedB
 	return n, log
 }
 
-// try runs a node of a role as a user until the test ends. It returns once it is
-// ready, or with why it is not.
+// try runs roles as user until the test ends. It returns once the node is ready or has failed to
+// start.
 func (g *guardedKafka) try(user string, roles node.Roles) (*node.Node, error) {
 	g.t.Helper()
 	n, _ := g.node(user, roles)
@@ -153,7 +153,7 @@ func (g *guardedKafka) try(user string, roles node.Roles) (*node.Node, error) {
 	}
 }
 
-// refused runs a node of a role as a user who may not do its work.
+// refused runs roles as a user who lacks the necessary ACLs, and expects the denial to be reported.
 func (g *guardedKafka) refused(user string, roles node.Roles) {
 	g.t.Helper()
 	n, log := g.node(user, roles)
@@ -165,7 +165,7 @@ func (g *guardedKafka) refused(user string, roles node.Roles) {
 	eventually(g.t, user+" is told", func() error {
 		select {
 		case <-n.Ready():
-			if roles.Processor { // its workers are tried again and again
+			if roles.Processor { // its workers keep retrying
 				break
 			}
 			return errors.New("it is ready")
@@ -182,8 +182,8 @@ func (g *guardedKafka) refused(user string, roles node.Roles) {
 	<-done
 }
 
-// denied returns what the broker has refused since it wrote so many bytes to its
-// log, and how many it has written.
+// denied returns the denials that the broker has logged after byte offset since, and the log's
+// current size.
 func (g *guardedKafka) denied(since int) (lines []string, now int) {
 	g.t.Helper()
 	raw, err := os.ReadFile(filepath.Join(g.kafka.DataDir(), "broker-0", "server.log"))
@@ -198,21 +198,21 @@ func (g *guardedKafka) denied(since int) (lines []string, now int) {
 	return lines, len(raw)
 }
 
-// Each role does its work with what "platform acls" says, without being refused
-// once; without it, it is told what to do.
+// With the ACLs from "platform acls", every role works without a single denial. Without them, the
+// error names the remedy.
 func TestACLs(t *testing.T) {
 	g := newGuardedKafka(t)
-	// Before, nobody may do anything, and is told so.
+	// Without ACLs, every operation is denied with a hint.
 	g.as("admin")
 	g.want(t, 3, []string{"not authorized", "platform acls"}, "platform", "update")
 	g.want(t, 3, []string{"platform update", "platform acls"}, "status")
 	g.as("nobody")
-	g.want(t, 3, []string{"not authorized", "platform acls"}, "platform", "acls", "--apply") // it may not do that either
+	g.want(t, 3, []string{"not authorized", "platform acls"}, "platform", "acls", "--apply") // creating ACLs is denied as well
 	t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret["root"])
 	g.want(t, 3, []string{"authentication or TLS verification failed", "kafka.security"}, "status") // a wrong password
 	g.as("root")
 	g.want(t, 0, []string{"ACLs are set"}, "platform", "acls", "--apply")
-	g.want(t, 0, []string{"ACLs are set"}, "platform", "acls", "--apply") // again does no harm
+	g.want(t, 0, []string{"ACLs are set"}, "platform", "acls", "--apply") // applying the ACLs is idempotent
 	awaitACLs(t, g)
 
 	_, log := g.denied(0)
@@ -227,7 +227,7 @@ func TestACLs(t *testing.T) {
 	g.want(t, 0, nil, "db", "migrate")
 	beginsAt := g.lengthenPlatform(1100)
 	nodes := map[string]*node.Node{}
-	// The admin first: until it is there, another does its chores, and is refused.
+	// Start the admin first. Otherwise another role would attempt maintenance and be denied.
 	for _, r := range []struct {
 		user  string
 		roles node.Roles
@@ -249,7 +249,7 @@ func TestACLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.FundCharacter(t.Context(), &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 13}}); err == nil {
-		t.Error("the handler did not panic") // which writes to the error topic
+		t.Error("the handler did not panic") // writes a dead letter
 	}
 	operator := adminv1.NewPlatformServiceClient(conn)
 	eventually(t, "the database has everything", func() error {
@@ -272,7 +272,7 @@ func TestACLs(t *testing.T) {
 	if _, err := operator.Resume(t.Context(), &adminv1.PauseRequest{Reason: "enough", Scope: &adminv1.Scope{Target: "main"}}); err != nil {
 		t.Error(err)
 	}
-	// Through an edge and the portal what was quarantined is redriven, and discarded.
+	// Dead letters can be redriven and discarded through an edge and the portal.
 	redriven, err := operator.Redrive(t.Context(), &adminv1.RedriveRequest{Concern: "character", Reason: "mended, maybe", Wait: true})
 	if err != nil || len(redriven.GetItems()) != 1 || redriven.GetItems()[0].GetOutcome() != admin.OutcomeRedriven {
 		t.Errorf("redrive: %v, %v", redriven, err)
@@ -286,7 +286,7 @@ func TestACLs(t *testing.T) {
 	if err != nil || len(discarded.GetItems()) != 1 || discarded.GetItems()[0].GetOutcome() != admin.OutcomeDiscarded {
 		t.Errorf("discard: %v, %v", discarded, err)
 	}
-	// The admin alone shortens the platform topic.
+	// Only the admin compacts the platform topic.
 	eventually(t, "the platform topic is shortened", func() error {
 		at, err := beginsAt()
 		if err == nil && at < 1000 {
@@ -303,7 +303,7 @@ func TestACLs(t *testing.T) {
 		t.Errorf("refused: %s", line)
 	}
 
-	// Nobody may do what is another's, and whoever looks at the log sees why.
+	// No role can do another's work, and the log explains the denial.
 	for _, c := range []struct {
 		user  string
 		roles node.Roles
@@ -320,11 +320,11 @@ func TestACLs(t *testing.T) {
 	g.as("admin")
 	g.want(t, 0, nil, "purge", "--concern", "character", "--kind", "error", "--older-than", "1ms", "--reason", "tidy")
 
-	// A certificate is a name, too.
+	// A client certificate also identifies a principal.
 	g.mutualTLS()
 }
 
-// awaitACLs waits until the broker goes by what was set.
+// awaitACLs waits until the broker enforces the new ACLs.
 func awaitACLs(t *testing.T, g *guardedKafka) {
 	t.Helper()
 	g.as("admin")
@@ -336,8 +336,8 @@ func awaitACLs(t *testing.T, g *guardedKafka) {
 	})
 }
 
-// lengthenPlatform writes so many operations to the platform topic. It returns how to
-// find out where that begins.
+// lengthenPlatform appends n operations to the platform topic. It returns a function that reports
+// the topic's start offset.
 func (g *guardedKafka) lengthenPlatform(n int) (beginsAt func() (int64, error)) {
 	g.t.Helper()
 	cfg, err := platformfile.Load(g.file, func(string) string { return "" })
@@ -429,7 +429,7 @@ func TestACLsCommand(t *testing.T) {
 	if err := json.Unmarshal([]byte(s.want(t, 0, nil, "platform", "acls", "--role", "storage", "--principal", "storage=User:CN=store", "--json").out), &acls); err != nil {
 		t.Fatal(err)
 	}
-	for _, a := range acls { // it sends the commands of the inbox
+	for _, a := range acls { // the storage role submits the inbox's commands
 		if a.Principal != "User:CN=store" || a.Resource == "topic" && a.Operation == "Write" &&
 			!strings.Contains(a.Name, ".platform.platform.") && !strings.HasSuffix(a.Name, ".process.") {
 			t.Errorf("%+v", a)

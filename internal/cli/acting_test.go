@@ -8,8 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// Operators change the platform, pause and resume, and all of it is in the audit log.
-// What is wrong is refused, and changes nothing.
+// Updates, pauses and resumes take effect and are recorded in the audit log.
 func TestOperators(t *testing.T) {
 	s := newServers(t)
 	s.want(t, 0, []string{"done: version 1", "acknowledged by 0 members"}, "platform", "update")
@@ -45,7 +44,7 @@ func TestOperators(t *testing.T) {
 	s.want(t, 3, []string{"keeps records for"}, "purge", "--kind", "process", "--older-than", "1m", "--dry-run")
 	s.want(t, 3, []string{"version 1 is already the published version"}, "platform", "rollback", "1")
 	s.want(t, 3, []string{"version 7 is expected, but version 1 is published"}, "platform", "update", "--expected-version", "7")
-	s.want(t, 0, []string{"update"}, "audit") // none of it is in the log
+	s.want(t, 0, []string{"update"}, "audit") // the rejected requests are not in the audit log
 	if out := s.want(t, 0, nil, "audit", "--json").out; strings.Count(out, `"id"`) != 1 {
 		t.Errorf("audit: %s", out)
 	}
@@ -58,17 +57,17 @@ func TestOperators(t *testing.T) {
 	s.want(t, 0, []string{"partition 1 of Concern player"}, "resume", "character", "--reason", "mended")
 	s.want(t, 0, []string{"nothing is paused"}, "resume", "player", "1", "--reason", "cold")
 
-	// What was published once cannot be taken back, so what the program lacks is refused.
+	// A published Concern cannot be removed, so one that the program lacks is rejected.
 	other := s.rewrite(t, "name: character", "name: charakter")
 	for _, args := range [][]string{{"platform", "update"}, {"platform", "update", "--dry-run"}, {"platform", "replace", "--yes"}} {
 		other.want(t, 2, []string{`platform.yaml:3: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); it has`, "character is missing; game defines that Concern"}, args...)
 	}
-	// All that is wrong is said at once, of whichever kind.
+	// Errors of all kinds are reported together.
 	s.rewrite(t, "name: character", "retries: 3, name: charakter").
 		want(t, 2, []string{"retries", `game has no Concern "charakter"`}, "platform", "update")
 	s.want(t, 0, []string{"nothing to do"}, "platform", "update")
 
-	// A change of the configuration, and back.
+	// Change the configuration, and roll it back.
 	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
 	diff := longer.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff").out
 	if !strings.Contains(diff, "concerns[") {
@@ -116,7 +115,7 @@ concerns:`)
 	paid.want(t, 0, []string{"run", "schedule salary"}, "audit")
 }
 
-// wantArgs is want with the flags before what may be "--".
+// wantArgs is like want, but puts the common flags before a "--" in args.
 func (s servers) wantArgs(t *testing.T, code int, words, args []string) {
 	t.Helper()
 	full := append([]string{}, args...)

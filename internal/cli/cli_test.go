@@ -47,8 +47,8 @@ func app() node.Application {
 	}
 }
 
-// quotas is an application with config Concerns, whose instances are borrowed
-// from the platform.
+// quotas returns an application with config Concerns. It reuses platform messages as their instance
+// types.
 func quotas(name string, concerns ...string) node.Application {
 	a := app()
 	a.Name = name
@@ -86,7 +86,7 @@ func TestScripts(t *testing.T) {
 		Dir:                 "testdata/script",
 		RequireExplicitExec: true,
 		Setup: func(e *testscript.Env) error {
-			e.Setenv("NOBODY", "127.0.0.1:9") // no test server gets it
+			e.Setenv("NOBODY", "127.0.0.1:9") // an address that no test server can be given
 			e.Setenv("PLATFORM", kafkatest.Name("cli"))
 			return nil
 		},

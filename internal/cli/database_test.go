@@ -12,11 +12,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 )
 
-// In the folder of an embedded run that has ended, commands about the database start it
-// for themselves.
+// In the directory of a stopped embedded run, the db commands start its database temporarily.
 func TestDatabaseOfTheFolder(t *testing.T) {
 	dir := t.TempDir()
-	// PostgreSQL runs as another user, who has to come by.
+	// PostgreSQL runs as another user, who must be able to traverse the path.
 	for at := dir; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
 		if err := os.Chmod(at, 0o711); err != nil {
 			t.Fatal(err)
@@ -50,7 +49,7 @@ func TestDatabaseOfTheFolder(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join("."+a.Name, "postgres"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	// A field that no migration knows yet.
+	// Add a field that has no migration yet.
 	all := a.Migrations
 	a.Migrations = fstest.MapFS{}
 	run(3, []string{"using the database of the embedded run in", "table player of player is missing", `"db draft" to generate the missing migration`}, "migrate")

@@ -29,7 +29,7 @@ func (s servers) rewrite(t *testing.T, from, to string) servers {
 	return s
 }
 
-// Misconfigurations are found and explained, each by itself.
+// The doctor command finds and explains each misconfiguration on its own.
 func TestDoctorFinds(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -37,7 +37,7 @@ func TestDoctorFinds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Somebody has made a topic whose records go before the databases have them.
+	// A topic's retention would delete records before the databases have them.
 	admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: s.kafka})
 	if err != nil {
 		t.Fatal(err)
@@ -77,7 +77,7 @@ func TestDoctorFinds(t *testing.T) {
 	expect(found, "transactions", "ok")
 	expect(found, "embedded data", "ok", "none")
 
-	// A file that is older than what is published, and one that is newer.
+	// The file is older, and then newer, than the published version.
 	expect(doctor(s.rewrite(t, "partitions: 2", "partitions: 3"), empty), "published version", "warning", "from 2 partitions (generation 0001) to 3 (generation 0002)", "game platform update")
 	more := s.rewrite(t, "targets: [", `targets: [{name: other, role: secondary, dsn: "postgres://anna:hidden@127.0.0.1:1/b"}, `)
 	more = more.rewrite(t, "name: main,", "name: main, role: primary,")
@@ -88,7 +88,7 @@ func TestDoctorFinds(t *testing.T) {
 		t.Errorf("a password is shown: %v", found)
 	}
 
-	// The database of an embedded run that was killed; this process plays its part.
+	// Pretend that this process is the database of a killed embedded run.
 	left := t.TempDir()
 	for name, text := range map[string]string{"lock": "", "postgres/data/postmaster.pid": fmt.Sprintf("%d\n", os.Getpid())} {
 		at := filepath.Join(left, name)

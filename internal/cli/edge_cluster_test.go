@@ -20,7 +20,7 @@ type nodesShown struct {
 	}
 }
 
-// nodes asks the game's edge who is there.
+// nodes lists the nodes that the game's edge knows.
 func (g *game) nodes() (out nodesShown, err error) {
 	raw, err := command(g.t, "edge", "nodes", "--json", "--edge", g.at.GRPC).Output()
 	if err != nil {
@@ -29,8 +29,7 @@ func (g *game) nodes() (out nodesShown, err error) {
 	return out, json.Unmarshal(raw, &out)
 }
 
-// Processes on one machine find each other with nothing said; one that is killed
-// is gone from the list.
+// Processes on one machine find each other without configuration, and a killed one leaves the list.
 func TestEdgeCluster(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -88,7 +87,7 @@ func TestEdgeCluster(t *testing.T) {
 		}
 		return err
 	})
-	// One with another key is nobody's node, and works all the same.
+	// A process with a different gossip key does not join the cluster, but still works.
 	key := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(key, []byte(cluster.NewKey()), 0o600); err != nil {
 		t.Fatal(err)

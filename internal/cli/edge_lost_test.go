@@ -30,7 +30,7 @@ func (g *game) conn() *grpc.ClientConn {
 	return conn
 }
 
-// submit moves gold from c1 to c2, one a time, and waits for no end.
+// submit starts n transfers of one gold from c1 to c2, without waiting for them.
 func (g *game) submit(n int) (ids []string) {
 	g.t.Helper()
 	c := g.client()
@@ -49,7 +49,7 @@ func (g *game) submit(n int) (ids []string) {
 	return ids
 }
 
-// tells expects of an edge that it knows how all of the transactions ended.
+// tells checks that the edge knows the outcome of every transaction in ids.
 func (g *game) tells(ids []string) {
 	g.t.Helper()
 	c := adminv1.NewTransactionServiceClient(g.conn())
@@ -63,7 +63,7 @@ func (g *game) tells(ids []string) {
 	}
 }
 
-// has expects of an edge that it reads what c1 has.
+// has checks that the edge reads the wanted gold for c1.
 func (g *game) has(want int64, consistency edgev1.Consistency, after ...string) {
 	g.t.Helper()
 	ctx, cancel := context.WithTimeout(g.t.Context(), patience)
@@ -83,9 +83,8 @@ func (g *game) has(want int64, consistency edgev1.Consistency, after ...string) 
 	}
 }
 
-// An edge that is killed or asleep, a store that is damaged, gossip that is off, an
-// owner that is asleep: whoever asks any edge that lives is told how his
-// transactions ended, and reads what they have done.
+// Any live edge reports the outcomes and the effects of transactions, even after another edge is
+// killed or frozen, a result store is damaged, gossip is off, or a partition's owner is frozen.
 func TestNothingIsLost(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -114,7 +113,7 @@ func TestNothingIsLost(t *testing.T) {
 	}
 	const session, eventual = edgev1.Consistency_CONSISTENCY_SESSION, edgev1.Consistency_CONSISTENCY_EVENTUAL
 
-	// Killed with transactions on their way, and again with a store.
+	// Kill an edge with transactions in flight, and then one with a result store.
 	ids := submit(one)
 	_ = one.cmd.Process.Kill()
 	two.tells(ids)
@@ -123,7 +122,7 @@ func TestNothingIsLost(t *testing.T) {
 	one = edge("--store-dir", kept)
 	one.tells(ids)
 
-	// Asleep, with its tunnel open and nobody there.
+	// Freeze an edge, so that its tunnel accepts connections but never responds.
 	ids = submit(one)
 	one.signal(syscall.SIGSTOP)
 	two.tells(ids)
@@ -131,12 +130,12 @@ func TestNothingIsLost(t *testing.T) {
 	one.signal(syscall.SIGCONT)
 	one.tells(ids)
 
-	// An edge that takes no part in the cluster.
+	// An edge without gossip.
 	alone := edge("--no-gossip")
 	alone.tells(every)
 	alone.has(gold, session, ids...)
 
-	// A store that is damaged.
+	// A damaged result store.
 	submit(one)
 	one.stop()
 	files, err := filepath.Glob(filepath.Join(kept, "data-1", "*"))
@@ -154,7 +153,7 @@ func TestNothingIsLost(t *testing.T) {
 		t.Errorf("the store was not put aside: %v", aside)
 	}
 
-	// An owner that is asleep: another one takes over, and is found.
+	// Freeze an owner. Another processor takes over, and the edge finds it.
 	other := start(t, "process", "-f", s.file).awaitReady()
 	all.signal(syscall.SIGSTOP)
 	ids = submit(one)
@@ -165,7 +164,7 @@ func TestNothingIsLost(t *testing.T) {
 	all.signal(syscall.SIGCONT)
 	two.has(gold, session, ids...)
 
-	// Who watches a transaction while its edge is killed goes on at the next one.
+	// A watch whose edge is killed continues at the next edge.
 	all.signal(syscall.SIGSTOP)
 	other.signal(syscall.SIGSTOP)
 	ids = submit(one)
@@ -196,7 +195,7 @@ func (g *game) signal(s syscall.Signal) {
 		g.t.Error(err)
 	}
 	if s == syscall.SIGSTOP {
-		// A process that sleeps must not outlive a test that fails.
+		// A frozen process must not outlive a failed test.
 		g.t.Cleanup(func() { _ = g.cmd.Process.Signal(syscall.SIGCONT) })
 	}
 }

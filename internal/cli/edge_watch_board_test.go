@@ -11,7 +11,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// events of a saga that is undone, with a key that would do harm to a terminal.
+// sagaEvents returns the events of a compensated saga, with control characters in a key.
 func sagaEvents() []*edgev1.TransactionEvent {
 	at := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 	step := func(i uint32, key string) *edgev1.EventStep {

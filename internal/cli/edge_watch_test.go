@@ -16,8 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// What a transaction did is shown as text and as JSON; the exit code says how it
-// ended.
+// The events are shown as text and as JSON, and the exit code reflects the outcome.
 func TestEdgeWatch(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -52,7 +51,7 @@ func TestEdgeWatch(t *testing.T) {
 	if out, errOut, code = run(id, "--after", last.Position); code != 0 || out != "" {
 		t.Errorf("after the last: exit %d %s %s", code, errOut, out)
 	}
-	// The same name again.
+	// Reuse the name, so that the transaction aborts.
 	if _, err := g.client().CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "anna"}}); err == nil {
 		t.Fatal("created")
 	} else if out, errOut, code = run(detail(err, errdetail.TxnID)); code != edgecmd.ExitRefused || !strings.Contains(out, "aborted") || !strings.HasPrefix(errOut, "ALREADY_EXISTS") && !strings.Contains(errOut, "ALREADY_EXISTS: ") {

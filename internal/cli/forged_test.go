@@ -21,7 +21,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// fill gives every text within a value the same content, and every list an element.
+// fill sets every string in v to text, and gives every list one element.
 func fill(v reflect.Value, text string, depth int) {
 	switch v.Kind() { //nolint:exhaustive // other kinds have no text
 	case reflect.String:
@@ -64,8 +64,8 @@ func filled[T any](text string) T {
 	return v
 }
 
-// Whoever chooses a key, a reason or a name adds no lines and no columns to what others
-// read, and does not control their terminal.
+// User-supplied keys, reasons and names cannot add lines or columns to the output, or control the
+// terminal.
 func TestOutputCannotBeForged(t *testing.T) {
 	shows := map[string]func(io.Writer, string){
 		"doctor":     func(w io.Writer, s string) { printFindings(w, filled[[]finding](s)) },
@@ -109,7 +109,7 @@ func TestOutputCannotBeForged(t *testing.T) {
 	}
 }
 
-// Errors, too, have words of others in them, and lines of their own.
+// Errors also contain user-supplied text, and may span several lines.
 func TestErrorsCannotBeForged(t *testing.T) {
 	err := txn.Errorf(errcode.NotFound, "there is no x\ngame: done\x1b[2J\n\tat 1")
 	if got, want := prefixed("game", err), "game: NOT_FOUND: there is no x\n  game: done\\x1b[2J\n  at 1"; got != want {
@@ -117,7 +117,7 @@ func TestErrorsCannotBeForged(t *testing.T) {
 	}
 }
 
-// Commands have one way to write.
+// All commands write their output through package terminal, which escapes it.
 func TestCommandsWriteThroughTerminal(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	if err != nil {

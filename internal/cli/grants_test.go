@@ -20,8 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// Each process has the rights of its role in the database, and no more. They meet over
-// TLS: with a password in a file, with a certificate, with a password in the environment.
+// Each process works with exactly the privileges of its database role. They connect over TLS, with
+// a password file, a client certificate and a password in the environment.
 func TestGrants(t *testing.T) {
 	s := newServers(t)
 	ca, err := devtls.New(t.TempDir())
@@ -70,7 +70,7 @@ func TestGrants(t *testing.T) {
 	at("read", nil)
 	as := func(what string) { s.useDatabase(t, address[what]) }
 
-	// What is printed is what has to be run.
+	// The printed statements are sufficient.
 	text := s.want(t, 0, []string{"ON SCHEMA public", "GRANT SELECT", "--apply"}, "db", "grants").out
 	before, _, _ := strings.Cut(text, "-- run as")
 	if _, err := admin.Exec(t.Context(), before); err != nil {
@@ -105,7 +105,7 @@ func TestGrants(t *testing.T) {
 		var version int
 		return admin.QueryRow(t.Context(), `SELECT rkcy_version FROM character WHERE id = 'c1' AND rkcy_version = 2`).Scan(&version)
 	})
-	if _, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "not there"}); err == nil { // a miss is looked for in the database
+	if _, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "not there"}); err == nil { // a cache miss queries the database
 		t.Error("read what is not there")
 	}
 
@@ -125,8 +125,8 @@ func TestGrants(t *testing.T) {
 		_ = conn.Close(context.Background())
 	}
 
-	// Who is not let in, or does not trust the server, is told what to do. A node
-	// begins without the database, as if it were away.
+	// Authentication and certificate errors name the remedy. A node starts anyway, as if the
+	// database were unavailable.
 	other, err := devtls.New(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -148,7 +148,7 @@ func TestGrants(t *testing.T) {
 			if args[0] == "doctor" {
 				code = 1
 			}
-			// Not that the tables are at fault.
+			// The error must not blame the schema.
 			if r := s.want(t, code, c.want, args...); strings.Contains(r.out+r.err, secret) || strings.Contains(r.out+r.err, "db migrate") {
 				t.Errorf("%s, %v: %s%s", name, args, r.out, r.err)
 			}
@@ -162,7 +162,7 @@ func TestGrants(t *testing.T) {
 	s.want(t, 0, []string{"the schema is up to date"}, "db", "status")
 }
 
-// useDatabase makes the platform file name another address of the database.
+// useDatabase changes the database address in the platform file.
 func (s *servers) useDatabase(t *testing.T, postgres string) {
 	t.Helper()
 	raw, err := os.ReadFile(s.file)

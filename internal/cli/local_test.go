@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// A command in the folder of an embedded run uses the servers of that run, unless it is
-// told of others, or the run has ended. Another embedded run has its own.
+// A command uses the servers of the embedded run in its directory, unless other servers are
+// specified or the run has stopped. A second embedded run starts separate servers.
 func TestServersOfTheFolder(t *testing.T) {
 	const own, named = "127.0.0.1:1", "127.0.0.1:2"
 	dir := t.TempDir()

@@ -30,7 +30,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// clumsy are the rules of the game, with a fault: 13 is too much for them.
+// clumsy wraps the game's rules with a bug: funding 13 gold panics.
 type clumsy struct{ logic.Character }
 
 func (c clumsy) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) (*rpgv1.Character, error) {
@@ -49,7 +49,7 @@ func clumsyApp() node.Application {
 	return a
 }
 
-// result is what a command has left.
+// result is the exit code and the output of a command.
 type result struct {
 	code     int
 	out, err string
@@ -178,7 +178,7 @@ func connect(t *testing.T, n *node.Node) *grpc.ClientConn {
 	return conn
 }
 
-// anna returns a client of an edge at which there is a player p1, called anna.
+// anna creates the player p1, named anna, and returns a client of the edge.
 func anna(t *testing.T, conn *grpc.ClientConn) rpgv1.RpgServiceClient {
 	t.Helper()
 	c := rpgv1.NewRpgServiceClient(conn)
@@ -188,8 +188,8 @@ func anna(t *testing.T, conn *grpc.ClientConn) rpgv1.RpgServiceClient {
 	return c
 }
 
-// What a platform does, has done and waits for shows from outside, through the
-// brokers and databases alone.
+// The operator commands show a platform's current, past and waiting work, using only the brokers
+// and databases.
 func TestOperations(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -214,7 +214,7 @@ func TestOperations(t *testing.T) {
 		t.Fatal("the handler did not panic")
 	}
 
-	// Everything is served, and in the end nothing is behind.
+	// Every partition has an owner, and the lag eventually reaches zero.
 	eventually(t, "all is well", func() error {
 		if r := s.game(t.Context(), "status", "-f", s.file, "--json"); r.code != 0 || strings.Count(r.out, `"lag":"0"`) != 9 {
 			return fmt.Errorf("exit code %d: %s %s", r.code, r.out, r.err)
@@ -247,7 +247,7 @@ func TestOperations(t *testing.T) {
 	}
 	s.want(t, 0, []string{"every partition has an owner (2 workers)", "version 1 matches the file", "schema up to date"}, "doctor", "--data-dir", t.TempDir())
 
-	// Transactions show as a whole, though they have ended.
+	// Ended transactions are shown in full.
 	ended := s.want(t, 0, []string{"committed", "CreatePlayer by 127.0.0.1 on player p1", "aborted", "FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked"}, "txn", "tail", "--since", "1h", "--count", "3")
 	three := strings.Split(strings.TrimSpace(ended.out), "\n")
 	fields := strings.Fields(three[len(three)-1])
@@ -278,7 +278,7 @@ func TestOperations(t *testing.T) {
 	if strings.Contains(watched.out, "base64:") || strings.Contains(watched.out, "undecodable") {
 		t.Errorf("something is not decoded: %s", watched.out)
 	}
-	// Those of one instance, responses included, and nothing of another.
+	// A key filter selects that instance's records, including responses, and no others.
 	one := s.want(t, 0, []string{"c1", "response", "error"}, "watch", "--since", "1h", "--once", "--concern", "character", "--key", "c1").out
 	if strings.Contains(one, "anna") {
 		t.Errorf("another transaction is shown: %s", one)
@@ -312,7 +312,7 @@ func TestOperations(t *testing.T) {
 	s.want(t, 2, []string{"did you mean"}, "decode", "charactr.storage", "0", "0")
 	s.want(t, 2, []string{`"nothing" is not a topic`}, "decode", "nothing", "0", "0")
 
-	// What was quarantined.
+	// Dead letters.
 	s.want(t, 0, []string{"thirteen", "c1", ".character.process."}, "dead-letters", "list")
 	s.want(t, 0, []string{"no dead letters"}, "dead-letters", "list", "--concern", "player")
 	s.want(t, 0, []string{`"command": "Fund"`, `"gold": "13"`, "handler panicked"}, "dead-letters", "show", "character", "0")
@@ -332,8 +332,8 @@ func TestOperations(t *testing.T) {
 	s.want(t, 0, []string{"redriven", "discarded", "thirteen"}, "dead-letters", "list")
 	s.want(t, 0, []string{"redrive", "mended?", "1 redriven", "discard", "13 is no amount"}, "audit")
 
-	// Without a processor of characters, a transaction that goes there holds the
-	// player that it has visited, and another waits for that.
+	// Without a processor for characters, a transaction keeps its lock on the player that it
+	// visited first, and a second one waits for that lock.
 	stopEdge()
 	stopCharacters()
 	s.want(t, 1, []string{"nobody serves the partitions [0 1] of character"}, "status")
@@ -385,14 +385,14 @@ func TestOperations(t *testing.T) {
 	s.want(t, 3, []string{`player "nobody" does not exist`}, "instance", "show", "player", "nobody")
 	s.want(t, 2, []string{"did you mean"}, "instance", "show", "playr", "p1")
 
-	// What the database does not have yet.
+	// Changes that the database lacks.
 	stopStorage()
 	made := s.submit(t, 5*time.Minute, func(b *txn.Builder) { txn.Add(b, rpgv1.PlayerCreate(&rpgv1.Player{Id: "p3", Username: "carl"})) })
 	s.shows(t, "of the change feed", "instance", "show", "player", "p3")
 	s.want(t, 0, []string{made, "there is no row"}, "instance", "show", "player", "p3")
 	s.want(t, 1, []string{"nobody brings changes of player into storage target main"}, "status")
 
-	// When characters are served again, all of that ends.
+	// Once characters have a processor again, all of these transactions end.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")
 	eventually(t, "nobody holds p1", func() error {
 		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,waiting", "-f", s.file, "--json"); !strings.Contains(r.out, `"total":"0"`) {
@@ -404,7 +404,7 @@ func TestOperations(t *testing.T) {
 	stopPlayers()
 }
 
-// A watch shows what is written after it has begun, until it is interrupted.
+// A watch shows the records written after it starts, until it is interrupted.
 func TestWatchLive(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -417,7 +417,7 @@ func TestWatchLive(t *testing.T) {
 	root.SetOut(out)
 	done := make(chan error, 1)
 	go func() { done <- root.ExecuteContext(ctx) }()
-	// It cannot be seen from outside when it has begun.
+	// The test cannot observe when the watch has started.
 	var sent []string
 	eventually(t, "a record is shown", func() error {
 		sent = append(sent, s.submit(t, time.Minute, func(b *txn.Builder) { txn.Add(b, rpgv1.PlayerRead("p")) }))

@@ -14,8 +14,8 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// A row that the database refuses after the answer was given holds up no other. People are
-// told of it wherever they look, and one command writes it once the cause is mended.
+// A row that the database rejects after the response was sent does not block other rows. Every
+// status command reports it, and "db resume" writes it once the cause is fixed.
 func TestParkedRow(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)

@@ -14,7 +14,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// changed is what update and rollback print with --json.
+// changed is the JSON output of "platform update" and "platform rollback".
 type changed struct {
 	Platform, Environment, Result string
 	Version                       int `json:",string"`
@@ -37,7 +37,7 @@ type changedAction struct {
 	Changes              []string
 }
 
-// change runs such a command. One that is refused prints no object.
+// change runs an update or a rollback. A rejected command prints no object.
 func (s servers) change(t *testing.T, code int, args ...string) changed {
 	t.Helper()
 	r := s.want(t, code, nil, append([]string{"platform"}, append(args, "--json")...)...)
@@ -51,8 +51,7 @@ func (s servers) change(t *testing.T, code int, args ...string) changed {
 	return c
 }
 
-// Commands that change the platform tell as JSON what they did, and so do those that
-// show what is there.
+// Commands that change or show the platform support --json.
 func TestChangesAsJSON(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -122,8 +121,8 @@ func TestChangesAsJSON(t *testing.T) {
 	}
 }
 
-// A process that does not go by a version in time is named and fenced; the version is
-// published all the same.
+// A process that does not acknowledge a version in time is reported and fenced, but the version is
+// still published.
 func TestNotAcknowledged(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -151,7 +150,7 @@ func TestNotAcknowledged(t *testing.T) {
 	if c.Result != "published" || c.Version != 2 || len(c.Missing) != 1 || c.Missing[0].ID != "deaf" || c.Missing[0].Host != "elsewhere" || len(c.Fenced) != 1 || len(c.Acknowledged) != 0 {
 		t.Errorf("an update that somebody does not hear: %+v", c)
 	}
-	join("numb", 8) // who is fenced already is not told again
+	join("numb", 8) // an already fenced process is not reported again
 	s.want(t, 4, []string{"done: version 3", "not acknowledged: numb", "fenced: transactions from numb", "1 member did not acknowledge it in time"}, "platform", "rollback", "1", "--ack-timeout", "100ms")
 	s.want(t, 0, []string{"fence", "deaf", "version 2 was not acknowledged"}, "audit")
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// Only a development platform that does not run is thrown away, and only by who says
-// so. Nothing of it is left.
+// Only a stopped development platform can be replaced, and only with confirmation. None of its data
+// remains.
 func TestReplace(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -23,7 +23,7 @@ func TestReplace(t *testing.T) {
 	s.want(t, 0, nil, "db", "migrate")
 	s.want(t, 3, []string{"does not have development: true"}, "platform", "replace", "--yes")
 	s = s.rewrite(t, "kafka:", "development: true\nkafka:")
-	// The file says so, but what runs does not.
+	// The file has development: true, but the published version does not.
 	s.want(t, 3, []string{"does not have development: true"}, "platform", "replace", "--yes")
 	s.want(t, 0, []string{"development: true instead of false"}, "platform", "update")
 	n, stop := s.node(t, node.AllRoles())
@@ -63,7 +63,7 @@ func TestReplace(t *testing.T) {
 	s.want(t, 0, []string{"version 1"}, "platform", "show")
 	n, stop = s.node(t, node.AllRoles())
 	client = player(t, n)
-	// Neither the row nor the unique name is there any more, and what is new is stored.
+	// The old row and its unique name are gone, and new data is stored.
 	if _, err := client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Errorf("create again: %v", err)
 	}

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// Another number of partitions is shown by a dry run, which changes nothing, then
-// made, and shown by those who ask.
+// A dry run shows a new partition count without changing anything. The update then applies it, and
+// the other commands show it.
 func TestUpdatePartitions(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)

@@ -28,7 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 )
 
-// patience bounds waits for what must happen; nothing is measured.
+// patience is the timeout for conditions that must eventually hold. It is not a performance limit.
 const patience = 2 * time.Minute
 
 // servers are a broker and a database, and a platform file that names them.
@@ -81,11 +81,11 @@ func command(t *testing.T, args ...string) *exec.Cmd {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(program, args...)
-	cmd.Args[0] = "game" // which is what TestMain goes by
+	cmd.Args[0] = "game" // TestMain selects the program by this name
 	return cmd
 }
 
-// start starts the program, until the test ends.
+// start runs the program until the test ends.
 func start(t *testing.T, args ...string) *game {
 	t.Helper()
 	g := &game{t: t, ready: filepath.Join(t.TempDir(), "ready.json"), done: make(chan struct{})}
@@ -160,7 +160,7 @@ func (g *game) client() rpgv1.RpgServiceClient {
 	return rpgv1.NewRpgServiceClient(conn)
 }
 
-// create makes a player and reads it, which takes every role but storage.
+// create creates a player and reads it back, which involves every role except storage.
 func (g *game) create(name string) error {
 	c := g.client()
 	if _, err := audit.Call(g.t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: name, Username: name}}); err != nil {
@@ -172,7 +172,7 @@ func (g *game) create(name string) error {
 
 var startedChild = regexp.MustCompile(`child started" role=([a-z]+) pid=([0-9]+)`)
 
-// children returns the processes of each role, the last one being the current.
+// children returns the PIDs that each role has had, ending with the current one.
 func (g *game) children() map[string][]int {
 	out := map[string][]int{}
 	for _, m := range startedChild.FindAllStringSubmatch(g.out.String(), -1) {
@@ -182,8 +182,7 @@ func (g *game) children() map[string][]int {
 	return out
 }
 
-// alive says whether a process does anything; one that nobody has waited for yet
-// does not.
+// alive reports whether a process is running. A zombie is not.
 func alive(pid int) bool {
 	if errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
 		return false
@@ -214,8 +213,8 @@ func eventually(t *testing.T, what string, check func() error) {
 	}
 }
 
-// With --runner process every role is a process, which is started again when it
-// is killed, and they end in order.
+// With --runner process, each role is a child process that is restarted if it is killed, and the
+// children shut down in order.
 func TestRunnerProcess(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -240,14 +239,14 @@ func TestRunnerProcess(t *testing.T) {
 			}
 			return nil
 		})
-		// At the same address, with what there was before.
+		// The restarted edge has the same address, and the earlier data.
 		tries := 0
 		eventually(t, role+" serves again", func() error { tries++; return g.create(fmt.Sprintf("%s%d", role, tries)) })
 		if _, err := g.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "before"}); err != nil {
 			t.Error(err)
 		}
 	}
-	// At the same address, too.
+	// This role also keeps its address.
 	eventually(t, "the portal serves again", func() error {
 		res, err := http.Get("http://" + g.at.Portal + "/v1/portal")
 		if err != nil {
@@ -310,7 +309,7 @@ func TestRunnerKilled(t *testing.T) {
 	}
 }
 
-// A role that cannot begin ends the whole, with its exit code and reason.
+// A role that fails to start stops the parent, with the role's exit code and error.
 func TestRunnerRefused(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -323,7 +322,7 @@ func TestRunnerRefused(t *testing.T) {
 	}
 }
 
-// Each role runs alone, and more of them share the work.
+// Each role can run as a separate command, and several processes of a role share the work.
 func TestRolesAlone(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)

@@ -12,8 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// What others can reach is refused, unless it asks who they are over an
-// encrypted connection, or is said to be insecure.
+// A non-loopback address is rejected unless it has TLS and authentication, or --insecure is set.
 func TestExposed(t *testing.T) {
 	s := servers{kafka: "127.0.0.1:1", postgres: "postgres://u:p@127.0.0.1:1/x", file: filepath.Join(t.TempDir(), "platform.yaml")}
 	const concerns = "name: x\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\nstorage: {targets: [{name: main, dsn: \"postgres://u:p@127.0.0.1:1/x\"}]}\n"
@@ -44,13 +43,13 @@ func TestExposed(t *testing.T) {
 		{2, []string{"callers are not authenticated"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, encrypted...)},
 		{2, []string{"not encrypted"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, known...)},
 		{2, []string{"the portal 0.0.0.0:0"}, append([]string{"portal", "--http", "0.0.0.0:0"}, known...)},
-		// These are not refused for that, but find nobody who may come in.
+		// These pass the address check, but fail because no caller could authenticate.
 		{2, []string{"every caller would be rejected"}, append(append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--grpc", ":0"}, encrypted...), known...)},
 		{2, []string{"every caller would be rejected"}, append(append([]string{"portal", "--no-gossip", "--http", "0.0.0.0:0"}, encrypted...), known...)},
 		{2, []string{"every caller would be rejected"}, append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--insecure"}, known...)},
-		// Metrics have neither.
+		// The metrics endpoint supports neither TLS nor authentication.
 		{2, []string{"metrics 0.0.0.0:0"}, append(append([]string{"edge", "serve", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
-		// Half of a setting is a mistake, not a weaker setting.
+		// An incomplete setting is an error; it does not silently weaken security.
 		{2, []string{"edge.tls.key", "is missing"}, []string{"edge", "serve", "--tls-cert", files.Cert}},
 		{2, []string{"audience", "is missing"}, []string{"edge", "serve", "--jwt-jwks", "https://id.example/jwks"}},
 		{2, []string{"no such file"}, []string{"edge", "serve", "--no-gossip", "--auth-keys", "/no/such"}},
@@ -64,7 +63,7 @@ func TestExposed(t *testing.T) {
 func TestKeyCommand(t *testing.T) {
 	s := servers{}
 	file := filepath.Join(t.TempDir(), "keys")
-	if err := os.WriteFile(file, []byte("# those of the game"), 0o600); err != nil { // its last line has no end
+	if err := os.WriteFile(file, []byte("# those of the game"), 0o600); err != nil { // no trailing newline
 		t.Fatal(err)
 	}
 	for code, args := range map[*int][]string{
@@ -88,14 +87,13 @@ func TestKeyCommand(t *testing.T) {
 	if strings.Contains(string(raw), strings.TrimSpace(one.out)) {
 		t.Error("the file has a key")
 	}
-	// Without a file the line goes beside the key.
+	// Without --auth-keys, the line is printed along with the key.
 	if r := s.game(t.Context(), "platform", "key", "three", "--role", "operator"); !strings.HasPrefix(r.out, "rkcy_") || strings.Count(r.out, "\n") != 1 || !strings.Contains(r.err, "three operator sha256:") {
 		t.Errorf("%+v", r)
 	}
 }
 
-// The key is a secret: no other user may read the file that it is in, and a file that is
-// there already is not written over.
+// The key file must not be readable by other users, and an existing file is never overwritten.
 func TestKeyFile(t *testing.T) {
 	s, dir := servers{}, t.TempDir()
 	keys, secret := filepath.Join(dir, "keys"), filepath.Join(dir, "ci.key")
@@ -125,7 +123,7 @@ func TestKeyFile(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir, "other")); !os.IsNotExist(err) {
 		t.Errorf("a key that no edge knows stays: %v", err)
 	}
-	// As a shell does it that has ">".
+	// Simulate a shell redirection with ">".
 	for mode, code := range map[os.FileMode]int{0o644: 2, 0o600: 0} {
 		f, err := os.OpenFile(filepath.Join(t.TempDir(), "out"), os.O_CREATE|os.O_RDWR, mode)
 		if err != nil {
@@ -147,8 +145,8 @@ func TestKeyFile(t *testing.T) {
 
 func ptr[T any](v T) *T { return &v }
 
-// A program talks to an edge that asks who it is, with what flags or the
-// environment say, and may do what its role may.
+// The client authenticates to a secured edge with credentials from flags or the environment, and is
+// limited to its role.
 func TestSecuredEdge(t *testing.T) {
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
@@ -201,7 +199,7 @@ func TestSecuredEdge(t *testing.T) {
 		return append(append(args, tls...), "--api-key-file", key[role])
 	}
 	create := []string{"edge", "create", "player", "id=p1", "username=anna"}
-	ask(4, nil, create...) // in the clear
+	ask(4, nil, create...) // without TLS
 	ask(3, []string{"credentials are missing", "--api-key-file"}, append(create, tls...)...)
 	ask(3, []string{"role submitter", "ROLE_REQUIRED", "key:the-viewer"}, with("viewer", create...)...)
 	ask(0, []string{"anna"}, with("submitter", create...)...)
@@ -209,11 +207,11 @@ func TestSecuredEdge(t *testing.T) {
 	ask(0, []string{"anna"}, with("viewer", "edge", "read", "player", "id=p1", "--consistency", "eventual")...)
 	ask(3, []string{"role operator"}, with("submitter", "txn", "cancel", "019ab000-0000-7000-8000-000000000000")...)
 
-	// The environment says the same.
+	// The same settings work from the environment.
 	t.Setenv("GAME_TLS_CA", ca.CertFile)
 	t.Setenv("GAME_API_KEY_FILE", key["viewer"])
 	ask(0, []string{"anna"}, "edge", "read", "player", "id=p1")
-	// An edge answers what the brokers do, with the same exit codes.
+	// Through an edge, commands give the same results and exit codes as through the brokers.
 	s.shows(t, "no transaction holds", "txn", "list") // the list can be a checkpoint behind
 	ask(0, []string{"no transaction holds"}, "txn", "list")
 	for _, command := range [][]string{{"txn", "status"}, {"txn", "wait", "--timeout", "30s"}} {
@@ -231,7 +229,7 @@ func TestSecuredEdge(t *testing.T) {
 	t.Setenv("GAME_API_KEY", strings.TrimSpace(string(raw)))
 	ask(0, []string{"berta"}, "edge", "create", "player", "id=p2", "username=berta")
 
-	// What makes no sense is said before anything is sent.
+	// Invalid flags are reported before anything is sent.
 	ask(2, []string{"give one"}, "edge", "read", "player", "id=p1", "--token-file", key["viewer"], "--api-key-file", key["viewer"])
 	ask(2, []string{"no such file"}, "edge", "read", "player", "id=p1", "--token-file", "/no/such")
 	ask(2, []string{"must contain only the secret"}, "edge", "read", "player", "id=p1", "--token-file", files.Cert)

@@ -2,7 +2,7 @@ package cli
 
 import "testing"
 
-// What is longer than a terminal is wide goes on in the next line, and nothing is cut.
+// Lines wider than the terminal are wrapped, and no text is lost.
 func TestFold(t *testing.T) {
 	for _, c := range []struct {
 		width int

@@ -38,8 +38,8 @@ func (s servers) live(t *testing.T, args ...string) *lockedBuffer {
 	return out
 }
 
-// What is followed live goes on when the number of partitions changes, with the topics
-// of the new generation; nothing is shown twice.
+// A live watch continues on the topics of the new generation after a repartitioning, without
+// duplicates.
 func TestFollowAcrossRepartition(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)

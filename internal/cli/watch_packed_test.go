@@ -12,7 +12,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Records that share an offset are all shown for it, since nobody knows which was meant.
+// Decoding an offset shows all the records that are aggregated at it.
 func TestDecodePacked(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)

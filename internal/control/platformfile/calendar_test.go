@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// What clocks show in Berlin when they are put forward and back: 2:00 to 3:00 on
-// 29 March 2026, 3:00 to 2:00 on 25 October 2026.
+// Daylight saving time in Berlin: clocks jump from 2:00 to 3:00 on 29 March 2026, and from 3:00
+// back to 2:00 on 25 October 2026.
 func TestCalendar(t *testing.T) {
 	for _, test := range []struct{ what, cron, from, want string }{
 		{"each day", "0 3 * * *", "2026-06-01T12:00+02:00", "2026-06-02T03:00+02:00 2026-06-03T03:00+02:00"},

@@ -90,8 +90,7 @@ func TestSmallestFile(t *testing.T) {
 	}
 }
 
-// Every fault of a file is reported at once, with its line and what would be
-// allowed.
+// All errors in a file are reported together, each with its line and the allowed values.
 func TestEveryFaultAtOnce(t *testing.T) {
 	const text = `name: RPG
 enviroment: dev
@@ -208,7 +207,7 @@ processor: 7
 	}
 }
 
-// What stands twice is named beside all else that is wrong.
+// A duplicate key is reported along with the file's other errors.
 func TestTwiceBesideOthers(t *testing.T) {
 	_, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - {name: a, partitions: -2, partitions: 3, nope: 1}\n  - {name: A}\nname: y\n"), "x.yaml")
 	faults, ok := errors.AsType[protofile.Faults](err)
@@ -315,7 +314,7 @@ func TestQuantities(t *testing.T) {
 	}
 }
 
-// Every default of the platform file obeys its rule, and so do the ends of every range.
+// Every default and both bounds of every range satisfy their field's rule.
 func TestRules(t *testing.T) {
 	ranges := 0
 	var look func(protoreflect.MessageDescriptor)

@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
-// Who redrives may write what that takes, and nobody but an admin may delete records
-// that are not its own.
+// Roles that redrive can write the necessary topics, and only the admin can delete another role's
+// records.
 func TestACLsOfRoles(t *testing.T) {
 	cfg := registrytest.Parse(t, registrytest.Small)
 	names := cfg.Names()

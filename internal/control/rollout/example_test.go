@@ -20,7 +20,7 @@ storage:
 	// dev 7d 1MiB <nil>
 }
 
-// Everything that is wrong is told at once, with its place.
+// All errors are reported together, with their positions.
 func ExampleParse_faults() {
 	_, err := platformfile.Parse([]byte(`name: Bank
 concerns:

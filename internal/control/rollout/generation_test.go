@@ -10,9 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Another number of partitions is a new generation of the Concern's topics, which
-// Apply refuses to make: that is done while the platform runs. A generation whose
-// topics were made by an attempt with another number is passed over.
+// A new partition count creates a new generation of topics, which Apply rejects because it requires
+// a repartitioning. A generation left behind by an earlier attempt is skipped.
 func TestGenerations(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small)

@@ -63,7 +63,7 @@ func TestUpdate(t *testing.T) {
 		}
 	}
 
-	// Once more changes nothing.
+	// Repeating the update changes nothing.
 	if u, again := registrytest.Update(t, log, registrytest.Small); len(u.Actions) != 0 || !proto.Equal(again, v) {
 		t.Errorf("again: %v %v", again, u.Actions)
 	}
@@ -72,7 +72,7 @@ func TestUpdate(t *testing.T) {
 	if v.GetVersion() != 2 || len(u.Actions) != 6 || len(v.GetConfig().GetConcerns()) != 2 {
 		t.Errorf("second: %v\n%v", v, u.Actions)
 	}
-	// So can the limits of callers, which all edges go by.
+	// Caller limits can be added as well.
 	const callers = "  - {name: guild}\nedge: {slots: 3, callers: [%s]}\n"
 	without := strings.Replace(registrytest.Small, "edge: {slots: 3}\n", "", 1)
 	registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, share: 10}, {caller: "key:ci"}`))
@@ -87,8 +87,7 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
-// What cannot be changed is refused, all of it at once, before anything is
-// done.
+// All disallowed changes are reported together, before any action runs.
 func TestChangesThatAreRefused(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
@@ -129,7 +128,7 @@ func TestReplicationIsChosenByTheCluster(t *testing.T) {
 	}
 }
 
-// Of two updates at the same time one wins, and the other one is told.
+// Of two concurrent updates, one wins and the other gets an error.
 func TestUpdatesAtTheSameTime(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small)
@@ -160,8 +159,7 @@ func TestUpdatesAtTheSameTime(t *testing.T) {
 	}
 }
 
-// Who lost is told so also when others have gone on meanwhile.
-// Whenever the time of an operator ends, he is told whether his version is published.
+// Publish reports whether the version was published, regardless of when its context expires.
 func TestPublishInTheEnd(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	_, v := registrytest.Update(t, log, registrytest.Small)
@@ -216,7 +214,7 @@ func TestWatch(t *testing.T) {
 		}
 	}
 	await(1)
-	// Neither rubbish nor a version out of line disturbs it.
+	// The watch ignores undecodable records and versions that are out of sequence.
 	producer, err := kafka.NewProducer(log)
 	if err != nil {
 		t.Fatal(err)
@@ -251,8 +249,8 @@ func TestBrokersAway(t *testing.T) {
 	}
 }
 
-// Storage targets come and go; the published version says whom the change feed
-// is kept for. The brokers delete nothing of it by themselves.
+// Storage targets can be added and removed. The published version lists the targets for which
+// changes are retained, and the brokers never delete changes by age.
 func TestStorageTargets(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	text := strings.Replace(registrytest.Small, "partitions: 2", "partitions: 2, retention: {storage: 30d}", 1)

@@ -73,8 +73,7 @@ func TestRouter(t *testing.T) {
 	}
 }
 
-// The home of idempotency keys stays where it was published, also by versions
-// that do not name it.
+// The idempotency coordinator does not change when later versions list the Concerns differently.
 func TestIdempotencyCoordinatorStays(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	_, first := registrytest.Update(t, log, registrytest.Small)
