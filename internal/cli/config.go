@@ -172,8 +172,8 @@ func (f *configFlags) with(cmd *cobra.Command, app node.Application, do func(con
 	return do(ctx, brokers, cfg.Names())
 }
 
-// shownSet is a published set of instances in the output of "config show --json".
-type shownSet struct {
+// configSet is a published set of instances in the output of "config show --json".
+type configSet struct {
 	Concern   string            `json:"concern"`
 	Version   uint64            `json:"version"`
 	Time      *time.Time        `json:"time,omitempty"`
@@ -208,10 +208,10 @@ With --json, the output is a list of sets. A set's instances are valid input for
 				if err := configset.Read(ctx, log, names, func(v *rkcyv1.ConfigVersion) { latest[v.GetConcern()] = v }); err != nil {
 					return err
 				}
-				sets := make([]shownSet, len(wanted))
+				sets := make([]configSet, len(wanted))
 				for i, d := range wanted {
 					var err error
-					if sets[i], err = showSet(d, latest[d.Name]); err != nil {
+					if sets[i], err = configSetOf(d, latest[d.Name]); err != nil {
 						return err
 					}
 				}
@@ -227,8 +227,8 @@ With --json, the output is a list of sets. A set's instances are valid input for
 	return cmd
 }
 
-func showSet(d configset.Definition, v *rkcyv1.ConfigVersion) (shownSet, error) {
-	s := shownSet{Concern: d.Name, Version: v.GetVersion(), Instances: []json.RawMessage{}}
+func configSetOf(d configset.Definition, v *rkcyv1.ConfigVersion) (configSet, error) {
+	s := configSet{Concern: d.Name, Version: v.GetVersion(), Instances: []json.RawMessage{}}
 	if v == nil {
 		return s, nil
 	}
@@ -244,7 +244,7 @@ func showSet(d configset.Definition, v *rkcyv1.ConfigVersion) (shownSet, error) 
 	return s, nil
 }
 
-func printSets(out io.Writer, sets []shownSet) error {
+func printSets(out io.Writer, sets []configSet) error {
 	for _, s := range sets {
 		line := fmt.Sprintf("%s: nothing was published", s.Concern)
 		if s.Time != nil {
@@ -262,8 +262,8 @@ func printSets(out io.Writer, sets []shownSet) error {
 	return nil
 }
 
-// shownVersion is a published version in the output of "config history --json".
-type shownVersion struct {
+// configVersion is a published version in the output of "config history --json".
+type configVersion struct {
 	Concern   string    `json:"concern"`
 	Version   uint64    `json:"version"`
 	Time      time.Time `json:"time"`
@@ -280,9 +280,9 @@ func newConfigHistory(app node.Application) *cobra.Command {
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {
-				versions := []shownVersion{}
+				versions := []configVersion{}
 				if err := configset.Read(ctx, log, names, func(v *rkcyv1.ConfigVersion) {
-					versions = append(versions, shownVersion{v.GetConcern(), v.GetVersion(), time.UnixMilli(v.GetTimeMs()).UTC(), v.GetAuthor(), len(v.GetInstances())})
+					versions = append(versions, configVersion{v.GetConcern(), v.GetVersion(), time.UnixMilli(v.GetTimeMs()).UTC(), v.GetAuthor(), len(v.GetInstances())})
 				}); err != nil {
 					return err
 				}

@@ -32,24 +32,24 @@ func newDatabase(app node.Application) *cobra.Command {
 }
 
 func newMigrate(app node.Application) *cobra.Command {
-	return targetCommand(app, "migrate", "Apply pending migrations to every storage target", false, func(ctx context.Context, t openedTarget) error {
+	return targetCommand(app, "migrate", "Apply pending migrations to every storage target", false, func(ctx context.Context, t targetSession) error {
 		applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
 		if err != nil {
 			return err
 		}
 		for _, name := range applied {
-			t.say("applied %s", name)
+			t.printf("applied %s", name)
 		}
 		if err := t.CheckSchema(ctx); err != nil && !pg.IsUnavailable(err) {
 			return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; run \"db draft\" to generate the missing migration: %w", err)
 		}
-		t.say("up to date")
+		t.printf("up to date")
 		return nil
 	})
 }
 
 func newDatabaseResume(app node.Application) *cobra.Command {
-	cmd := targetCommand(app, "resume", "Retry the rows that a database has rejected", true, func(ctx context.Context, t openedTarget) error {
+	cmd := targetCommand(app, "resume", "Retry the rows that a database has rejected", true, func(ctx context.Context, t targetSession) error {
 		before, err := t.RejectedRows(ctx)
 		if err != nil {
 			return err
@@ -59,9 +59,9 @@ func newDatabaseResume(app node.Application) *cobra.Command {
 			return err
 		}
 		for _, p := range left {
-			t.say("still rejected: %s", oneLine(pg.Redact(p.String())))
+			t.printf("still rejected: %s", oneLine(pg.Redact(p.String())))
 		}
-		t.say("%s written", plural(max(0, len(before)-len(left)), "instance"))
+		t.printf("%s written", plural(max(0, len(before)-len(left)), "instance"))
 		if len(left) > 0 {
 			return txn.Errorf(errcode.FailedPrecondition, "the database still rejects %s", plural(len(left), "instance"))
 		}
@@ -78,9 +78,9 @@ command retries them immediately.`
 
 // Values of tablesStatus.State.
 const (
-	tablesOK        = "ok"
-	tablesDifferent = "different"
-	tablesAway      = "unavailable"
+	tablesOK          = "ok"
+	tablesDifferent   = "different"
+	tablesUnavailable = "unavailable"
 )
 
 // tablesStatus is the result of checking the schema of one storage target.
@@ -95,10 +95,10 @@ type tablesStatus struct {
 func newDatabaseStatus(app node.Application) *cobra.Command {
 	all := []tablesStatus{}
 	var asJSON bool
-	cmd := targetCommand(app, "status", "Check the schema of every storage target", true, func(ctx context.Context, t openedTarget) error {
+	cmd := targetCommand(app, "status", "Check the schema of every storage target", true, func(ctx context.Context, t targetSession) error {
 		s, err := tablesStatus{Target: t.name, State: tablesOK}, t.CheckSchema(ctx)
 		if err != nil {
-			s.State, s.Error = tablesAway, pg.Redact(err.Error())
+			s.State, s.Error = tablesUnavailable, pg.Redact(err.Error())
 			if !pg.IsUnavailable(err) {
 				s.State = tablesDifferent
 				err = txn.Errorf(errcode.FailedPrecondition, "%w; run \"db migrate\", or \"db draft\" to generate a missing migration", err)
@@ -154,13 +154,13 @@ func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app no
 	if err != nil {
 		return err
 	}
-	if dir, ok := resting(app.Name); ok && f.file+f.kafka+f.postgres == "" {
+	if dir, ok := stoppedRunDir(app.Name); ok && f.file+f.kafka+f.postgres == "" {
 		e, failed := startDatabase(ctx, app, dir, cmd.ErrOrStderr())
 		if failed != nil {
 			return failed
 		}
 		defer func() { err = errors.Join(err, e.stop()) }()
-		useOwnServers(&cfg, cfg.GetKafka().GetBootstrap(), e.dsn)
+		useEmbeddedServers(&cfg, cfg.GetKafka().GetBootstrap(), e.dsn)
 		return do(ctx, cfg)
 	}
 	if err := hasTarget(cfg); err != nil {
@@ -169,22 +169,22 @@ func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app no
 	return do(ctx, cfg)
 }
 
-// openedTarget is an open storage target, as passed to the function of a targetCommand.
-type openedTarget struct {
+// targetSession is an open storage target, as passed to the function of a targetCommand.
+type targetSession struct {
 	*pg.Target
 	name, dsn string
 	logger    *slog.Logger
 	out       io.Writer
 }
 
-// say prints a line prefixed with the target's name.
-func (t openedTarget) say(format string, args ...any) {
+// printf prints a line prefixed with the target's name.
+func (t targetSession) printf(format string, args ...any) {
 	_, _ = terminal.Fprintf(t.out, "%s: "+format+"\n", append([]any{t.name}, args...)...)
 }
 
 // targetCommand returns a command that calls do for each storage target. It stops at the first
 // failure unless every is set.
-func targetCommand(app node.Application, use, short string, every bool, do func(context.Context, openedTarget) error) *cobra.Command {
+func targetCommand(app node.Application, use, short string, every bool, do func(context.Context, targetSession) error) *cobra.Command {
 	var file fileFlags
 	var logs logFlags
 	var timeout time.Duration
@@ -198,7 +198,7 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 			defer cancel()
 			return file.withDatabase(ctx, cmd, app, func(ctx context.Context, cfg platformfile.Config) error {
-				var faults []error
+				var errs []error
 				for _, t := range cfg.GetStorage().GetTargets() {
 					if t.GetDsn() == "" {
 						return cfg.CheckServers()
@@ -207,16 +207,16 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 					if err != nil {
 						return err
 					}
-					err = do(ctx, openedTarget{target, t.GetName(), t.GetDsn(), logger, cmd.OutOrStdout()})
+					err = do(ctx, targetSession{target, t.GetName(), t.GetDsn(), logger, cmd.OutOrStdout()})
 					target.Close()
 					if err != nil {
-						faults = append(faults, fmt.Errorf("storage target %s: %w", t.GetName(), err))
+						errs = append(errs, fmt.Errorf("storage target %s: %w", t.GetName(), err))
 						if !every {
 							break
 						}
 					}
 				}
-				return errors.Join(faults...)
+				return errors.Join(errs...)
 			})
 		},
 	}
@@ -239,7 +239,7 @@ func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger)
 func newGrants(app node.Application) *cobra.Command {
 	var roles pg.Roles
 	var apply bool
-	cmd := targetCommand(app, "grants", "Show or grant the privileges that the database roles need", false, func(ctx context.Context, t openedTarget) error {
+	cmd := targetCommand(app, "grants", "Show or grant the privileges that the database roles need", false, func(ctx context.Context, t targetSession) error {
 		r := roles
 		for _, d := range []struct {
 			name *string
@@ -259,7 +259,7 @@ func newGrants(app node.Application) *cobra.Command {
 			} else if err != nil {
 				return err
 			}
-			t.say("granted the privileges of %s and %s", r.Storage, r.Read)
+			t.printf("granted the privileges of %s and %s", r.Storage, r.Read)
 			return nil
 		}
 		out := t.out

@@ -13,7 +13,7 @@ import (
 )
 
 // In the directory of a stopped embedded run, the db commands start its database temporarily.
-func TestDatabaseOfTheFolder(t *testing.T) {
+func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	dir := t.TempDir()
 	// PostgreSQL runs as another user, who must be able to traverse the path.
 	for at := dir; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {

@@ -164,14 +164,14 @@ func (d *doctor) brokers(ctx context.Context) {
 		d.add("published version", checkFailed, remedy, "%v", err)
 		return
 	}
-	d.published(ctx, version)
+	d.checkVersion(ctx, version)
 	d.replication(ctx, admin, version.GetConfig(), n)
 	d.settings(ctx, admin, version.GetConfig())
-	d.running(ctx, version)
+	d.checkProcesses(ctx, version)
 }
 
-// published compares the published version with the file and the application.
-func (d *doctor) published(ctx context.Context, version *rkcyv1.PlatformVersion) {
+// checkVersion compares the published version with the file and the application.
+func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersion) {
 	const check = "published version"
 	update := d.app.Name + " platform update"
 	if err := node.Fits(d.app, version.GetConfig()); err != nil {
@@ -285,8 +285,8 @@ func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.Pla
 // longWait is the age at which an open transaction is reported.
 const longWait = 10 * time.Minute
 
-// running checks the processes and the open transactions.
-func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
+// checkProcesses checks the processes and the open transactions.
+func (d *doctor) checkProcesses(ctx context.Context, version *rkcyv1.PlatformVersion) {
 	look := admin.New(admin.Config{Log: d.log, Program: d.app.Name, Router: topology.NewRouter(version.GetConfig())})
 	s, err := look.GetStatus(ctx, &adminv1.GetStatusRequest{})
 	if err != nil {
@@ -303,7 +303,7 @@ func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
 		d.add("processes", checkFailed, remedy, "%s", cause)
 	}
 	for _, p := range s.GetPauses() {
-		d.add("pauses", checkWarning, d.app.Name+" resume …", "paused: %s, by %s since %s: %s", fieldText(p.ProtoReflect(), "scope"), p.GetAuthor(), moment(p.GetSinceMs()), p.GetReason())
+		d.add("pauses", checkWarning, d.app.Name+" resume …", "paused: %s, by %s since %s: %s", fieldText(p.ProtoReflect(), "scope"), p.GetAuthor(), formatTime(p.GetSinceMs()), p.GetReason())
 	}
 	if own == 0 {
 		d.add("processes", checkOK, "", "every partition has an owner (%s), and every storage target has workers", plural(len(s.GetWorkers()), "worker"))

@@ -30,7 +30,7 @@ func (s servers) rewrite(t *testing.T, from, to string) servers {
 }
 
 // The doctor command finds and explains each misconfiguration on its own.
-func TestDoctorFinds(t *testing.T) {
+func TestDoctorReportsMisconfigurations(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	cfg, err := platformfile.Load(s.file, func(string) string { return "" })

@@ -81,13 +81,13 @@ The exit code is 0 if the transaction was committed, ` + fmt.Sprint(edgecmd.Exit
 // unavailable.
 func watchTransaction(ctx context.Context, c edgev1.PushServiceClient, in *edgev1.WatchRequest, asked edgecmd.Asked, show func(*edgev1.TransactionEvent) error) error {
 	var last *edgev1.TransactionEvent
-	heard, began := time.Now(), false
+	lastEventTime, began := time.Now(), false
 	for {
 		err := receive(ctx, func(ctx context.Context) (grpc.ServerStreamingClient[edgev1.TransactionEvent], error) {
 			return c.Watch(ctx, in)
 		},
 			func(e *edgev1.TransactionEvent) error {
-				last, in.After, heard, began = e, e.GetPosition(), time.Now(), true
+				last, in.After, lastEventTime, began = e, e.GetPosition(), time.Now(), true
 				return show(e)
 			})
 		switch {
@@ -95,7 +95,7 @@ func watchTransaction(ctx context.Context, c edgev1.PushServiceClient, in *edgev
 			return asked.Error(gateway.StatusOf(protocol.ErrorFromProto(last.GetError())).Err())
 		case err == nil:
 			return nil
-		case !began || status.Code(err) != codes.Unavailable || time.Since(heard) > reconnectFor:
+		case !began || status.Code(err) != codes.Unavailable || time.Since(lastEventTime) > reconnectFor:
 			if _, own := errors.AsType[*outputError](err); own {
 				return err
 			}

@@ -16,11 +16,11 @@ type board struct {
 	out   io.Writer
 	width int // terminal columns; 0 if out is not a terminal
 
-	began   time.Time
+	start   time.Time
 	attempt uint32
 	steps   []*edgev1.EventStep
 	marks   []string
-	drawn   int // number of lines in the last drawing
+	height  int // number of lines in the last drawing
 }
 
 // Symbols for the states of a step.
@@ -35,17 +35,17 @@ func newBoard(out io.Writer) *board { return &board{out: out, width: terminalWid
 
 func (b *board) show(e *edgev1.TransactionEvent) error {
 	if b.width == 0 {
-		_, err := terminal.Fprintf(b.out, "%v\n", line(e))
+		_, err := terminal.Fprintf(b.out, "%v\n", eventLine(e))
 		return err
 	}
-	b.take(e)
+	b.update(e)
 	return b.draw(e)
 }
 
-// take updates the steps from an event.
-func (b *board) take(e *edgev1.TransactionEvent) {
-	if b.began.IsZero() {
-		b.began = e.GetTime().AsTime()
+// update updates the steps from an event.
+func (b *board) update(e *edgev1.TransactionEvent) {
+	if b.start.IsZero() {
+		b.start = e.GetTime().AsTime()
 	}
 	if e.GetKind() == edgev1.TransactionEvent_ACCEPTED || e.GetAttempt() > b.attempt {
 		b.attempt = e.GetAttempt()
@@ -81,31 +81,31 @@ func (b *board) draw(e *edgev1.TransactionEvent) error {
 	for i, s := range b.steps {
 		lines = append(lines, fmt.Sprintf("  %s %s", b.marks[i], stepText(s)))
 	}
-	took := e.GetTime().AsTime().Sub(b.began).Round(time.Millisecond)
+	took := e.GetTime().AsTime().Sub(b.start).Round(time.Millisecond)
 	switch e.GetKind() {
 	case edgev1.TransactionEvent_COMMITTED, edgev1.TransactionEvent_ABORTED, edgev1.TransactionEvent_STUCK:
-		lines = append(lines, fmt.Sprintf("%s after %v%s", kindText(e.GetKind()), took, rest(e)))
+		lines = append(lines, fmt.Sprintf("%s after %v%s", kindText(e.GetKind()), took, outcomeDetails(e)))
 	default:
 		lines = append(lines, fmt.Sprintf("running, %v", took))
 	}
 	var text strings.Builder
-	if b.drawn > 0 {
-		_, _ = terminal.Fprintf(&text, "\x1b[%dA", b.drawn)
+	if b.height > 0 {
+		_, _ = terminal.Fprintf(&text, "\x1b[%dA", b.height)
 	}
 	for _, l := range lines {
-		if r := []rune(l); len(r) >= b.width { // a wrapped line would invalidate b.drawn
+		if r := []rune(l); len(r) >= b.width { // a wrapped line would invalidate b.height
 			l = string(r[:b.width-1])
 		}
 		text.WriteString("\r\x1b[2K" + terminal.Escape(l) + "\n")
 	}
-	b.drawn = len(lines)
+	b.height = len(lines)
 	_, err := io.WriteString(b.out, text.String())
 	return err
 }
 
-// line formats an event as a single line.
-func line(e *edgev1.TransactionEvent) string {
-	text := instant(e.GetTime().AsTime().UnixMilli()) + "  " + fmt.Sprintf("%-9s", kindText(e.GetKind()))
+// eventLine formats an event as a single line.
+func eventLine(e *edgev1.TransactionEvent) string {
+	text := formatTimeMillis(e.GetTime().AsTime().UnixMilli()) + "  " + fmt.Sprintf("%-9s", kindText(e.GetKind()))
 	switch steps := e.GetSteps(); e.GetKind() {
 	case edgev1.TransactionEvent_STEP_DONE, edgev1.TransactionEvent_STEP_UNDONE:
 		for _, s := range steps {
@@ -117,13 +117,13 @@ func line(e *edgev1.TransactionEvent) string {
 	case edgev1.TransactionEvent_ACCEPTED:
 		text += fmt.Sprintf("  %s, %d steps", e.GetTxnId(), len(steps))
 	default:
-		text += rest(e)
+		text += outcomeDetails(e)
 	}
 	return text
 }
 
-// rest formats the details of a final event.
-func rest(e *edgev1.TransactionEvent) string {
+// outcomeDetails formats the details of a final event.
+func outcomeDetails(e *edgev1.TransactionEvent) string {
 	text := ""
 	if e.GetOriginalTxnId() != "" {
 		text += "  a repeat of " + e.GetOriginalTxnId()

@@ -32,7 +32,7 @@ func sagaEvents() []*edgev1.TransactionEvent {
 	return out
 }
 
-func TestBoardOnATerminal(t *testing.T) {
+func TestBoardRedrawsOnTerminal(t *testing.T) {
 	var out strings.Builder
 	b := &board{out: &out, width: 40}
 	var frames []string
@@ -60,7 +60,7 @@ func TestBoardOnATerminal(t *testing.T) {
 	}
 }
 
-func TestBoardAsLines(t *testing.T) {
+func TestBoardPrintsLinesWithoutTerminal(t *testing.T) {
 	var out strings.Builder
 	b := &board{out: &out}
 	for _, e := range sagaEvents() {

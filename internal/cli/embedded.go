@@ -24,11 +24,11 @@ type embedded struct {
 	bootstrap, dsn string
 	stops          []func() error
 	lock           *os.File
-	note           string // path of the serversFile
+	serversPath    string // path of the serversFile
 }
 
 func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger *slog.Logger, progress io.Writer) (*embedded, error) {
-	e, dir, err := takeDir(app, f.dataDir)
+	e, dir, err := openDataDir(app, f.dataDir)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger
 	if err := e.startDatabase(ctx, dir, logger, progress); err != nil {
 		return nil, err
 	}
-	if err := writeReady(e.note, Addresses{Kafka: e.bootstrap, Postgres: e.dsn, PID: os.Getpid()}); err != nil {
+	if err := writeReady(e.serversPath, Addresses{Kafka: e.bootstrap, Postgres: e.dsn, PID: os.Getpid()}); err != nil {
 		return nil, errors.Join(err, e.stop())
 	}
 	return e, nil
@@ -52,7 +52,7 @@ func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger
 
 // startDatabase starts only the database of a stopped embedded run.
 func startDatabase(ctx context.Context, app node.Application, dir string, progress io.Writer) (*embedded, error) {
-	e, dir, err := takeDir(app, dir)
+	e, dir, err := openDataDir(app, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -73,8 +73,8 @@ func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.L
 // databaseDir is the database's subdirectory in the data directory.
 const databaseDir = "postgres"
 
-// takeDir creates the data directory if necessary, and locks it for this process.
-func takeDir(app node.Application, name string) (e *embedded, dir string, err error) {
+// openDataDir creates the data directory if necessary, and locks it for this process.
+func openDataDir(app node.Application, name string) (e *embedded, dir string, err error) {
 	if app.Embedded == nil {
 		return nil, "", usagef("%s was built without embedded servers; add Embedded: embedded.Servers{} (package pkg/platform/embedded) to its Application, or use your own Kafka and PostgreSQL", app.Name)
 	}
@@ -94,11 +94,11 @@ func takeDir(app node.Application, name string) (e *embedded, dir string, err er
 			return nil, "", usagef("--data-dir: %w", err)
 		}
 	}
-	e = &embedded{servers: app.Embedded, note: filepath.Join(dir, serversFile)}
+	e = &embedded{servers: app.Embedded, serversPath: filepath.Join(dir, serversFile)}
 	if e.lock, err = lockDir(dir); err != nil {
 		return nil, "", err
 	}
-	if err := writeReady(e.note, Addresses{PID: os.Getpid()}); err != nil {
+	if err := writeReady(e.serversPath, Addresses{PID: os.Getpid()}); err != nil {
 		return nil, "", errors.Join(err, e.stop())
 	}
 	return e, dir, nil
@@ -119,7 +119,7 @@ func lockDir(dir string) (*os.File, error) {
 
 func (e *embedded) stop() error {
 	var err error
-	_ = os.Remove(e.note)
+	_ = os.Remove(e.serversPath)
 	for _, stop := range slices.Backward(e.stops) {
 		err = errors.Join(err, stop())
 	}

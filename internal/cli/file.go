@@ -40,19 +40,19 @@ func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name stri
 	flags.StringVar(&f.kafka, "kafka", "", "comma-separated host:port addresses of the brokers (default: "+platformfile.EnvKafkaBootstrap+" or the platform file)")
 }
 
-// load is like loadNamed, but if no servers are specified, it uses the embedded run in the working
+// load is like loadExplicit, but if no servers are specified, it uses the embedded run in the working
 // directory.
 func (f *fileFlags) load(app node.Application) (platformfile.Config, error) {
-	cfg, err := f.loadNamed(app)
+	cfg, err := f.loadExplicit(app)
 	if err == nil {
-		f.locate(app, &cfg)
+		f.useLocalRun(app, &cfg)
 	}
 	return cfg, err
 }
 
-// loadNamed reads the platform file, applies the environment and the flags, and adds the entries
+// loadExplicit reads the platform file, applies the environment and the flags, and adds the entries
 // that the application implies, such as index Concerns.
-func (f *fileFlags) loadNamed(app node.Application) (platformfile.Config, error) {
+func (f *fileFlags) loadExplicit(app node.Application) (platformfile.Config, error) {
 	cfg, err := f.read(app)
 	if err != nil {
 		return cfg, err
@@ -70,7 +70,7 @@ func (f *fileFlags) loadNamed(app node.Application) (platformfile.Config, error)
 // the program. read is the error from loading the file; its entries are reported first. The rkcy
 // tool has no Concerns and accepts any.
 func checkConcerns(app node.Application, cfg platformfile.Config, read error) error {
-	faults, ok := errors.AsType[protofile.Faults](read)
+	errs, ok := errors.AsType[protofile.Faults](read)
 	if len(app.Concerns) == 0 || read != nil && (!ok || len(cfg.GetConcerns()) == 0) {
 		return read
 	}
@@ -80,8 +80,8 @@ func checkConcerns(app node.Application, cfg platformfile.Config, read error) er
 	}
 	more, _ := errors.AsType[protofile.Faults](cfg.CheckConcerns(app.Name, defined))
 	calls, _ := errors.AsType[protofile.Faults](cfg.CheckCalls(gateway.CheckCall))
-	if faults = slices.Concat(faults, more, calls); len(faults) > 0 {
-		return faults
+	if errs = slices.Concat(errs, more, calls); len(errs) > 0 {
+		return errs
 	}
 	return nil
 }

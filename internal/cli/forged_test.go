@@ -77,7 +77,7 @@ func TestOutputCannotBeForged(t *testing.T) {
 			_ = (&board{out: &b, width: 1000}).show(e)
 			_, _ = io.WriteString(w, strings.ReplaceAll(b.String(), "\r\x1b[2K", "")) // its own
 		},
-		"config show": func(w io.Writer, s string) { _ = printSets(w, filled[[]shownSet](s)) },
+		"config show": func(w io.Writer, s string) { _ = printSets(w, filled[[]configSet](s)) },
 	}
 	for _, o := range slices.Concat(platformOperations(), operations(), clusterOperations()) {
 		shows[o.use] = func(w io.Writer, s string) {
@@ -112,7 +112,7 @@ func TestOutputCannotBeForged(t *testing.T) {
 // Errors also contain user-supplied text, and may span several lines.
 func TestErrorsCannotBeForged(t *testing.T) {
 	err := txn.Errorf(errcode.NotFound, "there is no x\ngame: done\x1b[2J\n\tat 1")
-	if got, want := prefixed("game", err), "game: NOT_FOUND: there is no x\n  game: done\\x1b[2J\n  at 1"; got != want {
+	if got, want := formatError("game", err), "game: NOT_FOUND: there is no x\n  game: done\\x1b[2J\n  at 1"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

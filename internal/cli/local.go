@@ -18,20 +18,20 @@ import (
 // serversFile is the file in the data directory that lists the addresses of a running embedded run.
 const serversFile = "servers.json"
 
-// locate points cfg at the servers of the embedded run in the working directory, unless a flag
+// useLocalRun points cfg at the servers of the embedded run in the working directory, unless a flag
 // specifies servers or a platform file.
-func (f *fileFlags) locate(app node.Application, cfg *platformfile.Config) {
+func (f *fileFlags) useLocalRun(app node.Application, cfg *platformfile.Config) {
 	if f.file+f.kafka+f.postgres != "" {
 		return
 	}
 	if at, ok := LocalRun(app.Name); ok && at.Kafka != "" {
-		useOwnServers(cfg, at.Kafka, at.Postgres)
+		useEmbeddedServers(cfg, at.Kafka, at.Postgres)
 	}
 }
 
-// resting returns the data directory of a stopped embedded run in the working directory. It reports
+// stoppedRunDir returns the data directory of a stopped embedded run in the working directory. It reports
 // false if there is none, or if environment variables specify servers.
-func resting(app string) (dir string, ok bool) {
+func stoppedRunDir(app string) (dir string, ok bool) {
 	if os.Getenv(platformfile.EnvKafkaBootstrap)+os.Getenv(platformfile.EnvPostgresDSN) != "" {
 		return "", false
 	}
@@ -65,7 +65,7 @@ func brokersHint(app string) string {
 	if at, ok := LocalRun(app); ok && at.Kafka != "" {
 		return fmt.Sprintf("To use the broker of the embedded run in this directory, add --kafka %s.", at.Kafka)
 	}
-	if _, ok := resting(app); ok {
+	if _, ok := stoppedRunDir(app); ok {
 		return fmt.Sprintf("The embedded run in this directory has stopped. Start it again with: %s run --embedded", app)
 	}
 	return fmt.Sprintf("Are the brokers running? Set another address with --kafka, %s or kafka.bootstrap in the platform file.", platformfile.EnvKafkaBootstrap)

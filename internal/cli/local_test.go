@@ -15,7 +15,7 @@ import (
 
 // A command uses the servers of the embedded run in its directory, unless other servers are
 // specified or the run has stopped. A second embedded run starts separate servers.
-func TestServersOfTheFolder(t *testing.T) {
+func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	const own, named = "127.0.0.1:1", "127.0.0.1:2"
 	dir := t.TempDir()
 	t.Chdir(dir)
@@ -72,7 +72,7 @@ func TestServersOfTheFolder(t *testing.T) {
 	}
 	want(own, fileFlags{})
 	want(named, fileFlags{kafka: named})
-	if cfg, err := (&fileFlags{}).loadNamed(a); err != nil || cfg.GetKafka().GetBootstrap() != "127.0.0.1:3" {
+	if cfg, err := (&fileFlags{}).loadExplicit(a); err != nil || cfg.GetKafka().GetBootstrap() != "127.0.0.1:3" {
 		t.Errorf("another embedded run: %s, %v", cfg.GetKafka().GetBootstrap(), err)
 	}
 	want("127.0.0.1:3", fileFlags{file: file})

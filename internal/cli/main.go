@@ -56,15 +56,15 @@ func execute(name string, root *cobra.Command) int {
 	}()
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		_, _ = io.WriteString(os.Stderr, prefixed(name, err)+"\n")
+		_, _ = io.WriteString(os.Stderr, formatError(name, err)+"\n")
 	}
 	return ExitCode(err)
 }
 
-// prefixed formats an error with the program's name and, if applicable, a hint. JSON errors are
+// formatError formats an error with the program's name and, if applicable, a hint. JSON errors are
 // left unchanged for scripts. Continuation lines are indented, so that text in an error cannot pose
 // as a separate message.
-func prefixed(name string, err error) string {
+func formatError(name string, err error) string {
 	text := terminal.Lines(err.Error())
 	if strings.HasPrefix(text, "{") {
 		return text

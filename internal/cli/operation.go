@@ -69,9 +69,9 @@ func (o *operation) descriptor() protoreflect.MethodDescriptor {
 	return nil
 }
 
-// answerAnnotation is the command annotation that names the message printed with --json. The
+// responseAnnotation is the command annotation that names the message printed with --json. The
 // reference documentation is generated from it.
-const answerAnnotation = "answer"
+const responseAnnotation = "response"
 
 // command builds the operation's command for app.
 func (o operation) command(app node.Application, comments edgecmd.Comments) *cobra.Command {
@@ -85,10 +85,10 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 	}
 	cmd := &cobra.Command{
 		Use: strings.Join(path[words-1:], " "), Short: strings.TrimSuffix(strings.Join(strings.Fields(summary), " "), "."),
-		Long: strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs, Annotations: map[string]string{answerAnnotation: "message `" + string(m.Output().FullName()) + "`"},
+		Long: strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs, Annotations: map[string]string{responseAnnotation: "message `" + string(m.Output().FullName()) + "`"},
 	}
 	if m.IsStreamingServer() {
-		cmd.Annotations[answerAnnotation] += ", one per line"
+		cmd.Annotations[responseAnnotation] += ", one per line"
 	}
 	for _, e := range o.examples {
 		cmd.Example += strings.TrimRight(fmt.Sprintf("\n  %s %s %s", app.Name, strings.Join(path[:words], " "), strings.ReplaceAll(e, "{c}", firstConcern(app))), " ")
@@ -192,7 +192,7 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 		return err
 	}
 	for previous := ""; ; {
-		answer, more, err := askAll(ctx, c, m, in)
+		response, more, err := callAllPages(ctx, c, m, in)
 		if watch && cmd.Context().Err() != nil {
 			return nil //nolint:nilerr // interrupted
 		}
@@ -200,11 +200,11 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 			return err
 		}
 		var shown strings.Builder
-		if err := o.write(&shown, answer, asJSON); err != nil {
+		if err := o.write(&shown, response, asJSON); err != nil {
 			return err
 		}
 		if !asJSON {
-			done(&shown, in, answer)
+			printSummary(&shown, in, response)
 		}
 		if shown.String() != previous {
 			if _, err := io.WriteString(out, fold(shown.String(), width)); err != nil {
@@ -216,7 +216,7 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 			_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "more results are available; raise --limit to see them\n")
 		}
 		if !watch && o.failure != nil {
-			return o.failure(answer)
+			return o.failure(response)
 		}
 		if !watch {
 			return nil
@@ -229,9 +229,9 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 	}
 }
 
-// askAll calls a method and merges its pages until it has the number of results that the request's
+// callAllPages calls a method and merges its pages until it has the number of results that the request's
 // page_size specifies. more reports whether further results exist.
-func askAll(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in proto.Message) (out proto.Message, more bool, err error) {
+func callAllPages(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in proto.Message) (out proto.Message, more bool, err error) {
 	size, token := m.Input().Fields().ByName("page_size"), m.Input().Fields().ByName("page_token")
 	next := m.Output().Fields().ByName("next_page_token")
 	request, left := in.ProtoReflect(), int64(0)
@@ -267,38 +267,38 @@ func askAll(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in p
 }
 
 // write prints one response.
-func (o *operation) write(out io.Writer, answer proto.Message, asJSON bool) error {
+func (o *operation) write(out io.Writer, response proto.Message, asJSON bool) error {
 	if asJSON {
-		raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(answer)
+		raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(response)
 		if err != nil {
 			return err
 		}
 		return terminal.WriteJSON(out, json.RawMessage(raw)) // normalizes protojson's random whitespace
 	}
 	if o.descriptor().IsStreamingServer() { // streamed lines cannot be buffered for alignment
-		o.text(out, answer)
+		o.text(out, response)
 		return nil
 	}
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	if o.text != nil {
-		o.text(w, answer)
+		o.text(w, response)
 	} else {
-		writeTable(w, answer, o.table, o.empty)
+		writeTable(w, response, o.table, o.empty)
 	}
 	return w.Flush()
 }
 
-// done prints the closing lines of an operation that changes the platform.
-func done(out io.Writer, in, answer proto.Message) {
+// printSummary prints the closing lines of an operation that changes the platform.
+func printSummary(out io.Writer, in, response proto.Message) {
 	dry, ok := in.(interface{ GetDryRun() bool })
-	audited, changes := answer.(interface{ GetAuditId() string })
+	audited, changes := response.(interface{ GetAuditId() string })
 	switch {
 	case ok && dry.GetDryRun():
 		_, _ = terminal.Fprintf(out, "dry run: nothing was done\n")
 	case changes && audited.GetAuditId() != "":
 		_, _ = terminal.Fprintf(out, "done, audit entry %s\n", audited.GetAuditId())
 	}
-	if more, ok := answer.(interface{ GetMore() bool }); ok && more.GetMore() {
+	if more, ok := response.(interface{ GetMore() bool }); ok && more.GetMore() {
 		_, _ = terminal.Fprintf(out, "stopped at --limit or --timeout; run the command again for the rest\n")
 	}
 }

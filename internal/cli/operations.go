@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	exampleID  = "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b"
-	nothingYet = "no dead letters"
+	exampleID     = "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b"
+	noDeadLetters = "no dead letters"
 	// waitingTable is the layout for locks and waiting visits.
 	waitingTable  = "TRANSACTION: txn_id, STATE: state, SUBMITTED: submitted_ms, CONCERN: concern, KEY: key, ACCESS: access, ATTEMPT: attempt, COMMANDS: commands, DUE: due_ms, UNDO REASON: reason, CALLS: calls"
 	outcomeTable  = "CONCERN: concern, OFFSET: offset, OUTCOME: outcome, TRANSACTION: txn_id, STATE: state, ERROR: error"
@@ -39,9 +39,9 @@ const (
 func operations() []operation {
 	const short, long = 15 * time.Second, 30 * time.Second
 	return []operation{
-		{use: "status", method: "PlatformService.GetStatus", examples: []string{"", "--watch"}, timeout: long, databases: true, watch: true, text: of(printStatus), failure: statusFailure},
-		{use: "watch", method: "PlatformService.WatchRecords", examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"}, reveals: true, text: of(printRecord)},
-		{use: "decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: of(printRecords)},
+		{use: "status", method: "PlatformService.GetStatus", examples: []string{"", "--watch"}, timeout: long, databases: true, watch: true, text: printerFor(printStatus), failure: statusFailure},
+		{use: "watch", method: "PlatformService.WatchRecords", examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"}, reveals: true, text: printerFor(printRecord)},
+		{use: "decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: printerFor(printRecords)},
 		{use: "pause [CONCERN [PARTITION]]", method: "PlatformService.Pause", examples: []string{`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
 		{use: "resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason fixed"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
 		{use: "skip CHANGE-HANDLER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "no other changes are failing"},
@@ -51,25 +51,25 @@ func operations() []operation {
 		{use: "schedule resume SCHEDULE", method: "PlatformService.Resume", examples: []string{"nightly-report --reason fixed"}, without: "concern partition target", timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
 		{use: "purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "reviewed"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "no records are old enough"},
 		{use: "audit", method: "PlatformService.ListAudit", examples: []string{"", "--since 24h --json"}, timeout: short, table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"), empty: "the audit log is empty"},
-		{use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"}, timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, DISPOSITION: disposition, REDRIVE: redrive_state, TRANSACTION: txn_id, KEY: key, SOURCE: source_topic reason"), empty: nothingYet},
-		{use: "dead-letters show CONCERN OFFSET", method: "PlatformService.GetDeadLetter", examples: []string{"{c} 0"}, timeout: short, reveals: true, text: of(printError)},
+		{use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"}, timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, DISPOSITION: disposition, REDRIVE: redrive_state, TRANSACTION: txn_id, KEY: key, SOURCE: source_topic reason"), empty: noDeadLetters},
+		{use: "dead-letters show CONCERN OFFSET", method: "PlatformService.GetDeadLetter", examples: []string{"{c} 0"}, timeout: short, reveals: true, text: printerFor(printDeadLetter)},
 		{use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive", examples: []string{"--all --dry-run", `{c} 17 --wait --reason "handler fixed"`, `{c} --error "division by zero" --rate 5 --reason "handler fixed"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches"},
 		{use: "dead-letters discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard", examples: []string{`{c} 17 --reason "sent again by the client"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches"},
 		{use: "instance list CONCERN", method: "PlatformService.ListInstances", examples: []string{`{c} --order-by "id desc" --limit 20`}, timeout: long, reveals: true, databases: true, table: columns("KEY: key, VERSION: version, INSTANCE: instance"), empty: "no instance matches"},
-		{use: "instance show CONCERN KEY", method: "PlatformService.ShowInstance", examples: []string{"{c} ID"}, timeout: long, reveals: true, databases: true, text: of(printInstance)},
+		{use: "instance show CONCERN KEY", method: "PlatformService.ShowInstance", examples: []string{"{c} ID"}, timeout: long, reveals: true, databases: true, text: printerFor(printInstance)},
 		{use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"), empty: "the change feed has no changes of this instance"},
 		{use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "the instance has no locks or waiters"},
 		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting"},
-		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--request Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: of(printFound)},
+		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--request Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
 		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
-		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: of(printResolution)},
+		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
-		{use: "txn show ID", method: "ActivityService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: of(printTrace), failure: unknownTransaction},
-		{use: "txn tail", method: "ActivityService.WatchActivity", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, text: of(printActivity)},
+		{use: "txn show ID", method: "ActivityService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: printerFor(printTrace), failure: unknownTransaction},
+		{use: "txn tail", method: "ActivityService.WatchActivity", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, text: printerFor(printActivity)},
 	}
 }
 
@@ -78,20 +78,20 @@ func operations() []operation {
 func platformOperations() []operation {
 	const short = 15 * time.Second
 	return []operation{
-		{use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"}, timeout: short, text: of(printPlatform)},
+		{use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"}, timeout: short, text: printerFor(printPlatform)},
 		{use: "platform history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short, table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: version.reason, ROLLBACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published"},
-		{use: "platform update", method: "PlatformService.UpdatePlatform", examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`}, timeout: 2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: of(printUpdate), failure: notAcknowledged},
-		{use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform", examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute, text: of(printUpdate), failure: notAcknowledged},
-		{use: "platform diff [FROM [TO]]", method: "PlatformService.DiffVersions", examples: []string{"-f platform.yaml", "2", "2 4"}, timeout: short, text: of(printDiff), prepare: withFile},
+		{use: "platform update", method: "PlatformService.UpdatePlatform", examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`}, timeout: 2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: printerFor(printUpdate), failure: notAcknowledged},
+		{use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform", examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute, text: printerFor(printUpdate), failure: notAcknowledged},
+		{use: "platform diff [FROM [TO]]", method: "PlatformService.DiffVersions", examples: []string{"-f platform.yaml", "2", "2 4"}, timeout: short, text: printerFor(printDiff), prepare: withFile},
 	}
 }
 
 // clusterOperations returns the commands that show an edge's view of the cluster.
 func clusterOperations() []operation {
 	return []operation{
-		{use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"}, edge: true, watch: true, text: of(printNodes)},
+		{use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"}, edge: true, watch: true, text: printerFor(printNodes)},
 		{use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true, watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "no recent callers"},
-		{use: "edge owners CONCERN", method: "ClusterService.ListOwners", examples: []string{"{c}", "{c} --watch --json"}, edge: true, watch: true, text: of(printOwners)},
+		{use: "edge owners CONCERN", method: "ClusterService.ListOwners", examples: []string{"{c}", "{c} --watch --json"}, edge: true, watch: true, text: printerFor(printOwners)},
 	}
 }
 
@@ -124,8 +124,8 @@ func group(use, short string) *cobra.Command {
 	return &cobra.Command{Use: use, Short: short, Args: cobra.ArbitraryArgs, RunE: edgecmd.Group}
 }
 
-// of adapts a function that prints one message type to the signature of operation.text.
-func of[M proto.Message](show func(io.Writer, M)) func(io.Writer, proto.Message) {
+// printerFor adapts a function that prints one message type to the signature of operation.text.
+func printerFor[M proto.Message](show func(io.Writer, M)) func(io.Writer, proto.Message) {
 	return func(w io.Writer, m proto.Message) { show(w, m.(M)) } //nolint:forcetypeassert // M is the method's response type
 }
 
@@ -205,7 +205,7 @@ func printUpdate(w io.Writer, u *adminv1.UpdatePlatformResponse) {
 }
 
 func memberText(m *adminv1.Member) string {
-	return fmt.Sprintf("%s (%v on %s, since %s)", m.GetId(), m.GetRoles(), m.GetHost(), moment(m.GetStartedMs()))
+	return fmt.Sprintf("%s (%v on %s, since %s)", m.GetId(), m.GetRoles(), m.GetHost(), formatTime(m.GetStartedMs()))
 }
 
 func notAcknowledged(out proto.Message) error {
@@ -254,27 +254,27 @@ func problems(n int) error {
 
 func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
-	p("%s in %s, version %d, published %s by %s; %s", s.GetPlatform(), s.GetEnvironment(), s.GetVersion(), moment(s.GetPublishedMs()), s.GetAuthor(), plural(int(s.GetBrokers()), "broker"))
+	p("%s in %s, version %d, published %s by %s; %s", s.GetPlatform(), s.GetEnvironment(), s.GetVersion(), formatTime(s.GetPublishedMs()), s.GetAuthor(), plural(int(s.GetBrokers()), "broker"))
 	p("")
 	writeRows(w, columns("WORKER: client, FROM: host, PARTITIONS: partitions"), messages(s.GetWorkers()))
 	p("")
 	p("PARTITION\tOWNER\tLAG")
 	for _, c := range s.GetConcerns() {
 		for _, part := range c.GetPartitions() {
-			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), firstOf(part.GetOwner(), "none"), counted(part.GetLag(), part.GetExact()))
+			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), firstOf(part.GetOwner(), "none"), formatCount(part.GetLag(), part.GetExact()))
 		}
 	}
 	p("")
 	p("TARGET\tCONCERN\tLAG\tWORKERS")
 	for _, t := range s.GetStorage() {
-		p("%s\t%s\t%s\t%s", t.GetTarget(), t.GetConcern(), counted(t.GetLag(), t.GetExact()), strings.Join(t.GetMembers(), ", "))
+		p("%s\t%s\t%s\t%s", t.GetTarget(), t.GetConcern(), formatCount(t.GetLag(), t.GetExact()), strings.Join(t.GetMembers(), ", "))
 	}
 	if len(s.GetSources()) > 0 {
 		p("")
 		p("SOURCE\tTOPIC\tLAG\tEDGES")
 	}
 	for _, x := range s.GetSources() {
-		p("%s\t%s\t%s\t%s", x.GetName(), x.GetTopic(), counted(x.GetLag(), x.GetExact()), strings.Join(x.GetMembers(), ", "))
+		p("%s\t%s\t%s\t%s", x.GetName(), x.GetTopic(), formatCount(x.GetLag(), x.GetExact()), strings.Join(x.GetMembers(), ", "))
 	}
 	p("")
 	writeRows(w, columns("DATABASE: target, STATE: state, ADDRESS: address"), messages(s.GetDatabases()))
@@ -308,7 +308,7 @@ func printPlatform(w io.Writer, v *rkcyv1.PlatformVersion) {
 // printRecord writes a record as a line, and its content below it.
 func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
 	place := fmt.Sprintf("%s[%d]@%d", firstOf(r.GetConcern(), "platform"), r.GetPartition(), r.GetOffset())
-	line := fmt.Sprintf("%s %-8s %-24s %-11s %s", instant(r.GetTimeMs()), r.GetKind(), place, r.GetWhat(), firstOf(r.GetTxnId(), "-"))
+	line := fmt.Sprintf("%s %-8s %-24s %-11s %s", formatTimeMillis(r.GetTimeMs()), r.GetKind(), place, r.GetWhat(), firstOf(r.GetTxnId(), "-"))
 	if r.GetKey() != "" {
 		line += fmt.Sprintf(" %q", r.GetKey())
 	}
@@ -317,7 +317,7 @@ func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
 	}
 	_, _ = terminal.Fprintf(w, "%s\n", line)
 	if r.GetRecord() != nil {
-		_, _ = io.WriteString(w, indented(r.GetRecord(), "    ")+"\n")
+		_, _ = io.WriteString(w, indentedJSON(r.GetRecord(), "    ")+"\n")
 	}
 }
 
@@ -327,12 +327,12 @@ func printRecords(w io.Writer, out *adminv1.ReadRecordsResponse) {
 	}
 }
 
-func printError(w io.Writer, e *adminv1.DeadLetter) {
+func printDeadLetter(w io.Writer, e *adminv1.DeadLetter) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
-	p("%s %d, quarantined %s: %s", e.GetConcern(), e.GetOffset(), moment(e.GetTimeMs()), e.GetReason())
+	p("%s %d, quarantined %s: %s", e.GetConcern(), e.GetOffset(), formatTime(e.GetTimeMs()), e.GetReason())
 	p("from %s[%d]@%d, transaction %s, key %q", e.GetSourceTopic(), e.GetSourcePartition(), e.GetSourceOffset(), firstOf(e.GetTxnId(), "none"), e.GetKey())
 	p("disposition: %s; redrive: %s", e.GetDisposition(), firstOf(e.GetRedriveState(), "nothing"))
-	_, _ = io.WriteString(w, indented(e.GetRecord(), "    ")+"\n")
+	_, _ = io.WriteString(w, indentedJSON(e.GetRecord(), "    ")+"\n")
 }
 
 func printInstance(w io.Writer, s *adminv1.InstanceView) {
@@ -414,14 +414,14 @@ func printTrace(w io.Writer, t *adminv1.TransactionTrace) {
 		_, _ = terminal.Fprintf(w, "\n")
 	}
 	for _, r := range t.GetRecords() {
-		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %q %s", instant(r.GetTimeMs()), r.GetWhat(), r.GetKey(), r.GetText()))
+		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %q %s", formatTimeMillis(r.GetTimeMs()), r.GetWhat(), r.GetKey(), r.GetText()))
 	}
 	if t.GetTruncated() {
 		_, _ = terminal.Fprintf(w, "further records are omitted\n")
 	}
 }
 
-func printFound(w io.Writer, out *adminv1.SearchTransactionsResponse) {
+func printSearchResults(w io.Writer, out *adminv1.SearchTransactionsResponse) {
 	if len(out.GetTransactions()) == 0 {
 		_, _ = terminal.Fprintf(w, "no ended transaction matches\n")
 	}
@@ -434,7 +434,7 @@ func printFound(w io.Writer, out *adminv1.SearchTransactionsResponse) {
 // still open), state, ID, duration, request, caller, instances and error.
 func printActivity(w io.Writer, t *adminv1.Activity) {
 	if t.GetKnownSinceMs() > 0 {
-		_, _ = terminal.Fprintf(w, "transactions that ended before %s are not shown; use \"txn search\" to find them\n", moment(t.GetKnownSinceMs()))
+		_, _ = terminal.Fprintf(w, "transactions that ended before %s are not shown; use \"txn search\" to find them\n", formatTime(t.GetKnownSinceMs()))
 	}
 	if t.GetMissed() > 0 {
 		_, _ = terminal.Fprintf(w, "%d transactions were dropped because the output could not keep up\n", t.GetMissed())
@@ -468,7 +468,7 @@ func printActivity(w io.Writer, t *adminv1.Activity) {
 	if e := t.GetError(); e != nil {
 		text += ": " + firstLine(e.GetMessage())
 	}
-	_, _ = terminal.Fprintf(w, "%s %-9s %s %5s %s\n", moment(at), t.GetState(), t.GetTxnId(), took, text)
+	_, _ = terminal.Fprintf(w, "%s %-9s %s %5s %s\n", formatTime(at), t.GetState(), t.GetTxnId(), took, text)
 }
 
 func printNodes(w io.Writer, out *adminv1.ListNodesResponse) {

@@ -73,8 +73,8 @@ func (f *opsFlags) addReveal(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false, "show the values of sensitive fields (not available with --edge)")
 }
 
-// look is a command's direct access to a published platform through its brokers.
-type look struct {
+// platformAccess is a command's direct access to a published platform through its brokers.
+type platformAccess struct {
 	app     node.Application
 	cfg     platformfile.Config
 	log     kafka.Config
@@ -87,8 +87,8 @@ type look struct {
 // timeout.
 const publishedTimeout = 15 * time.Second
 
-// look reads the published version and calls do with access to the platform.
-func (f *opsFlags) look(cmd *cobra.Command, app node.Application, do func(context.Context, *look) error) error {
+// withPlatform reads the published version and calls do with access to the platform.
+func (f *opsFlags) withPlatform(cmd *cobra.Command, app node.Application, do func(context.Context, *platformAccess) error) error {
 	cfg, log, err := brokersOf(cmd, app, &f.file, &f.logs)
 	if f.publishes {
 		err = checkConcerns(app, cfg, err)
@@ -103,7 +103,7 @@ func (f *opsFlags) look(cmd *cobra.Command, app node.Application, do func(contex
 		defer cancel()
 		limit = f.timeout
 	}
-	l := &look{app: app, cfg: cfg, log: log, flags: f}
+	l := &platformAccess{app: app, cfg: cfg, log: log, flags: f}
 	first, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	l.version, err = registry.Current(first, l.log, cfg.Names())
@@ -117,8 +117,8 @@ func (f *opsFlags) look(cmd *cobra.Command, app node.Application, do func(contex
 	return do(ctx, l)
 }
 
-// live calls do, and keeps the router up to date with newly published versions until do returns.
-func (l *look) live(ctx context.Context, do func(context.Context) error) error {
+// withLiveRouter calls do, and keeps the router up to date with newly published versions until do returns.
+func (l *platformAccess) withLiveRouter(ctx context.Context, do func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var following sync.WaitGroup
 	defer following.Wait()
@@ -142,7 +142,7 @@ func (l *look) live(ctx context.Context, do func(context.Context) error) error {
 }
 
 // admin returns an in-process admin service, and a function that closes its database connections.
-func (l *look) admin() (s *admin.Service, done func(), err error) {
+func (l *platformAccess) admin() (s *admin.Service, done func(), err error) {
 	targets := map[string]node.Target{}
 	done = func() {
 		for _, t := range targets {
@@ -172,7 +172,7 @@ func (l *look) admin() (s *admin.Service, done func(), err error) {
 	return admin.New(cfg), done, nil
 }
 
-func (l *look) repartition(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error) {
+func (l *platformAccess) repartition(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error) {
 	out := &adminv1.Repartition{}
 	made, err := repartition.Run(ctx, l.log, l.cfg, u, author, func(note string) { out.Notes = append(out.Notes, note) })
 	if made == nil {
@@ -192,7 +192,7 @@ func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect
 	if f.edge != "" {
 		return f.atEdge(cmd, app, do)
 	}
-	return f.look(cmd, app, func(ctx context.Context, l *look) error {
+	return f.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {
 		if m.Parent().Name() == "ActivityService" {
 			return l.activities(ctx, do)
 		}
@@ -203,7 +203,7 @@ func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect
 		defer done()
 		ask := func(ctx context.Context) error { return do(ctx, local(&adminv1.PlatformService_ServiceDesc, s)) }
 		if m.IsStreamingServer() {
-			return l.live(ctx, ask)
+			return l.withLiveRouter(ctx, ask)
 		}
 		return ask(ctx)
 	})
@@ -233,7 +233,7 @@ func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(cont
 
 // activities passes do a caller for an in-process ActivityService, which reads the log until do
 // returns.
-func (l *look) activities(ctx context.Context, do func(context.Context, caller) error) error {
+func (l *platformAccess) activities(ctx context.Context, do func(context.Context, caller) error) error {
 	journal, err := activity.NewJournal(activity.Config{Log: l.log, Router: l.router})
 	if err != nil {
 		return err
@@ -249,7 +249,7 @@ func (l *look) activities(ctx context.Context, do func(context.Context, caller) 
 	defer done()
 	s := &activity.Service{}
 	s.Start(activity.ServiceConfig{Journal: journal, Types: types, History: operators.History})
-	return l.live(ctx, func(ctx context.Context) error {
+	return l.withLiveRouter(ctx, func(ctx context.Context) error {
 		ctx, stop := context.WithCancelCause(ctx)
 		var reading sync.WaitGroup
 		defer reading.Wait()

@@ -190,7 +190,7 @@ func anna(t *testing.T, conn *grpc.ClientConn) rpgv1.RpgServiceClient {
 
 // The operator commands show a platform's current, past and waiting work, using only the brokers
 // and databases.
-func TestOperations(t *testing.T) {
+func TestInspectionCommands(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 3, []string{"platform update"}, "status")

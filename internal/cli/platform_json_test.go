@@ -52,7 +52,7 @@ func (s servers) change(t *testing.T, code int, args ...string) changed {
 }
 
 // Commands that change or show the platform support --json.
-func TestChangesAsJSON(t *testing.T) {
+func TestPlatformCommandsPrintJSON(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	type tables struct{ Target, State, Error string }
@@ -123,7 +123,7 @@ func TestChangesAsJSON(t *testing.T) {
 
 // A process that does not acknowledge a version in time is reported and fenced, but the version is
 // still published.
-func TestNotAcknowledged(t *testing.T) {
+func TestUpdateFencesUnacknowledgedMember(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")

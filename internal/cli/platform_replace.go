@@ -68,7 +68,7 @@ pass --yes. --json requires --yes.`,
 				}
 			}
 			for _, t := range cfg.GetStorage().GetTargets() {
-				if err := empty(ctx, app, t); err != nil {
+				if err := emptyTarget(ctx, app, t); err != nil {
 					return err
 				}
 			}
@@ -127,8 +127,8 @@ func replaceResultOf(cfg platformfile.Config, removal *rollout.Removal, version 
 	return r
 }
 
-// empty deletes the rows of a storage target.
-func empty(ctx context.Context, app node.Application, t *platformv1.Target) error {
+// emptyTarget deletes the rows of a storage target.
+func emptyTarget(ctx context.Context, app node.Application, t *platformv1.Target) error {
 	target, err := openTarget(app, t, nil)
 	if err != nil {
 		return err

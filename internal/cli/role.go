@@ -33,11 +33,11 @@ type roleFlags struct {
 
 // childFlags are hidden flags that "run --runner process" passes to its children.
 type childFlags struct {
-	// lease makes the process exit when its standard input is closed.
-	lease bool
-	// ownServers selects the parent's embedded servers, whose addresses are in the environment,
+	// untilStdinEnds makes the process exit when its standard input is closed.
+	untilStdinEnds bool
+	// parentServers selects the parent's embedded servers, whose addresses are in the environment,
 	// instead of those in the platform file.
-	ownServers bool
+	parentServers bool
 }
 
 func (f *roleFlags) add(cmd *cobra.Command, app node.Application) {
@@ -48,8 +48,8 @@ func (f *roleFlags) add(cmd *cobra.Command, app node.Application) {
 	f.run.cluster.add(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&f.run.readyFile, "ready-file", "", "when the process is ready, write its addresses to this file as JSON")
-	flags.BoolVar(&f.child.lease, "until-stdin-ends", false, "exit when standard input is closed, so that a child does not outlive its parent")
-	flags.BoolVar(&f.child.ownServers, "parent-servers", false, "use the parent's embedded servers")
+	flags.BoolVar(&f.child.untilStdinEnds, "until-stdin-ends", false, "exit when standard input is closed, so that a child does not outlive its parent")
+	flags.BoolVar(&f.child.parentServers, "parent-servers", false, "use the parent's embedded servers")
 	_ = flags.MarkHidden("until-stdin-ends")
 	_ = flags.MarkHidden("parent-servers")
 }
@@ -158,7 +158,7 @@ the requests in progress; the second exits immediately.`,
 		Example: fmt.Sprintf("  %[1]s edge %[2]s --http 127.0.0.1:12370 --grpc 127.0.0.1:12371", app.Name, name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := refuseInherited(cmd); err != nil {
+			if err := rejectInherited(cmd); err != nil {
 				return err
 			}
 			return runRole(cmd, app, f, roleEdge, node.Roles{Edge: true})
@@ -190,8 +190,8 @@ func hideInherited(cmd *cobra.Command) {
 	cmd.SetUsageTemplate(strings.ReplaceAll(cmd.UsageTemplate(), "{{if .HasAvailableInheritedFlags}}", "{{if false}}"))
 }
 
-// refuseInherited returns a usage error if a flag that applies only to requests is set.
-func refuseInherited(cmd *cobra.Command) error {
+// rejectInherited returns a usage error if a flag that applies only to requests is set.
+func rejectInherited(cmd *cobra.Command) error {
 	for _, name := range []string{"edge", "json", "timeout", "idempotency-key", "tls-ca", "tls-server-name", "token-file", "api-key-file"} {
 		if flag := cmd.InheritedFlags().Lookup(name); flag != nil && flag.Changed {
 			return usagef("--%s applies only to requests, not to %s; see %s --help", name, cmd.CommandPath(), cmd.CommandPath())
@@ -231,7 +231,7 @@ func runRole(cmd *cobra.Command, app node.Application, f roleFlags, name string,
 	if err != nil {
 		return err
 	}
-	kept, err := f.run.store.config()
+	storeConfig, err := f.run.store.config()
 	if err != nil {
 		return err
 	}
@@ -250,12 +250,12 @@ func runRole(cmd *cobra.Command, app node.Application, f roleFlags, name string,
 	if err := f.run.checkExposed(listeners...); err != nil {
 		return err
 	}
-	if f.child.ownServers {
+	if f.child.parentServers {
 		primary := cfg.Primary()
-		useOwnServers(&cfg, os.Getenv(platformfile.EnvKafkaBootstrap), firstOf(os.Getenv(platformfile.EnvPostgresDSN), primary.GetDsn()))
+		useEmbeddedServers(&cfg, os.Getenv(platformfile.EnvKafkaBootstrap), firstOf(os.Getenv(platformfile.EnvPostgresDSN), primary.GetDsn()))
 	}
 	ctx := cmd.Context()
-	if f.child.lease {
+	if f.child.untilStdinEnds {
 		var stop context.CancelFunc
 		ctx, stop = context.WithCancel(ctx)
 		defer stop()
@@ -264,10 +264,10 @@ func runRole(cmd *cobra.Command, app node.Application, f roleFlags, name string,
 			stop()
 		}()
 	}
-	return serve(ctx, served{
+	return serve(ctx, serveConfig{
 		app: app, cfg: cfg, flags: f.run, out: cmd.OutOrStdout(), role: name,
 		node: node.Config{
-			Application: app, Platform: cfg, Roles: roles, Concerns: f.concerns, Targets: f.targets, Cluster: gossip, Store: kept,
+			Application: app, Platform: cfg, Roles: roles, Concerns: f.concerns, Targets: f.targets, Cluster: gossip, Store: storeConfig,
 			Portal: f.run.portal.config(), SessionTimeout: f.run.session, Logger: logger,
 		},
 	})

@@ -72,8 +72,8 @@ func (f *runFlags) dropReadyFile() error {
 	return nil
 }
 
-// useOwnServers replaces the servers in cfg with an embedded broker and database.
-func useOwnServers(cfg *platformfile.Config, bootstrap, dsn string) {
+// useEmbeddedServers replaces the servers in cfg with an embedded broker and database.
+func useEmbeddedServers(cfg *platformfile.Config, bootstrap, dsn string) {
 	cfg.Kafka = &platformv1.Kafka{Bootstrap: &bootstrap}
 	cfg.Storage = &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory())}
 }
@@ -162,7 +162,7 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	if err != nil {
 		return err
 	}
-	kept, err := f.store.config()
+	storeConfig, err := f.store.config()
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	}
 	load := f.file.load
 	if f.embedded {
-		load = f.file.loadNamed
+		load = f.file.loadExplicit
 	}
 	cfg, err := load(app)
 	if err != nil {
@@ -205,8 +205,8 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 			return interrupted(ctx, err)
 		}
 		defer func() { err = errors.Join(err, servers.stop()) }()
-		useOwnServers(&cfg, servers.bootstrap, servers.dsn)
-		note = servers.note
+		useEmbeddedServers(&cfg, servers.bootstrap, servers.dsn)
+		note = servers.serversPath
 	}
 	if err := cfg.CheckServers(); err != nil {
 		return err
@@ -216,9 +216,9 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 			return interrupted(ctx, err)
 		}
 	}
-	s := served{
-		app: app, cfg: cfg, flags: f, seeds: seeds, out: out, note: note,
-		node: node.Config{Application: app, Platform: cfg, Roles: f.portal.roles(node.AllRoles()), Portal: f.portal.config(), Cluster: gossip, Store: kept, SessionTimeout: f.session, Logger: logger},
+	s := serveConfig{
+		app: app, cfg: cfg, flags: f, seeds: seeds, out: out, serversPath: note,
+		node: node.Config{Application: app, Platform: cfg, Roles: f.portal.roles(node.AllRoles()), Portal: f.portal.config(), Cluster: gossip, Store: storeConfig, SessionTimeout: f.session, Logger: logger},
 	}
 	if f.runner == runnerProcess {
 		return runChildren(ctx, s, errOut)
@@ -253,16 +253,16 @@ func prepare(ctx context.Context, app node.Application, cfg platformfile.Config,
 	return nil
 }
 
-// served holds everything that a process needs to run its roles.
-type served struct {
+// serveConfig holds everything that a process needs to run its roles.
+type serveConfig struct {
 	app   node.Application
 	cfg   platformfile.Config
 	flags runFlags
 	seeds []seed
 	node  node.Config
 	out   io.Writer
-	// note is the path of an embedded run's serversFile, or "" without --embedded.
-	note string
+	// serversPath is the path of an embedded run's serversFile, or "" without --embedded.
+	serversPath string
 	// role is the process's only role, or "" if it runs all of them.
 	role string
 }
@@ -273,7 +273,7 @@ const (
 	runnerProcess = "process"
 )
 
-func serve(ctx context.Context, s served) error {
+func serve(ctx context.Context, s serveConfig) error {
 	t, err := s.flags.telemetry.start(ctx, &s)
 	if err != nil {
 		return err
@@ -310,7 +310,7 @@ func serve(ctx context.Context, s served) error {
 }
 
 // announce sends the seed requests, then writes the ready files and prints the ready line.
-func (s *served) announce(ctx context.Context, at Addresses) error {
+func (s *serveConfig) announce(ctx context.Context, at Addresses) error {
 	if err := sendSeeds(ctx, s.app, at.GRPC, s.seeds); err != nil {
 		return err
 	}
@@ -318,7 +318,7 @@ func (s *served) announce(ctx context.Context, at Addresses) error {
 	if s.role != roleEdge && s.role != roleAdmin {
 		at.Postgres = s.cfg.Primary().GetDsn()
 	}
-	for _, file := range []string{s.note, s.flags.readyFile} {
+	for _, file := range []string{s.serversPath, s.flags.readyFile} {
 		if file == "" {
 			continue
 		}

@@ -25,9 +25,9 @@ import (
 const (
 	// drainWait is the time that a child gets for a graceful shutdown.
 	drainWait = 45 * time.Second
-	// The delay before restarting a child doubles from restartShortest to restartLongest. It is
-	// reset once the child has run for restartCalm.
-	restartShortest, restartLongest, restartCalm = 100 * time.Millisecond, 5 * time.Second, time.Minute
+	// The delay before restarting a child doubles from minRestartDelay to maxRestartDelay. It is
+	// reset once the child has run for stableRunTime.
+	minRestartDelay, maxRestartDelay, stableRunTime = 100 * time.Millisecond, 5 * time.Second, time.Minute
 )
 
 // child is a role that runs in a supervised child process.
@@ -37,22 +37,22 @@ type child struct {
 	env    []string
 	output *output
 	logger *slog.Logger
-	// begun is closed when the role becomes ready for the first time.
-	begun chan struct{}
-	// first holds the fields of the first ready line. It is set before begun is closed.
-	first map[string]string
-	once  sync.Once
+	// ready is closed when the role becomes ready for the first time.
+	ready chan struct{}
+	// readyFields holds the fields of the first ready line. It is set before ready is closed.
+	readyFields map[string]string
+	once        sync.Once
 	// stop starts a graceful shutdown.
 	stop context.CancelFunc
 	// done is closed when the supervisor has returned.
 	done chan struct{}
-	// failed is the reason why the child never became ready. It is set before done is closed.
-	failed error
+	// startErr is the reason why the child never became ready. It is set before done is closed.
+	startErr error
 }
 
 // runChildren runs each role in a child process until ctx is done. It then stops them one by one,
 // the edge first, so that accepted requests can finish.
-func runChildren(ctx context.Context, s served, errOut io.Writer) error {
+func runChildren(ctx context.Context, s serveConfig, errOut io.Writer) error {
 	program, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("--runner process: %w", err)
@@ -66,7 +66,7 @@ func runChildren(ctx context.Context, s served, errOut io.Writer) error {
 	for i, role := range roles {
 		children[i] = &child{
 			role: role, args: childArgs(role, s), env: childEnv(s), output: out.of(role), logger: s.node.Logger.With("role", role),
-			begun: make(chan struct{}), done: make(chan struct{}),
+			ready: make(chan struct{}), done: make(chan struct{}),
 		}
 	}
 	// Children stop in reverse order.
@@ -91,17 +91,17 @@ func runChildren(ctx context.Context, s served, errOut io.Writer) error {
 	}
 	for _, c := range children {
 		select {
-		case <-c.begun:
+		case <-c.ready:
 		case bad := <-ended:
-			return bad.failed
+			return bad.startErr
 		case <-ctx.Done():
 			return nil
 		}
 	}
-	edge := children[len(children)-1].first
+	edge := children[len(children)-1].readyFields
 	at := Addresses{HTTP: edge["http"], GRPC: edge["grpc"]}
 	if first := children[0]; first.role == rolePortal {
-		at.Portal, at.PortalGRPC = portalAddr(first.first), first.first["portal_grpc"]
+		at.Portal, at.PortalGRPC = portalAddr(first.readyFields), first.readyFields["portal_grpc"]
 	}
 	if err := s.announce(ctx, at); err != nil {
 		if ctx.Err() != nil {
@@ -111,7 +111,7 @@ func runChildren(ctx context.Context, s served, errOut io.Writer) error {
 	}
 	select {
 	case bad := <-ended:
-		return bad.failed
+		return bad.startErr
 	case <-ctx.Done():
 		return nil
 	}
@@ -119,7 +119,7 @@ func runChildren(ctx context.Context, s served, errOut io.Writer) error {
 
 // childArgs returns the command line of a role's process. It must not contain secrets, because
 // other users can read it.
-func childArgs(role string, s served) []string {
+func childArgs(role string, s serveConfig) []string {
 	args := []string{role}
 	if role == roleEdge {
 		args = []string{roleEdge, edgeServeName(newEdge(s.app))}
@@ -149,7 +149,7 @@ func childArgs(role string, s served) []string {
 }
 
 // childEnv returns the children's environment, which carries the server addresses.
-func childEnv(s served) []string {
+func childEnv(s serveConfig) []string {
 	primary := s.cfg.Primary()
 	return append(os.Environ(), platformfile.EnvKafkaBootstrap+"="+s.cfg.GetKafka().GetBootstrap(), platformfile.EnvPostgresDSN+"="+primary.GetDsn())
 }
@@ -157,7 +157,7 @@ func childEnv(s served) []string {
 // supervise runs the child's process and restarts it whenever it exits, until ctx is done. It gives
 // up if the process exits by itself before it has ever been ready.
 func (c *child) supervise(ctx context.Context, program string) {
-	pause := restartShortest
+	pause := minRestartDelay
 	for {
 		began := time.Now()
 		err := c.run(ctx, program)
@@ -170,19 +170,19 @@ func (c *child) supervise(ctx context.Context, program string) {
 			return
 		}
 		exit, ok := errors.AsType[*exec.ExitError](err)
-		if !c.hasBegun() && (!ok || exit.ExitCode() >= 0) {
+		if !c.wasReady() && (!ok || exit.ExitCode() >= 0) {
 			switch {
 			case ok:
-				c.failed = &edgecmd.ExitError{Code: max(exit.ExitCode(), edgecmd.ExitOther), Err: fmt.Errorf("the child %q exited before it was ready; see above", c.role)}
+				c.startErr = &edgecmd.ExitError{Code: max(exit.ExitCode(), edgecmd.ExitOther), Err: fmt.Errorf("the child %q exited before it was ready; see above", c.role)}
 			case err != nil:
-				c.failed = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready: %w", c.role, err)}
+				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready: %w", c.role, err)}
 			default:
-				c.failed = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready", c.role)}
+				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready", c.role)}
 			}
 			return
 		}
-		if time.Since(began) > restartCalm {
-			pause = restartShortest
+		if time.Since(began) > stableRunTime {
+			pause = minRestartDelay
 		}
 		c.logger.Error("child exited; restarting it", "error", err, "pause", pause)
 		select {
@@ -190,13 +190,13 @@ func (c *child) supervise(ctx context.Context, program string) {
 		case <-ctx.Done():
 			return
 		}
-		pause = min(2*pause, restartLongest)
+		pause = min(2*pause, maxRestartDelay)
 	}
 }
 
-func (c *child) hasBegun() bool {
+func (c *child) wasReady() bool {
 	select {
-	case <-c.begun:
+	case <-c.ready:
 		return true
 	default:
 		return false
@@ -231,7 +231,7 @@ func (c *child) run(ctx context.Context, program string) error {
 	}
 	c.logger.Info("child started", "pid", cmd.Process.Pid)
 	var copying, ending sync.WaitGroup
-	copying.Go(func() { c.output.copy(stdout, false, c.notice) })
+	copying.Go(func() { c.output.copy(stdout, false, c.watchForReady) })
 	copying.Go(func() { c.output.copy(stderr, true, nil) })
 	gone := make(chan struct{})
 	ending.Go(func() { c.end(ctx, cmd.Process, gone) })
@@ -262,28 +262,28 @@ func (c *child) end(ctx context.Context, p *os.Process, gone <-chan struct{}) {
 	}
 }
 
-// notice watches the output for the ready line. It pins the addresses in the first one, so that a
+// watchForReady watches the output for the ready line. It pins the addresses in the first one, so that a
 // restarted process listens on the same ports.
-func (c *child) notice(line string) {
+func (c *child) watchForReady(line string) {
 	words := strings.Fields(line)
 	if len(words) == 0 || words[0] != "ready" {
 		return
 	}
 	c.once.Do(func() {
-		c.first = map[string]string{}
+		c.readyFields = map[string]string{}
 		for _, w := range words[1:] {
 			name, value, _ := strings.Cut(w, "=")
-			c.first[name] = value
+			c.readyFields[name] = value
 		}
 		for i, a := range c.args {
 			if (a == "--http" || a == "--grpc" || a == "--metrics-listen") && i+1 < len(c.args) && c.role != rolePortal {
-				c.args[i+1] = c.first[strings.TrimSuffix(strings.TrimPrefix(a, "--"), "-listen")]
+				c.args[i+1] = c.readyFields[strings.TrimSuffix(strings.TrimPrefix(a, "--"), "-listen")]
 			}
 		}
 		if c.role == rolePortal { // later flags override earlier ones
-			c.args = append(c.args, "--http", portalAddr(c.first), "--grpc", c.first["portal_grpc"])
+			c.args = append(c.args, "--http", portalAddr(c.readyFields), "--grpc", c.readyFields["portal_grpc"])
 		}
-		close(c.begun)
+		close(c.ready)
 	})
 }
 
@@ -292,12 +292,12 @@ type outputs struct {
 	mu          sync.Mutex
 	out, errOut io.Writer
 	// plain omits the role prefix, which would break JSON logs.
-	plain            bool
-	colorOut, colorE bool
+	plain              bool
+	colorOut, colorErr bool
 }
 
 func newOutputs(out, errOut io.Writer, format string) *outputs {
-	return &outputs{out: out, errOut: errOut, plain: format == "json", colorOut: hasColor(out), colorE: hasColor(errOut)}
+	return &outputs{out: out, errOut: errOut, plain: format == "json", colorOut: hasColor(out), colorErr: hasColor(errOut)}
 }
 
 // hasColor reports whether w is a terminal on which color is allowed.
@@ -329,7 +329,7 @@ func (o *output) prefix(color bool) string {
 func (o *output) copy(from io.Reader, toErr bool, notice func(string)) {
 	to, color := o.all.out, o.all.colorOut
 	if toErr {
-		to, color = o.all.errOut, o.all.colorE
+		to, color = o.all.errOut, o.all.colorErr
 	}
 	prefix := o.prefix(color)
 	lines := bufio.NewReader(from)

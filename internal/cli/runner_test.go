@@ -287,7 +287,7 @@ func TestRunnerProcess(t *testing.T) {
 }
 
 // No child outlives its parent, however that ends.
-func TestRunnerKilled(t *testing.T) {
+func TestChildrenExitWithKilledRunner(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()
@@ -310,7 +310,7 @@ func TestRunnerKilled(t *testing.T) {
 }
 
 // A role that fails to start stops the parent, with the role's exit code and error.
-func TestRunnerRefused(t *testing.T) {
+func TestRunnerFailsIfRoleCannotStart(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	g := start(t, "run", "--runner", "process", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0")
@@ -323,7 +323,7 @@ func TestRunnerRefused(t *testing.T) {
 }
 
 // Each role can run as a separate command, and several processes of a role share the work.
-func TestRolesAlone(t *testing.T) {
+func TestRolesRunAsSeparateProcesses(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	for _, args := range [][]string{{"platform", "update", "-f", s.file}, {"db", "migrate", "-f", s.file}} {

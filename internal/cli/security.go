@@ -86,8 +86,8 @@ func (f *securityFlags) protects(l listener) bool {
 	return false
 }
 
-// lacks describes the protection that an exposed listener is missing.
-func (f *securityFlags) lacks() string {
+// missingProtection describes the protection that an exposed listener is missing.
+func (f *securityFlags) missingProtection() string {
 	switch {
 	case f.encrypted && f.authenticated:
 		return "there is neither TLS nor authentication" // the listener supports neither
@@ -218,7 +218,7 @@ func (f *runFlags) checkExposed(listeners ...listener) error {
 		return nil
 	}
 	return usagef("other machines can reach %s, and %s. Use a local address such as 127.0.0.1:0, "+
-		"if necessary behind a proxy with TLS and authentication, or add --%s", strings.Join(exposed, " and "), f.security.lacks(), insecureFlag)
+		"if necessary behind a proxy with TLS and authentication, or add --%s", strings.Join(exposed, " and "), f.security.missingProtection(), insecureFlag)
 }
 
 // onLoopback reports whether only this machine can reach addr. It returns true for a malformed

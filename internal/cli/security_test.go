@@ -13,7 +13,7 @@ import (
 )
 
 // A non-loopback address is rejected unless it has TLS and authentication, or --insecure is set.
-func TestExposed(t *testing.T) {
+func TestUnprotectedAddressIsRejected(t *testing.T) {
 	s := servers{kafka: "127.0.0.1:1", postgres: "postgres://u:p@127.0.0.1:1/x", file: filepath.Join(t.TempDir(), "platform.yaml")}
 	const concerns = "name: x\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\nstorage: {targets: [{name: main, dsn: \"postgres://u:p@127.0.0.1:1/x\"}]}\n"
 	if err := os.WriteFile(s.file, []byte(concerns), 0o600); err != nil {

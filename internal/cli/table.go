@@ -122,7 +122,7 @@ func fieldText(m protoreflect.Message, path string) string {
 	case !m.Has(fd) && (fd.Kind() == protoreflect.StringKind || fd.Message() != nil || strings.HasSuffix(name, "_ms")):
 		return ""
 	case strings.HasSuffix(name, "_ms"):
-		return moment(v.Int())
+		return formatTime(v.Int())
 	case fd.Kind() == protoreflect.EnumKind:
 		return enumText(fd, v.Enum())
 	case fd.Message() != nil && fd.Message().FullName() == "google.protobuf.Value":
@@ -151,11 +151,13 @@ func enumText(fd protoreflect.FieldDescriptor, n protoreflect.EnumNumber) string
 	return strings.ToLower(strings.TrimPrefix(string(v.Name()), prefix))
 }
 
-// moment formats a Unix time in ms as RFC 3339.
-func moment(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
+// formatTime formats a Unix time in ms as RFC 3339.
+func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// instant is like moment, but includes milliseconds.
-func instant(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z") }
+// formatTimeMillis is like moment, but includes milliseconds.
+func formatTimeMillis(ms int64) string {
+	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
+}
 
 // age formats the time since ms, rounded to seconds.
 func age(ms int64) string { return max(time.Since(time.UnixMilli(ms)), 0).Round(time.Second).String() }
@@ -169,8 +171,8 @@ func jsonText(v any) string {
 	return string(terminal.JSON(raw))
 }
 
-// indented formats v as indented JSON, escaped for a terminal.
-func indented(v *structpb.Value, indent string) string {
+// indentedJSON formats v as indented JSON, escaped for a terminal.
+func indentedJSON(v *structpb.Value, indent string) string {
 	raw, err := json.MarshalIndent(v.AsInterface(), indent, "  ")
 	if err != nil {
 		return indent + err.Error()
@@ -209,8 +211,8 @@ func firstLine(s string) string {
 	return line
 }
 
-// counted formats a count that may be approximate.
-func counted(n int64, exact bool) string {
+// formatCount formats a count that may be approximate.
+func formatCount(n int64, exact bool) string {
 	if exact {
 		return fmt.Sprint(n)
 	}

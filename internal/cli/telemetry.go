@@ -45,7 +45,7 @@ func (f *telemetryFlags) check() error {
 }
 
 // start starts the exporters, and sets the providers in the node configuration of s.
-func (f *telemetryFlags) start(ctx context.Context, s *served) (*provider.Provider, error) {
+func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*provider.Provider, error) {
 	if err := f.check(); err != nil {
 		return nil, err
 	}

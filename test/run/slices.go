@@ -84,7 +84,7 @@ var all = []slice{
 	{"kafka-programs", "nodes and programs, on Apache Kafka", []call{
 		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^TestEmbedded"}, flags: []string{"-race"}, kafka: true},
 		{packages: []string{"internal/node", "examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
-		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestNothingIsLost$"}, flags: []string{"-race"}, kafka: true},
+		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"}, flags: []string{"-race"}, kafka: true},
 	}},
 	{"simulation", "10,000 seeds of the simulation", []call{{
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},

@@ -43,7 +43,7 @@ func ParseCalendar(expression, zone string) (Calendar, error) {
 	}
 	c := Calendar{spec, location}
 	if c.spec.Location = location; spec.Hour&anyHour == 0 {
-		c.spec.Location = time.UTC // evaluate wall-clock times without daylight saving; see when
+		c.spec.Location = time.UTC // evaluate wall-clock times without daylight saving; see instant
 	}
 	if c.Next(time.Unix(0, 0)).IsZero() {
 		return Calendar{}, fmt.Errorf("cron expression %q never fires", expression)
@@ -63,14 +63,14 @@ func (c Calendar) Next(after time.Time) time.Time {
 		if clock = c.spec.Next(clock); clock.IsZero() {
 			return clock
 		}
-		if t := c.when(clock); t.After(after) {
+		if t := c.instant(clock); t.After(after) {
 			return t
 		}
 	}
 }
 
-// when converts a wall-clock time, represented in UTC, to an instant in the calendar's zone.
-func (c Calendar) when(clock time.Time) time.Time {
+// instant converts a wall-clock time, represented in UTC, to an instant in the calendar's zone.
+func (c Calendar) instant(clock time.Time) time.Time {
 	t := time.Date(clock.Year(), clock.Month(), clock.Day(), clock.Hour(), clock.Minute(), 0, 0, c.zone)
 	start, end := t.ZoneBounds()
 	for _, change := range []time.Time{start, end} {

@@ -42,7 +42,7 @@ func TestCalendar(t *testing.T) {
 	}
 }
 
-func TestCalendarFaults(t *testing.T) {
+func TestParseCalendarErrors(t *testing.T) {
 	for _, test := range []struct{ cron, zone, want string }{
 		{"0 3 * *", "UTC", "not a valid cron expression"},
 		{"0 0 3 * * *", "UTC", "not a valid cron expression"},

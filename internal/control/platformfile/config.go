@@ -76,7 +76,7 @@ func Parse(data []byte, file string) (Config, error) {
 	}}
 	source.Message(c.File)
 	faults := slices.Clone(source.Faults)
-	for _, f := range c.faults() {
+	for _, f := range c.check() {
 		if !slices.ContainsFunc(source.Faults, func(read protofile.Fault) bool { return read.Path == f.Path }) {
 			faults = append(faults, f)
 		}

@@ -91,7 +91,7 @@ func TestSmallestFile(t *testing.T) {
 }
 
 // All errors in a file are reported together, each with its line and the allowed values.
-func TestEveryFaultAtOnce(t *testing.T) {
+func TestParseReportsAllErrors(t *testing.T) {
 	const text = `name: RPG
 enviroment: dev
 environment: 5
@@ -208,7 +208,7 @@ processor: 7
 }
 
 // A duplicate key is reported along with the file's other errors.
-func TestTwiceBesideOthers(t *testing.T) {
+func TestParseReportsDuplicateKeyWithOtherErrors(t *testing.T) {
 	_, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - {name: a, partitions: -2, partitions: 3, nope: 1}\n  - {name: A}\nname: y\n"), "x.yaml")
 	faults, ok := errors.AsType[protofile.Faults](err)
 	if !ok || len(faults) != 5 {

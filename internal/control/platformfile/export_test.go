@@ -6,5 +6,5 @@ import platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 func CheckValue(text string, rule *platformv1.Rule) error {
 	k := &checker{}
 	k.value("", text, rule)
-	return k.faults.Err()
+	return k.errs.Err()
 }

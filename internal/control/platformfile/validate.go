@@ -26,22 +26,22 @@ import (
 
 // Validate reports all errors in the configuration. Server addresses may be missing, because flags
 // or embedded servers can supply them later; see CheckServers.
-func (c Config) Validate() error { return c.faults().Err() }
+func (c Config) Validate() error { return c.check().Err() }
 
 // CheckServers reports missing server addresses, in the same form as Validate. Storage targets
 // named in unused need no address.
 func (c Config) CheckServers(unused ...string) error {
 	k := &checker{source: c.source}
 	if c.GetKafka().GetBootstrap() == "" {
-		k.fault("kafka.bootstrap", "is missing; set a broker's host:port here or in %s", EnvKafkaBootstrap)
+		k.errorf("kafka.bootstrap", "is missing; set a broker's host:port here or in %s", EnvKafkaBootstrap)
 	}
 	for i, t := range c.GetStorage().GetTargets() {
 		if t.GetDsn() == "" && !slices.Contains(unused, t.GetName()) {
-			k.fault(fmt.Sprintf("storage.targets[%d].dsn", i),
+			k.errorf(fmt.Sprintf("storage.targets[%d].dsn", i),
 				"is missing; set postgres://user:password@host:port/database here or, for the primary, in %s", EnvPostgresDSN)
 		}
 	}
-	return k.faults.Err()
+	return k.errs.Err()
 }
 
 // CheckConcerns reports Concerns that are in the file but not in defined, or the reverse, in the
@@ -53,16 +53,16 @@ func (c Config) CheckConcerns(program string, defined []string) error {
 		name := f.GetName()
 		has[name] = true
 		if !slices.Contains(defined, name) {
-			k.fault(fmt.Sprintf("concerns[%d].name", i), "%s has no Concern %q%s; it has %s",
+			k.errorf(fmt.Sprintf("concerns[%d].name", i), "%s has no Concern %q%s; it has %s",
 				program, name, suggest.Hint(name, defined), strings.Join(defined, ", "))
 		}
 	}
 	for _, name := range defined {
 		if !has[name] {
-			k.fault("concerns", "%s is missing; %s defines that Concern", name, program)
+			k.errorf("concerns", "%s is missing; %s defines that Concern", name, program)
 		}
 	}
-	return k.faults.Err()
+	return k.errs.Err()
 }
 
 // CheckCalls passes the method of each schedule and source to call, and reports its errors in the
@@ -75,45 +75,45 @@ func (c Config) CheckCalls(call func(method string, request []byte) error) error
 			err = call(s.GetMethod(), request)
 		}
 		if err != nil {
-			k.fault(fmt.Sprintf("schedules[%d].method", i), "%v", err)
+			k.errorf(fmt.Sprintf("schedules[%d].method", i), "%v", err)
 		}
 	}
 	for i, s := range c.GetSources() {
 		if err := call(s.GetMethod(), nil); err != nil {
-			k.fault(fmt.Sprintf("sources[%d].method", i), "%v", err)
+			k.errorf(fmt.Sprintf("sources[%d].method", i), "%v", err)
 		}
 	}
-	return k.faults.Err()
+	return k.errs.Err()
 }
 
 type checker struct {
 	source *protofile.File
-	faults protofile.Faults
+	errs   protofile.Faults
 }
 
-func (k *checker) fault(path, format string, args ...any) {
+func (k *checker) errorf(path, format string, args ...any) {
 	f := k.source.At(path)
 	f.Message = fmt.Sprintf(format, args...)
-	k.faults = append(k.faults, f)
+	k.errs = append(k.errs, f)
 }
 
-// faults checks the rules declared in the schema, and then the constraints that rules cannot
+// check checks the rules declared in the schema, and then the constraints that rules cannot
 // express.
-func (c Config) faults() protofile.Faults {
+func (c Config) check() protofile.Faults {
 	k := &checker{source: c.source}
 	k.message(c.ProtoReflect(), "")
 	if least, copies := c.GetMinInsyncReplicas(), c.GetReplicationFactor(); copies > 0 && least > copies {
-		k.fault("min_insync_replicas", "%d is more than replication_factor %d, so nothing could ever be written", least, copies)
+		k.errorf("min_insync_replicas", "%d is more than replication_factor %d, so nothing could ever be written", least, copies)
 	}
 	k.kafka(c)
 	k.concerns(c.GetConcerns())
-	k.consumers(c)
+	k.changeHandlers(c)
 	k.events(c.GetEvents())
 	k.targets(c.GetStorage().GetTargets())
 	k.edge(c.GetEdge())
 	k.schedules(c.GetSchedules())
 	k.sources(c.GetSources())
-	return k.faults
+	return k.errs
 }
 
 // message checks the fields of m against their rules, recursively.
@@ -140,7 +140,7 @@ func (k *checker) message(m protoreflect.Message, path string) {
 		case m.Has(fd):
 			k.value(at, value.String(), rule)
 		case rule.GetRequired() && !fd.HasDefault():
-			k.fault(at, "is missing; expected %s", rule.GetForm())
+			k.errorf(at, "is missing; expected %s", rule.GetForm())
 		}
 	}
 }
@@ -148,10 +148,10 @@ func (k *checker) message(m protoreflect.Message, path string) {
 // value checks a scalar, in its text form, against a rule.
 func (k *checker) value(path, text string, rule *platformv1.Rule) {
 	if p := rule.GetPattern(); p != "" && !regexp.MustCompile("^(?:"+p+")$").MatchString(text) {
-		k.fault(path, "%q is not valid; expected %s", text, rule.GetForm())
+		k.errorf(path, "%q is not valid; expected %s", text, rule.GetForm())
 	}
 	if words := rule.GetOneOf(); len(words) > 0 && !slices.Contains(words, text) {
-		k.fault(path, "%q is not valid; expected one of %s", text, strings.Join(words, ", "))
+		k.errorf(path, "%q is not valid; expected one of %s", text, strings.Join(words, ", "))
 	}
 	for _, r := range []struct {
 		limits string
@@ -168,15 +168,15 @@ func (k *checker) value(path, text string, rule *platformv1.Rule) {
 		least, bad := r.parse(low)
 		most, worse := r.parse(high)
 		if n, err := r.parse(text); errors.Join(err, bad, worse) != nil {
-			k.fault(path, "%v", errors.Join(err, bad, worse))
+			k.errorf(path, "%v", errors.Join(err, bad, worse))
 		} else if n < least || n > most {
-			k.fault(path, "%s is out of range; expected %s", text, r.limits)
+			k.errorf(path, "%s is out of range; expected %s", text, r.limits)
 		}
 	}
 }
 
-// managed lists the librdkafka settings that the platform's guarantees depend on.
-var managed = []string{
+// reservedSettings lists the librdkafka settings that the platform's guarantees depend on.
+var reservedSettings = []string{
 	"bootstrap.servers", "acks", "request.required.acks", "enable.idempotence", "transactional.id", "isolation.level",
 	"enable.auto.commit", "auto.commit.enable", "enable.auto.offset.store", "group.id", "group.protocol",
 	"partition.assignment.strategy", "partitioner",
@@ -188,9 +188,9 @@ func (k *checker) kafka(c Config) {
 			k.address("kafka.bootstrap", strings.TrimSpace(address), false)
 		}
 	}
-	for _, name := range managed {
+	for _, name := range reservedSettings {
 		if _, set := c.GetKafka().GetExtra()[name]; set {
-			k.fault("kafka.extra."+name, "is set by the platform and cannot be changed")
+			k.errorf("kafka.extra."+name, "is set by the platform and cannot be changed")
 		}
 	}
 	// Validate only the combination of settings. Not every machine that reads the platform file has
@@ -211,10 +211,10 @@ func (k *checker) kafka(c Config) {
 		Unwrap() []error
 	}](err); ok {
 		for _, one := range several.Unwrap() {
-			k.fault("kafka.security", "%v", one)
+			k.errorf("kafka.security", "%v", one)
 		}
 	} else if err != nil {
-		k.fault("kafka.security", "%v", err)
+		k.errorf("kafka.security", "%v", err)
 	}
 }
 
@@ -222,7 +222,7 @@ func (k *checker) kafka(c Config) {
 func (k *checker) address(path, address string, listen bool) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil || host == "" && !listen {
-		k.fault(path, "%q is not an address; write it as host:port", address)
+		k.errorf(path, "%q is not an address; write it as host:port", address)
 		return
 	}
 	low := 1
@@ -230,7 +230,7 @@ func (k *checker) address(path, address string, listen bool) {
 		low = 0
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < low || n > 65535 {
-		k.fault(path, "%q has an invalid port; expected %d to 65535", address, low)
+		k.errorf(path, "%q has an invalid port; expected %d to 65535", address, low)
 	}
 }
 
@@ -238,33 +238,33 @@ func (k *checker) address(path, address string, listen bool) {
 func (k *checker) unique(list string, names []string) {
 	for i, name := range names {
 		if first := slices.Index(names, name); name != "" && first < i {
-			k.fault(fmt.Sprintf("%s[%d].name", list, i), "%q is already the name of %s[%d]", name, list, first)
+			k.errorf(fmt.Sprintf("%s[%d].name", list, i), "%q is already the name of %s[%d]", name, list, first)
 		}
 	}
 }
 
 func (k *checker) concerns(concerns []*platformv1.Concern) {
 	if len(concerns) == 0 {
-		k.fault("concerns", "is missing; a platform needs at least one Concern")
+		k.errorf("concerns", "is missing; a platform needs at least one Concern")
 	}
 	names := make([]string, len(concerns))
 	for i, c := range concerns {
 		if names[i] = c.GetName(); names[i] == topology.ReservedConcern {
-			k.fault(fmt.Sprintf("concerns[%d].name", i), "%q is reserved for platform-wide topics", names[i])
+			k.errorf(fmt.Sprintf("concerns[%d].name", i), "%q is reserved for platform-wide topics", names[i])
 		}
 	}
 	k.unique("concerns", names)
 }
 
-// consumers checks the names of change handlers. They share a namespace with storage targets,
+// changeHandlers checks the names of change handlers. They share a namespace with storage targets,
 // because pauses and metrics identify both by name.
-func (k *checker) consumers(c Config) {
+func (k *checker) changeHandlers(c Config) {
 	for i, concern := range c.GetConcerns() {
 		var names []string
 		for j, own := range concern.GetChangeHandlers() {
 			names = append(names, own.GetName())
 			if slices.ContainsFunc(c.GetStorage().GetTargets(), func(t *platformv1.Target) bool { return t.GetName() == own.GetName() }) {
-				k.fault(fmt.Sprintf("concerns[%d].change_handlers[%d].name", i, j), "%s is the name of a storage target; choose another", own.GetName())
+				k.errorf(fmt.Sprintf("concerns[%d].change_handlers[%d].name", i, j), "%s is the name of a storage target; choose another", own.GetName())
 			}
 		}
 		k.unique(fmt.Sprintf("concerns[%d].change_handlers", i), names)
@@ -275,7 +275,7 @@ func (k *checker) events(e *platformv1.Events) {
 	var names []string
 	for i, t := range e.GetTopics() {
 		if names = append(names, t.GetName()); strings.HasPrefix(t.GetName(), "rkcy.") {
-			k.fault(fmt.Sprintf("events.topics[%d].name", i), "the prefix rkcy. is reserved for the platform's topics")
+			k.errorf(fmt.Sprintf("events.topics[%d].name", i), "the prefix rkcy. is reserved for the platform's topics")
 		}
 	}
 	k.unique("events.topics", names)
@@ -283,10 +283,10 @@ func (k *checker) events(e *platformv1.Events) {
 		return
 	}
 	if u, err := url.Parse(e.GetSchemaRegistry()); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		k.fault("events.schema_registry", "is not a URL such as https://registry:8081")
+		k.errorf("events.schema_registry", "is not a URL such as https://registry:8081")
 	}
 	if e.GetFormat() != "protobuf" {
-		k.fault("events.schema_registry", "needs format: protobuf")
+		k.errorf("events.schema_registry", "needs format: protobuf")
 	}
 }
 
@@ -297,12 +297,12 @@ func (k *checker) targets(targets []*platformv1.Target) {
 		k.dsn(fmt.Sprintf("storage.targets[%d].dsn", i), t.GetDsn())
 		if t.GetRole() == RolePrimary {
 			if primaries++; primaries == 2 {
-				k.fault(fmt.Sprintf("storage.targets[%d].role", i), "is a second primary; exactly one target is the primary, so set role: secondary on the others")
+				k.errorf(fmt.Sprintf("storage.targets[%d].role", i), "is a second primary; exactly one target is the primary, so set role: secondary on the others")
 			}
 		}
 	}
 	if len(targets) > 0 && primaries == 0 {
-		k.fault("storage.targets", "has no primary; set role: primary on exactly one target")
+		k.errorf("storage.targets", "has no primary; set role: primary on exactly one target")
 	}
 	k.unique("storage.targets", names)
 }
@@ -312,10 +312,10 @@ func (k *checker) schedules(schedules []*platformv1.Schedule) {
 	for i, s := range schedules {
 		names[i] = s.GetName()
 		if _, err := ParseCalendar(s.GetCron(), s.GetTimeZone()); err != nil && s.GetCron() != "" {
-			k.fault(fmt.Sprintf("schedules[%d].cron", i), "%v", err)
+			k.errorf(fmt.Sprintf("schedules[%d].cron", i), "%v", err)
 		}
 		if _, given := s.GetRequest().GetFields()[s.GetTimeField()]; given {
-			k.fault(fmt.Sprintf("schedules[%d].time_field", i), "request also sets %s; remove it there", s.GetTimeField())
+			k.errorf(fmt.Sprintf("schedules[%d].time_field", i), "request also sets %s; remove it there", s.GetTimeField())
 		}
 	}
 	k.unique("schedules", names)
@@ -326,7 +326,7 @@ func (k *checker) sources(sources []*platformv1.Source) {
 	for i, s := range sources {
 		names[i] = s.GetName()
 		if _, _, _, _, _, own := topology.ParseTopic(s.GetTopic()); own {
-			k.fault(fmt.Sprintf("sources[%d].topic", i), "%s belongs to a platform; a source must read an external topic", s.GetTopic())
+			k.errorf(fmt.Sprintf("sources[%d].topic", i), "%s belongs to a platform; a source must read an external topic", s.GetTopic())
 		}
 	}
 	k.unique("sources", names)
@@ -341,16 +341,16 @@ func (k *checker) dsn(path, dsn string) {
 	}
 	if !strings.Contains(dsn, "://") {
 		if !strings.Contains(dsn, "=") {
-			k.fault(path, "is not a connection string; %s", form)
+			k.errorf(path, "is not a connection string; %s", form)
 		}
 		return
 	}
 	u, err := url.Parse(dsn)
 	switch {
 	case err != nil:
-		k.fault(path, "is not a valid URL; %s", form)
+		k.errorf(path, "is not a valid URL; %s", form)
 	case u.Scheme != "postgres" && u.Scheme != "postgresql":
-		k.fault(path, "has the scheme %q; %s", u.Scheme, form)
+		k.errorf(path, "has the scheme %q; %s", u.Scheme, form)
 	}
 }
 
@@ -358,47 +358,47 @@ func (k *checker) edge(e *platformv1.Edge) {
 	k.address("edge.http", e.GetHttp(), true)
 	k.address("edge.grpc", e.GetGrpc(), true)
 	if _, err := accesslog.Parse(e.GetAccessLog()); err != nil {
-		k.fault("edge.access_log", "%v", err)
+		k.errorf("edge.access_log", "%v", err)
 	}
 	for i, o := range e.GetAllowedOrigins() {
 		if o != "*" && !weborigin.Valid(o) {
-			k.fault(fmt.Sprintf("edge.allowed_origins[%d]", i), "%q is not an origin; expected scheme://host[:port] or \"*\"", o)
+			k.errorf(fmt.Sprintf("edge.allowed_origins[%d]", i), "%q is not an origin; expected scheme://host[:port] or \"*\"", o)
 		}
 	}
 	for i, p := range e.GetTrustedProxies() {
 		_, notRange := netip.ParsePrefix(p)
 		if _, notAddr := netip.ParseAddr(p); notRange != nil && notAddr != nil {
-			k.fault(fmt.Sprintf("edge.trusted_proxies[%d]", i), "%q is not an IP address or a range such as 10.0.0.0/8", p)
+			k.errorf(fmt.Sprintf("edge.trusted_proxies[%d]", i), "%q is not an IP address or a range such as 10.0.0.0/8", p)
 		}
 	}
 	callers := make([]string, len(e.GetCallers()))
 	for i, l := range e.GetCallers() {
 		path := fmt.Sprintf("edge.callers[%d]", i)
 		if callers[i] = l.GetCaller(); slices.Index(callers, callers[i]) < i {
-			k.fault(path+".caller", "%q already has an entry", callers[i])
+			k.errorf(path+".caller", "%q already has an entry", callers[i])
 		}
 		if l.Burst != nil && l.Rate == nil {
-			k.fault(path+".burst", "requires a rate")
+			k.errorf(path+".burst", "requires a rate")
 		}
 		if from, ok := strings.CutPrefix(callers[i], "address:"); ok && from != "*" {
 			a, notAddr := netip.ParseAddr(from)
 			if p, err := netip.ParsePrefix(from); (notAddr != nil || !a.Is4() && !a.IsLoopback()) && (err != nil || !p.Addr().Is6() || p.Bits() != 64 || p != p.Masked()) {
-				k.fault(path+".caller", "%q is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64", from)
+				k.errorf(path+".caller", "%q is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64", from)
 			}
 		}
 	}
 	switch t := e.GetTls(); {
 	case t.GetCert() == "" && t.GetKey() != "":
-		k.fault("edge.tls.cert", "is missing; set both cert and key")
+		k.errorf("edge.tls.cert", "is missing; set both cert and key")
 	case t.GetCert() != "" && t.GetKey() == "":
-		k.fault("edge.tls.key", "is missing; set both cert and key")
+		k.errorf("edge.tls.key", "is missing; set both cert and key")
 	case t.GetClientCa() != "" && t.GetCert() == "":
-		k.fault("edge.tls.client_ca", "needs cert and key, which are missing")
+		k.errorf("edge.tls.client_ca", "needs cert and key, which are missing")
 	}
 	switch j := e.GetAuth().GetJwt(); {
 	case j.GetJwks() == "" && (j.GetAudience()+j.GetIssuer()+j.GetRoleClaim()+j.GetTenantClaim() != "" || len(j.GetRoles()) > 0):
-		k.fault("edge.auth.jwt.jwks", "is missing; set it to a file or an https URL with the issuer's keys")
+		k.errorf("edge.auth.jwt.jwks", "is missing; set it to a file or an https URL with the issuer's keys")
 	case j.GetJwks() != "" && j.GetAudience() == "":
-		k.fault("edge.auth.jwt.audience", "is missing; without it, a token issued for another service would be accepted")
+		k.errorf("edge.auth.jwt.audience", "is missing; without it, a token issued for another service would be accepted")
 	}
 }

@@ -21,7 +21,7 @@ storage:
 }
 
 // All errors are reported together, with their positions.
-func ExampleParse_faults() {
+func ExampleParse_errors() {
 	_, err := platformfile.Parse([]byte(`name: Bank
 concerns:
   - {name: account, partitions: 0.5}

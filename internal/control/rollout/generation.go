@@ -53,10 +53,10 @@ func RepartitionTexts(list []Repartition) []string {
 	return out
 }
 
-// succeed sets the generation of c from its published configuration, have. If the partition count
+// setGeneration sets the generation of c from its published configuration, have. If the partition count
 // changes, it picks the next generation for which no topics exist, skipping those left behind by
 // failed attempts.
-func succeed(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topics map[string]int) {
+func setGeneration(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topics map[string]int) {
 	c.Generation, c.Retired = have.GetGeneration(), nil
 	for _, r := range have.GetRetired() {
 		c.Retired = append(c.Retired, proto.CloneOf(r))
@@ -80,7 +80,7 @@ func succeed(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topics map
 	}
 }
 
-func errNotHere(list []Repartition) error {
+func errNeedsRepartition(list []Repartition) error {
 	return txn.Errorf(errcode.FailedPrecondition,
 		"%s: a partition count can be changed only with the command \"platform update\"; nothing was changed", strings.Join(RepartitionTexts(list), "; "))
 }

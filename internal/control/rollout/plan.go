@@ -36,7 +36,7 @@ type Action struct {
 	Kind ActionKind
 	// Topic is the topic to create or, for ActionAlterTopic, its name and changed settings.
 	Topic kafka.TopicSpec
-	// Retention describes the effective retention of a new topic; see topology.KeptMs.
+	// Retention describes the effective retention of a new topic; see topology.RetentionMs.
 	Retention string
 	// Version is the version that ActionPublish publishes.
 	Version uint64
@@ -65,7 +65,7 @@ func (a Action) String() string {
 // nil if nothing is published, and topics maps the existing topics to their partition counts. If
 // any change is not allowed, Plan returns a FailedPrecondition error that lists all such changes.
 func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics map[string]int) ([]Action, error) {
-	changes, faults := compare(current.GetConfig(), wanted)
+	changes, errs := compare(current.GetConfig(), wanted)
 	have := map[string]kafka.TopicSpec{}
 	if current != nil {
 		for _, spec := range topology.Topics(current.GetConfig()) {
@@ -76,18 +76,18 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	for _, spec := range topology.Topics(wanted) {
 		switch n, exists := topics[spec.Name]; {
 		case !exists:
-			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.KeptMs(wanted, spec.Name))})
+			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.RetentionMs(wanted, spec.Name))})
 		case n != 0 && n != spec.Partitions: // 0 means that the topic currently has no leader
-			if len(faults) == 0 { // otherwise an earlier error is the likely cause
-				faults = append(faults, fmt.Errorf("topic %s exists with %d partitions, but the configuration needs %d", spec.Name, n, spec.Partitions))
+			if len(errs) == 0 { // otherwise an earlier error is the likely cause
+				errs = append(errs, fmt.Errorf("topic %s exists with %d partitions, but the configuration needs %d", spec.Name, n, spec.Partitions))
 			}
 		default:
-			if settings := altered(have[spec.Name].Config, spec.Config); len(settings) > 0 {
+			if settings := changedSettings(have[spec.Name].Config, spec.Config); len(settings) > 0 {
 				alter = append(alter, Action{Kind: ActionAlterTopic, Topic: kafka.TopicSpec{Name: spec.Name, Config: settings}})
 			}
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
 	if len(changes) > 0 {
@@ -96,9 +96,9 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	return append(actions, alter...), nil
 }
 
-// altered returns the settings of want whose values differ in have. Settings that have lacks, such
+// changedSettings returns the settings of want whose values differ in have. Settings that have lacks, such
 // as all of an unpublished topic, are ignored.
-func altered(have, want map[string]string) map[string]string {
+func changedSettings(have, want map[string]string) map[string]string {
 	out := map[string]string{}
 	for name, value := range want {
 		if before, known := have[name]; known && before != value {
@@ -110,17 +110,17 @@ func altered(have, want map[string]string) map[string]string {
 
 // compare describes the differences between two configurations, and returns an error for each
 // change that is not allowed.
-func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults []error) {
+func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []error) {
 	if current == nil {
 		for _, c := range wanted.GetConcerns() {
 			changes = append(changes, addition(c))
 		}
-		changes = append(changes, called(nil, wanted)...)
+		changes = append(changes, flowChanges(nil, wanted)...)
 		return append([]string{fmt.Sprintf("new platform %s in %s", wanted.GetName(), wanted.GetEnvironment())}, changes...), nil
 	}
 	keep := func(field string, have, want any) {
 		if have != want {
-			faults = append(faults, fmt.Errorf("%s cannot be changed from %v to %v while the platform exists", field, have, want))
+			errs = append(errs, fmt.Errorf("%s cannot be changed from %v to %v while the platform exists", field, have, want))
 		}
 	}
 	change := func(field string, have, want any) {
@@ -138,7 +138,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults [
 	for _, have := range current.GetConcerns() {
 		want, err := topology.ConcernOf(wanted, have.GetName())
 		if err != nil {
-			faults = append(faults, fmt.Errorf("the Concern %s cannot be removed while the platform exists: it may have transactions and data",
+			errs = append(errs, fmt.Errorf("the Concern %s cannot be removed while the platform exists: it may have transactions and data",
 				have.GetName()))
 			continue
 		}
@@ -187,21 +187,21 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults [
 			changes = append(changes, "remove storage target "+t+", for which changes are no longer retained")
 		}
 	}
-	return append(changes, called(current, wanted)...), faults
+	return append(changes, flowChanges(current, wanted)...), errs
 }
 
-// called describes the differences in schedules and sources.
-func called(current, wanted *rkcyv1.PlatformConfig) []string {
+// flowChanges describes the differences in schedules and sources.
+func flowChanges(current, wanted *rkcyv1.PlatformConfig) []string {
 	return append(
-		listed("schedule", current.GetSchedules(), wanted.GetSchedules(), func(s *platformv1.Schedule) string {
+		listChanges("schedule", current.GetSchedules(), wanted.GetSchedules(), func(s *platformv1.Schedule) string {
 			return fmt.Sprintf("%s at %s in %s", s.GetMethod(), s.GetCron(), s.GetTimeZone())
 		}),
-		listed("source", current.GetSources(), wanted.GetSources(), func(s *platformv1.Source) string {
+		listChanges("source", current.GetSources(), wanted.GetSources(), func(s *platformv1.Source) string {
 			return fmt.Sprintf("%s with records of %s", s.GetMethod(), s.GetTopic())
 		})...)
 }
 
-func listed[M interface {
+func listChanges[M interface {
 	proto.Message
 	GetName() string
 }](kind string, current, wanted []M, text func(M) string) (changes []string) {
@@ -284,7 +284,7 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 	for _, c := range p.GetConcerns() {
 		have, err := topology.ConcernOf(current, c.GetName())
 		if err == nil {
-			succeed(p, c, have, topics)
+			setGeneration(p, c, have, topics)
 		}
 		for i, own := range c.GetChangeHandlers() {
 			if old := topology.ChangeHandlerOf(have, own.GetName()); old != nil {
@@ -295,23 +295,23 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 			own.All = own.GetAll() || have == nil // a new Concern has no old changes, so avoid depending on clocks
 		}
 	}
-	var faults []error
+	var errs []error
 	for _, c := range p.GetSources() {
 		if _, exists := topics[c.GetTopic()]; !exists {
-			faults = append(faults, fmt.Errorf("the topic %s of source %s does not exist, or this user may not see it", c.GetTopic(), c.GetName()))
+			errs = append(errs, fmt.Errorf("the topic %s of source %s does not exist, or this user may not see it", c.GetTopic(), c.GetName()))
 		}
 	}
 	if int(p.GetReplicationFactor()) > brokers {
-		faults = append(faults, fmt.Errorf("replication_factor is %d, but there are only %d brokers", p.GetReplicationFactor(), brokers))
+		errs = append(errs, fmt.Errorf("replication_factor is %d, but there are only %d brokers", p.GetReplicationFactor(), brokers))
 	}
 	if p.GetMinInsyncReplicas() > p.GetReplicationFactor() {
-		faults = append(faults, fmt.Errorf("min_insync_replicas is %d, but there are only %d replicas", p.GetMinInsyncReplicas(), p.GetReplicationFactor()))
+		errs = append(errs, fmt.Errorf("min_insync_replicas is %d, but there are only %d replicas", p.GetMinInsyncReplicas(), p.GetReplicationFactor()))
 	}
-	return p, errors.Join(faults...)
+	return p, errors.Join(errs...)
 }
 
-// keeping lists the topic settings that control the deletion of records.
-var keeping = []string{"cleanup.policy", "retention.ms", "retention.bytes"}
+// deletionSettings lists the topic settings that control the deletion of records.
+var deletionSettings = []string{"cleanup.policy", "retention.ms", "retention.bytes"}
 
 // Drift finds topics whose deletion settings differ from the configuration, typically because they
 // were changed manually. It returns the correct values, by topic and setting.
@@ -333,7 +333,7 @@ func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (m
 	}
 	out := map[string]map[string]string{}
 	for _, spec := range specs {
-		for _, name := range keeping {
+		for _, name := range deletionSettings {
 			have, known := configs[spec.Name][name]
 			if want := spec.Config[name]; known && have != want {
 				if out[spec.Name] == nil {

@@ -121,19 +121,19 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 		return nil, err
 	}
 	u := &Update{log: log, Current: state.Current, Time: time.Now()}
-	var unfit, unplanned error
-	u.Wanted, unfit = resolve(wanted, u.Current.GetConfig(), brokers, topics)
-	u.Actions, unplanned = Plan(u.Current, u.Wanted, topics)
+	var resolveErr, planErr error
+	u.Wanted, resolveErr = resolve(wanted, u.Current.GetConfig(), brokers, topics)
+	u.Actions, planErr = Plan(u.Current, u.Wanted, topics)
 	switch {
-	case unfit == nil && unplanned == nil:
+	case resolveErr == nil && planErr == nil:
 		return u, nil
-	case unfit == nil:
-		return nil, unplanned // already has an error code
+	case resolveErr == nil:
+		return nil, planErr // already has an error code
 	}
-	if e, ok := errors.AsType[*txn.Error](unplanned); ok {
-		unplanned = errors.New(e.Message)
+	if e, ok := errors.AsType[*txn.Error](planErr); ok {
+		planErr = errors.New(e.Message)
 	}
-	return nil, txn.Errorf(errcode.FailedPrecondition, "%w", errors.Join(unfit, unplanned))
+	return nil, txn.Errorf(errcode.FailedPrecondition, "%w", errors.Join(resolveErr, planErr))
 }
 
 // Apply performs the actions and returns the published version. Every action is idempotent, so
@@ -141,7 +141,7 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 // fails with code Aborted.
 func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVersion, error) {
 	if r := u.Repartitions(); len(r) > 0 {
-		return nil, errNotHere(r)
+		return nil, errNeedsRepartition(r)
 	}
 	var specs []kafka.TopicSpec
 	settings := map[string]map[string]string{}
@@ -185,8 +185,8 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 // Changes describes the differences between two configurations, including those that an update
 // would reject. from may be nil.
 func Changes(from, to *rkcyv1.PlatformConfig) []string {
-	changes, faults := compare(from, to)
-	for _, f := range faults {
+	changes, errs := compare(from, to)
+	for _, f := range errs {
 		changes = append(changes, f.Error())
 	}
 	return slices.Clip(changes)

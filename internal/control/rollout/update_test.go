@@ -88,7 +88,7 @@ func TestUpdate(t *testing.T) {
 }
 
 // All disallowed changes are reported together, before any action runs.
-func TestChangesThatAreRefused(t *testing.T) {
+func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t,
@@ -129,7 +129,7 @@ func TestReplicationIsChosenByTheCluster(t *testing.T) {
 }
 
 // Of two concurrent updates, one wins and the other gets an error.
-func TestUpdatesAtTheSameTime(t *testing.T) {
+func TestConcurrentUpdatesHaveOneWinner(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small)
 	prepare := func(concern string) *rollout.Update {
@@ -160,7 +160,7 @@ func TestUpdatesAtTheSameTime(t *testing.T) {
 }
 
 // Publish reports whether the version was published, regardless of when its context expires.
-func TestPublishInTheEnd(t *testing.T) {
+func TestPublishReportsOutcomeAfterContextExpires(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	_, v := registrytest.Update(t, log, registrytest.Small)
 	for i := range 12 {
@@ -237,7 +237,7 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-func TestBrokersAway(t *testing.T) {
+func TestUpdateFailsWithoutBrokers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	log := kafka.Config{Bootstrap: "127.0.0.1:1"}

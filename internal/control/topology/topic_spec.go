@@ -19,10 +19,10 @@ const maxRecordBatch = 10 << 20
 const maxCommitBatch = 70 << 20
 
 // ResponseRetention is the minimum retention of responses. A response that is not in the history
-// yet is kept longer, until the brokers delete it after responseMost.
+// yet is kept longer, until the brokers delete it after maxResponseRetention.
 const (
-	ResponseRetention = time.Hour
-	responseMost      = 7 * quantity.Day
+	ResponseRetention    = time.Hour
+	maxResponseRetention = 7 * quantity.Day
 )
 
 // sourceRetention is the retention of redriven source records.
@@ -63,16 +63,16 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		spec(n.PlatformTopic(), 1, nil),
 		spec(n.ConfigTopic(), 1, nil),
 		spec(n.ResponseTopic(), p.GetEdgeSlots(), map[string]string{
-			"segment.ms": rolled(ResponseRetention.Milliseconds())["segment.ms"], "retention.ms": strconv.FormatInt(responseMost.Milliseconds(), 10),
+			"segment.ms": segmentRoll(ResponseRetention.Milliseconds())["segment.ms"], "retention.ms": strconv.FormatInt(maxResponseRetention.Milliseconds(), 10),
 		}),
 	}
 	if len(p.GetSources()) > 0 {
-		specs = append(specs, spec(n.SourceTopic(), 1, deletedAfter(sourceRetention.Milliseconds())))
+		specs = append(specs, spec(n.SourceTopic(), 1, expiry(sourceRetention.Milliseconds())))
 	}
 	for _, c := range p.GetConcerns() {
 		specs = append(specs,
 			// Trimmed by maintenance, once the processors have read the records.
-			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), rolled(c.GetProcessRetentionMs())),
+			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetProcessRetentionMs())),
 			// Trimmed by the partition's owner, after a snapshot.
 			spec(n.StateTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(stateSegment)}),
 			// Trimmed by maintenance, once no checkpoint needs the commits.
@@ -80,26 +80,26 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 				"segment.bytes": strconv.Itoa(journalSegment), "max.message.bytes": strconv.Itoa(maxCommitBatch),
 			}),
 			// Trimmed by maintenance, once every target has applied the changes.
-			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), rolled(c.GetStorageRetentionMs())),
-			spec(n.DeadLetterTopic(c.GetName()), 1, deletedAfter(c.GetDeadLetterRetentionMs())),
+			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetStorageRetentionMs())),
+			spec(n.DeadLetterTopic(c.GetName()), 1, expiry(c.GetDeadLetterRetentionMs())),
 		)
 	}
 	for _, t := range p.GetEventTopics() {
-		specs = append(specs, spec(t.GetName(), t.GetPartitions(), deletedAfter(quantity.RetentionMs(t.GetRetention()))))
+		specs = append(specs, spec(t.GetName(), t.GetPartitions(), expiry(quantity.RetentionMs(t.GetRetention()))))
 	}
 	return slices.Clip(specs)
 }
 
-// deletedAfter returns the settings of a topic whose records the brokers may delete by age, whether
+// expiry returns the settings of a topic whose records the brokers may delete by age, whether
 // or not they have been read.
-func deletedAfter(ms int64) map[string]string {
-	config := rolled(ms)
+func expiry(ms int64) map[string]string {
+	config := segmentRoll(ms)
 	config["retention.ms"] = strconv.FormatInt(ms, 10)
 	return config
 }
 
-// rolled returns the segment.ms setting for a retention of ms.
-func rolled(ms int64) map[string]string {
+// segmentRoll returns the segment.ms setting for a retention of ms.
+func segmentRoll(ms int64) map[string]string {
 	roll := longestRoll
 	if ms > 0 {
 		roll = min(max(time.Duration(ms)*time.Millisecond/4, shortestRoll), longestRoll)
@@ -107,9 +107,9 @@ func rolled(ms int64) map[string]string {
 	return map[string]string{"segment.ms": strconv.FormatInt(roll.Milliseconds(), 10)}
 }
 
-// KeptMs returns a topic's effective retention in ms, whether the brokers or maintenance enforce
+// RetentionMs returns a topic's effective retention in ms, whether the brokers or maintenance enforce
 // it. It returns -1 if records are not deleted by age.
-func KeptMs(p *rkcyv1.PlatformConfig, topic string) int64 {
+func RetentionMs(p *rkcyv1.PlatformConfig, topic string) int64 {
 	n := NewNames(p)
 	for _, c := range p.GetConcerns() {
 		switch topic {

@@ -32,7 +32,7 @@ const (
 // themselves which message they print.
 func jsonCommands() map[string]printed {
 	return map[string]printed{
-		"config history": {aList, "cli.shownVersion"}, "config show": {aList, "cli.shownSet"},
+		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
 		"db status": {aList, "cli.tablesStatus"}, "doctor": {aList, "cli.finding"}, "platform acls": {aList, "kafka.ACL"}, "platform replace": {once, "cli.replaceResult"},
 	}
 }
@@ -63,7 +63,7 @@ of 64 bits as text. What commands of requests print (` + "`edge`" + `) is the an
 	walk(program, func(c *cobra.Command) {
 		name := strings.TrimPrefix(c.CommandPath(), program.Name()+" ")
 		out, known := commands[name]
-		if m := c.Annotations["answer"]; m != "" {
+		if m := c.Annotations["response"]; m != "" {
 			fmt.Fprintf(&b, "| `%s` | %s |\n", name, m)
 			return
 		}

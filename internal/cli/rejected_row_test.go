@@ -16,7 +16,7 @@ import (
 
 // A row that the database rejects after the response was sent does not block other rows. Every
 // status command reports it, and "db resume" writes it once the cause is fixed.
-func TestParkedRow(t *testing.T) {
+func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")

@@ -13,7 +13,7 @@ import (
 )
 
 // Decoding an offset shows all the records that are aggregated at it.
-func TestDecodePacked(t *testing.T) {
+func TestDecodeAggregatedRecord(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")

@@ -9,7 +9,7 @@ import (
 )
 
 // Updates, pauses and resumes take effect and are recorded in the audit log.
-func TestOperators(t *testing.T) {
+func TestOperatorActionsAreAudited(t *testing.T) {
 	s := newServers(t)
 	s.want(t, 0, []string{"done: version 1", "acknowledged by 0 members"}, "platform", "update")
 	s.want(t, 0, nil, "db", "migrate")
