@@ -158,7 +158,7 @@ func TestPages(t *testing.T) {
 		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n", w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
 	eval[string](p, "document.querySelector('textarea').value = "+quote(file)+"; ''")
 	p.button("main", "Preview changes")
-	p.shows("Planned actions")
+	p.shows("Planned actions", "publish version 2")
 	p.accessible("a change")
 	p.picture("platform-change")
 	p.button("main", "Publish")

@@ -86,7 +86,7 @@ function named(v) {
   return v;
 }
 
-const actions = (res) => (res.actions.length ? h('ul', { class: 'plain' }, res.actions.map((a) => h('li', null, a))) : h('p', { class: 'muted' }, 'Nothing would change.'));
+const actions = (res) => (res.actions.length ? h('ul', { class: 'plain' }, res.actions.map((a) => h('li', null, a.text))) : h('p', { class: 'muted' }, 'Nothing would change.'));
 
 function rollback(version, current, after) {
   const plan = h('div', null, 'Running a preview…');

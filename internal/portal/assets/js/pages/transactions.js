@@ -9,7 +9,7 @@ import { poll } from '../poll.js';
 import { VirtualList } from '../vlist.js';
 
 const pageSize = 100;
-const titles = { running: 'Running', waiting: 'Waiting', delayed: 'Delayed', stuck: 'Stuck', committed: 'Committed', aborted: 'Aborted' };
+const titles = { running: 'Running', waiting: 'Waiting', delayed: 'Delayed', calling: 'Calling', stuck: 'Stuck', committed: 'Committed', aborted: 'Aborted' };
 const ages = [['', 'Any age'], ['o1000', 'Older than 1 s'], ['o10000', 'Older than 10 s'], ['o60000', 'Older than 1 min'], ['o600000', 'Older than 10 min'], ['n60000', 'In the last minute'], ['n600000', 'In the last 10 min']];
 const live = { on: true, selected: '' }; // preserved while a transaction is open
 
