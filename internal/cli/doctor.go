@@ -346,12 +346,12 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	err = db.CheckSchema(ctx)
 	switch {
 	case err == nil:
-		parked, err := db.RejectedRows(ctx)
+		rejected, err := db.RejectedRows(ctx)
 		switch {
 		case err != nil:
 			d.add(check, checkFailed, "", "%v", err)
-		case len(parked) > 0:
-			d.add(check, checkFailed, fmt.Sprintf("fix the cause, then run \"%s db resume\"", d.app.Name), "%s", node.RejectedRowsText(t.GetName(), parked))
+		case len(rejected) > 0:
+			d.add(check, checkFailed, fmt.Sprintf("fix the cause, then run \"%s db resume\"", d.app.Name), "%s", node.RejectedRowsText(t.GetName(), rejected))
 		default:
 			d.add(check, checkOK, "", "reachable, schema up to date, no rejected rows")
 		}
