@@ -64,7 +64,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	app.ChangeHandlers[0].All = true
 	if n, err := node.New(node.Config{Application: app, Platform: w.cfg, Roles: node.AllRoles()}); err != nil {
 		t.Fatal(err)
-	} else if err := n.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), `no consumer "mails" of character`) {
+	} else if err := n.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), `no change handler "mails" of character`) {
 		t.Errorf("unpublished change handler: %v", err)
 	}
 	w.cfg = app.Complete(w.cfg)
