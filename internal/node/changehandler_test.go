@@ -87,7 +87,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	}
 	fund("c0")
 	fund("c1")
-	eventually(t, "another instance goes on", m.has("c1", startGold+1))
+	eventually(t, "another instance continues", m.has("c1", startGold+1))
 	eventually(t, "the status reports the error", func() bool {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		return err == nil && strings.Contains(strings.Join(s.GetProblems(), "\n"), `consumer mails of character: instance "c0" fails, change `)
@@ -115,7 +115,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	if _, err := operators.Resume(t.Context(), pause); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "it goes on", m.has("c2", startGold+1))
+	eventually(t, "processing continues", m.has("c2", startGold+1))
 
 	ctx, cancel := context.WithCancel(t.Context())
 	b.run(ctx, t, 3)

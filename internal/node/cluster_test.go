@@ -70,7 +70,7 @@ func TestNodesDiscoverPeersAndOwners(t *testing.T) {
 				known := other.GetGrpc() == one.GRPCAddr() && len(other.GetRoles()) == 3 && slices.Contains(other.GetReplicaSets(), "process/default") ||
 					other.GetGrpc() == two.GRPCAddr() && len(other.GetRoles()) == 1 && other.GetRoles()[0] == "edge"
 				if !known || other.GetGossip() == "" {
-					return "a node does not say who it is: " + other.String()
+					return "incomplete node entry: " + other.String()
 				}
 			}
 			return ""
@@ -102,7 +102,7 @@ func TestNodesDiscoverPeersAndOwners(t *testing.T) {
 	becomes(t, func(ctx context.Context) string {
 		out, err := c.ListOwners(ctx, &adminv1.ListOwnersRequest{Concern: "character"})
 		if err != nil || out.GetPartitions()[0].GetOwner() != nil {
-			return "one that has gone owns something: " + out.String()
+			return "a departed node still owns partitions: " + out.String()
 		}
 		return ""
 	})

@@ -286,7 +286,7 @@ func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
 	// The outcome comes from the log if the other edge is too slow.
 	becomes(t, func(context.Context) string {
 		if near := check(); near != 2 {
-			return fmt.Sprintf("%d of 2 were told by the edge", near)
+			return fmt.Sprintf("%d of 2 outcomes came from the edge", near)
 		}
 		return ""
 	})

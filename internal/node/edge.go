@@ -18,7 +18,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -42,7 +41,7 @@ func (n *Node) newEdge() (err error) {
 		n.clusterService(), n.push.Service(),
 	})
 	e := n.cfg.Platform.GetEdge()
-	n.server, err = edge.New(n.secured(edge.Config{
+	n.server, err = edge.New(n.security.apply(edge.Config{
 		HTTPAddr: e.GetHttp(), GRPCAddr: e.GetGrpc(),
 		MaxRequestBytes: int(quantity.Size(e.GetMaxRequestBytes())), MaxInFlight: int(e.GetMaxInFlight()),
 		DefaultTimeout: quantity.Duration(e.GetDefaultTimeout()), AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
@@ -161,51 +160,6 @@ func newEdgeID() uint64 {
 	var seed [8]byte
 	_, _ = rand.Read(seed[:]) // never fails, as documented
 	return binary.BigEndian.Uint64(seed[:])
-}
-
-// openAuth creates the authenticator of the edge and the portal, if the platform file configures
-// one.
-func (n *Node) openAuth() error {
-	if !n.cfg.Platform.Authenticates() || !n.cfg.Roles.Edge && !n.cfg.Roles.Portal {
-		return nil
-	}
-	jwt, err := jwtOf(n.cfg.Platform.GetEdge().GetAuth().GetJwt())
-	if err != nil {
-		return err
-	}
-	n.auth, err = auth.New(auth.Config{KeyFile: n.cfg.Platform.GetEdge().GetAuth().GetKeys(), JWT: jwt, Clock: n.cfg.Now, Logger: n.cfg.Logger})
-	return err
-}
-
-func jwtOf(j *platformv1.Jwt) (auth.JWT, error) {
-	out := auth.JWT{JWKS: j.GetJwks(), Audience: j.GetAudience(), Issuer: j.GetIssuer(), RoleClaim: j.GetRoleClaim(), TenantClaim: j.GetTenantClaim()}
-	for name, text := range j.GetRoles() {
-		role, err := auth.ParseRole(text)
-		if err != nil {
-			return out, err
-		}
-		if out.Roles == nil {
-			out.Roles = map[string]auth.Role{}
-		}
-		out.Roles[name] = role
-	}
-	return out, nil
-}
-
-func (n *Node) closeAuth() {
-	if n.auth != nil {
-		n.auth.Close()
-	}
-}
-
-// secured adds authentication and TLS to a server's configuration.
-func (n *Node) secured(c edge.Config) edge.Config {
-	if n.auth != nil {
-		c.Authenticator = n.auth
-	}
-	t := n.cfg.Platform.GetEdge().GetTls()
-	c.TLS = edge.TLSConfig{CertFile: t.GetCert(), KeyFile: t.GetKey(), ClientCAFile: t.GetClientCa()}
-	return c
 }
 
 // serviceRunner is the runner that the application's services receive. It also reads the database.

@@ -56,7 +56,7 @@ func (n *Node) SetRecheckInterval(d time.Duration) { n.storage.recheckInterval =
 // ProgressWatch returns a function that takes one sample, for a node that is not running.
 func (n *Node) ProgressWatch(t *testing.T, router *topology.Router, state *registry.State) func(context.Context, *kafka.Admin) []*rkcyv1.Stall {
 	t.Helper()
-	t.Cleanup(n.closeTargets)
+	t.Cleanup(n.close)
 	cfg := n.monitorConfig(router)
 	cfg.State = func() *registry.State { return state }
 	return monitor.NewProgress(cfg).Sample

@@ -76,7 +76,7 @@ func fenced(t *testing.T, what string, ended <-chan error) {
 			t.Errorf("%s: %v", what, err)
 		}
 	case <-time.After(time.Minute):
-		t.Fatalf("%s goes on", what)
+		t.Fatalf("%s keeps running", what)
 	}
 }
 

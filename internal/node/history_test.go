@@ -43,7 +43,7 @@ func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := trade(1000, nil); status.Code(err) != codes.FailedPrecondition {
-		t.Fatalf("a trade that nobody can pay: %v", err)
+		t.Fatalf("unaffordable trade: %v", err)
 	}
 	search := func(query url.Values, want ...string) *adminv1.SearchTransactionsResponse {
 		t.Helper()

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -26,7 +25,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,7 +36,7 @@ type Node struct {
 	cfg Config
 	// id identifies the node in the platform topic and in the cluster.
 	id      string
-	targets map[string]Target
+	targets targetSet
 	ready   chan struct{}
 
 	// member is set by Run before it starts any component.
@@ -47,7 +45,7 @@ type Node struct {
 	peers    *peers.Peers
 	results  *peers.Results
 	admin    admin.Deferred
-	auth     *auth.Authenticator // nil if callers are not authenticated
+	security security
 
 	// These belong to the edge role. Without it, they are zero.
 	edgeID   uint64 // identifies the responses to this edge
@@ -70,36 +68,29 @@ func New(cfg Config) (*Node, error) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	n := &Node{
-		cfg: cfg, id: uuid.NewString(), targets: map[string]Target{}, ready: make(chan struct{}), versions: generation.NewTracker(),
+		cfg: cfg, id: uuid.NewString(), ready: make(chan struct{}), versions: generation.NewTracker(),
 		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},
 	}
 	n.results = &peers.Results{Peers: n.peers, Cache: resultcache.New(cfg.Now, cfg.Store.MemoryBytes)}
-	for _, t := range cfg.openedTargets() {
-		target, err := cfg.OpenTarget(t)
-		if err != nil {
-			n.closeTargets()
-			return nil, txn.Errorf(errcode.InvalidArgument, "storage target %s: %w", t.GetName(), err)
-		}
-		n.targets[t.GetName()] = target
-	}
-	if err := n.openAuth(); err != nil {
-		n.closeTargets()
+	var err error
+	if n.targets, err = openTargets(&n.cfg); err != nil {
 		return nil, err
 	}
-	if cfg.Roles.Edge {
-		if err := n.newEdge(); err != nil {
-			n.closeTargets()
-			return nil, err
-		}
+	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, versions: n.versions}
+	if n.security, err = openSecurity(&n.cfg); err == nil && cfg.Roles.Edge {
+		err = n.newEdge()
+	}
+	if err != nil {
+		n.close()
+		return nil, err
 	}
 	return n, nil
 }
 
-func (n *Node) closeTargets() {
-	n.closeAuth()
-	for _, t := range n.targets {
-		t.Close()
-	}
+// close releases the resources that New has opened.
+func (n *Node) close() {
+	n.security.close()
+	n.targets.close()
 }
 
 // Ready is closed once every role of the node is serving.
@@ -129,7 +120,7 @@ func (n *Node) GRPCAddr() string {
 // brokers are unreachable, errcode.NotFound if the platform was never published, and
 // errcode.FailedPrecondition if the published version does not match the application.
 func (n *Node) Run(ctx context.Context) error {
-	defer n.closeTargets()
+	defer n.close()
 	if n.server != nil {
 		defer n.database.Close()
 		defer n.server.Close()
@@ -144,7 +135,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if err := Fits(n.cfg.Application, version.GetConfig()); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
-	if err := n.checkTargets(ctx); err != nil {
+	if err := n.targets.check(ctx, &n.cfg); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
 	router := topology.NewRouter(version.GetConfig())
@@ -242,7 +233,7 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 		c.supervise(core, "progress watch", m.WatchProgress)
 	}
 	if roles.Processor {
-		n.startProcessor(core, router.Names(), c)
+		n.processors.start(core, n.member, router.Names(), c)
 	}
 	if roles.Storage {
 		n.startStorage(core, router, c)
@@ -283,41 +274,4 @@ func (n *Node) becomeReady(ctx context.Context) {
 		n.server.SetServing(true)
 	}
 	close(n.ready)
-}
-
-// checkTargets compares the tables of each target with the mappings, and indexes the unique values
-// of rows that predate the platform. An unavailable database does not prevent the start: cached
-// instances can be served, and the storage workers wait for it.
-func (n *Node) checkTargets(ctx context.Context) error {
-	var schemaErrs, valueErrs []error
-	for _, used := range n.cfg.usedTargets() {
-		name, t := used.GetName(), n.targets[used.GetName()]
-		check, cancel := context.WithTimeout(ctx, 5*time.Second)
-		err := t.CheckSchema(check)
-		cancel()
-		schemaOK := err == nil
-		if schemaOK {
-			err = t.CompleteValues(ctx)
-		}
-		switch {
-		case err == nil:
-		case txn.CodeOf(err) == errcode.Unavailable, txn.CodeOf(err) == errcode.Unauthenticated: // an operator can fix permissions without a restart
-			message := "a database is unavailable; starting without it"
-			if schemaOK {
-				message = "cannot index the unique values of existing rows; retrying when they are needed"
-			}
-			n.cfg.Logger.Warn(message, "target", name, "error", err)
-		case schemaOK:
-			valueErrs = append(valueErrs, fmt.Errorf("storage target %s: %w", name, err))
-		default:
-			schemaErrs = append(schemaErrs, fmt.Errorf("storage target %s: %w", name, err))
-		}
-	}
-	if err := errors.Join(schemaErrs...); err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "%w; run \"db migrate\" to create the tables, or \"db draft\" to write a missing migration", err)
-	}
-	if err := errors.Join(valueErrs...); err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
-	}
-	return nil
 }

@@ -82,7 +82,7 @@ func (n *Node) PortalGRPCAddr() string {
 }
 
 func (n *Node) newPortal(addr string) (*edge.Server, error) {
-	return edge.New(n.secured(n.portalServer(addr)), append(n.adminServices(), n.clusterService(), edge.Service{
+	return edge.New(n.security.apply(n.portalServer(addr)), append(n.adminServices(), n.clusterService(), edge.Service{
 		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterActivityServiceServer(r, &n.portal.activity) },
 		OpenAPI:  adminv1.ActivityOpenAPI,
 	})...)
@@ -95,7 +95,7 @@ func (n *Node) portalServer(addr string) edge.Config {
 	ip := net.ParseIP(host)
 	// With authentication, other websites lack the credentials, so the portal need not check host
 	// names.
-	local := n.auth == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
+	local := n.security.auth == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
 	pages := portal.Config{Local: local, Hosts: n.cfg.Portal.Hosts}
 	return edge.Config{
 		HTTPAddr: addr, GRPCAddr: n.cfg.Portal.GRPC, Wrap: pages.Wrap, Hosts: n.cfg.Portal.Hosts,

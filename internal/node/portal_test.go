@@ -123,7 +123,7 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := trade(1000); status.Code(err) != codes.FailedPrecondition {
-		t.Fatalf("a trade that nobody can pay: %v", err)
+		t.Fatalf("unaffordable trade: %v", err)
 	}
 
 	about := &adminv1.Portal{}

@@ -91,7 +91,7 @@ func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
 	case <-next.Ready():
 		t.Fatal("the processor became ready with an incomplete primary")
 	case <-time.After(time.Minute):
-		t.Fatal("nobody was told")
+		t.Fatal("no warning was logged")
 	}
 	w.start(t, node.Roles{Storage: true})
 	select {
@@ -100,7 +100,7 @@ func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
 		t.Fatal("the processor does not resume")
 	}
 	if text := strings.Join(lacks(), ", "); text != "" {
-		t.Errorf("it goes on without %s", text)
+		t.Errorf("the processor continued without %s", text)
 	}
 	b.client = client(t, next)
 	b.check(t, dsn)

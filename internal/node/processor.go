@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
+	"github.com/rocketcycle/rocketcycle/internal/control/member"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
@@ -29,6 +30,10 @@ import (
 // processorRole holds the node's processor, which is replaced after a repartition or a failure, and
 // the inputs that outlive it.
 type processorRole struct {
+	cfg      *Config
+	targets  targetSet
+	versions *generation.Tracker
+
 	// current is nil while there is no processor.
 	current atomic.Pointer[processor.Processor]
 	pauses  atomic.Pointer[processor.PauseSet]
@@ -114,38 +119,38 @@ func (r *processorRole) submit(ctx context.Context, edge uint64, records ...reco
 	return nil, slices.Repeat([]bool{true}, len(records)), nil
 }
 
-// startProcessor starts the components of the processor role.
-func (n *Node) startProcessor(ctx context.Context, names topology.Names, c *components) {
+// start starts the components of the processor role.
+func (r *processorRole) start(ctx context.Context, m *member.Member, names topology.Names, c *components) {
 	configsLoaded := make(chan struct{})
 	loaded := sync.OnceFunc(func() { close(configsLoaded) })
-	if len(n.cfg.Application.ConfigConcerns) == 0 {
+	if len(r.cfg.Application.ConfigConcerns) == 0 {
 		loaded()
 	} else {
-		c.supervise(ctx, "config Concerns", func(ctx context.Context) error { return n.followConfigs(ctx, names, loaded) })
+		c.supervise(ctx, "config Concerns", func(ctx context.Context) error { return r.followConfigs(ctx, names, loaded) })
 	}
-	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return n.versions.WatchRepartitions(ctx, n.cfg.log(), names) })
+	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return r.versions.WatchRepartitions(ctx, r.cfg.log(), names) })
 	c.supervise(ctx, "processor", func(ctx context.Context) error {
-		if !await(ctx, configsLoaded) || !await(ctx, n.member.Announced()) { // pauses are unknown until then
+		if !await(ctx, configsLoaded) || !await(ctx, m.Announced()) { // pauses are unknown until then
 			return nil
 		}
-		return n.versions.Run(ctx, n.cfg.Logger, n.runProcessor)
+		return r.versions.Run(ctx, r.cfg.Logger, func(ctx context.Context, v *rkcyv1.PlatformVersion) error { return r.run(ctx, m, v) })
 	})
 }
 
 // followConfigs gives the processor each version of the config Concerns, and calls loaded after each.
-func (n *Node) followConfigs(ctx context.Context, names topology.Names, loaded func()) error {
+func (r *processorRole) followConfigs(ctx context.Context, names topology.Names, loaded func()) error {
 	var definitions []configset.Definition
-	for _, d := range n.cfg.Application.ConfigConcerns {
+	for _, d := range r.cfg.Application.ConfigConcerns {
 		definitions = append(definitions, configset.Definition(d))
 	}
-	err := configset.Follow(ctx, n.cfg.log(), names, definitions, func(s *configset.State) {
+	err := configset.Follow(ctx, r.cfg.log(), names, definitions, func(s *configset.State) {
 		var set *concern.ConfigSet
 		for _, name := range slices.Sorted(maps.Keys(s.Sets)) {
 			set = set.With(s.Version, name, s.Sets[name].Instances)
 		}
-		n.processors.configs.Store(set)
+		r.configs.Store(set)
 		loaded()
-		n.cfg.Logger.Info("loaded the config Concerns", "version", s.Version)
+		r.cfg.Logger.Info("loaded the config Concerns", "version", s.Version)
 	})
 	if err == nil && ctx.Err() == nil {
 		return errors.New("the reader of the config topic stopped unexpectedly")
@@ -153,58 +158,58 @@ func (n *Node) followConfigs(ctx context.Context, names topology.Names, loaded f
 	return err
 }
 
-// runProcessor runs a processor on the topics of one version until ctx is done.
-func (n *Node) runProcessor(ctx context.Context, v *rkcyv1.PlatformVersion) error {
-	name := n.cfg.Platform.Primary().GetName()
-	primary := generation.Primary{Name: name, Database: appliedOffsets(n.targets[name]), Log: n.cfg.log(), Logger: n.cfg.Logger}
-	if !primary.Await(ctx, v.GetConfig(), func() { n.processors.current.Store(nil) }) {
+// run runs a processor on the topics of one version until ctx is done.
+func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.PlatformVersion) error {
+	name := r.cfg.Platform.Primary().GetName()
+	primary := generation.Primary{Name: name, Database: appliedOffsets(r.targets[name]), Log: r.cfg.log(), Logger: r.cfg.Logger}
+	if !primary.Await(ctx, v.GetConfig(), func() { r.current.Store(nil) }) {
 		return nil
 	}
-	p, err := processor.New(n.processorConfig(v))
+	p, err := processor.New(r.config(m, v))
 	if err != nil {
 		return err
 	}
-	n.processors.current.Store(p)
+	r.current.Store(p)
 	return p.Run(ctx)
 }
 
-func (n *Node) processorConfig(v *rkcyv1.PlatformVersion) processor.Config {
-	router, primary := topology.NewRouter(v.GetConfig()), n.cfg.Platform.Primary()
-	limits := n.cfg.Platform.GetProcessor()
+func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) processor.Config {
+	router, primary := topology.NewRouter(v.GetConfig()), r.cfg.Platform.Primary()
+	limits := r.cfg.Platform.GetProcessor()
 	names := router.Names()
-	fence := &registry.RepartitionFence{Log: n.cfg.log(), Names: names, State: n.member.State}
+	fence := &registry.RepartitionFence{Log: r.cfg.log(), Names: names, State: m.State}
 	cfg := processor.Config{
-		Stream:         n.cfg.log(),
+		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
 		ResponseTopic:  names.ResponseTopic(),
-		History:        n.cfg.history() > 0,
+		History:        r.cfg.history() > 0,
 		Router:         router,
-		Loader:         n.targets[primary.GetName()],
+		Loader:         r.targets[primary.GetName()],
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),
 		BatchMax:       int(limits.GetBatchMax()),
 		HandlerTimeout: quantity.Duration(limits.GetHandlerTimeout()),
-		SessionTimeout: n.cfg.SessionTimeout,
+		SessionTimeout: r.cfg.SessionTimeout,
 		Cooperative:    limits.GetAssignment() == "cooperative",
-		StateRecords:   n.cfg.StateRecords,
-		Now:            n.cfg.Now,
-		ConfigSet:      n.processors.configs.Load,
+		StateRecords:   r.cfg.StateRecords,
+		Now:            r.cfg.Now,
+		ConfigSet:      r.configs.Load,
 		Outdated: func(ctx context.Context, announcement int64) (bool, error) {
 			s, err := fence.Decide(ctx, announcement)
 			return err == nil && !generation.Same(v.GetConfig(), s.Current.GetConfig()), err
 		},
 		IdempotencyWindow: func() time.Duration {
-			if s := n.member.State(); s != nil && s.Current != nil {
+			if s := m.State(); s != nil && s.Current != nil {
 				return topology.IdempotencyWindow(s.Current.GetConfig())
 			}
 			return topology.IdempotencyWindow(v.GetConfig())
 		},
 		IdempotencyFilterBytes: quantity.Size(limits.GetIdempotencyFilterBytes()),
-		Pauses:                 n.processors.pauses.Load,
-		Logger:                 n.cfg.Logger,
-		TracerProvider:         n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
+		Pauses:                 r.pauses.Load,
+		Logger:                 r.cfg.Logger,
+		TracerProvider:         r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 	}
-	for _, c := range n.cfg.usedConcerns() {
+	for _, c := range r.cfg.usedConcerns() {
 		name := c.Definition.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: c.Definition,
@@ -220,7 +225,7 @@ func (n *Node) processorConfig(v *rkcyv1.PlatformVersion) processor.Config {
 					return record.AppliedOffset{}, err
 				}
 				at := storage.Partition{Concern: name, Generation: published.GetGeneration(), Partition: partition}
-				marks, err := n.targets[primary.GetName()].AppliedOffsets(ctx, []storage.Partition{at})
+				marks, err := r.targets[primary.GetName()].AppliedOffsets(ctx, []storage.Partition{at})
 				return record.AppliedOffset(marks[at]), err
 			},
 			Parent:  c.Mapping.Related,

@@ -204,7 +204,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	position := copyAt()
 	b.until(t, "more changes than a takeover reads", func() bool { return ends()[changes] > position+13_000 })
 	b.until(t, "the state topic has grown", func() bool { return ends()[state] > 3_000 })
-	bounded("while a target is away", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic())
+	bounded("while a target is stopped", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic())
 	if low := lows(); low[changes] > copyAt() || low[process] == 0 || low[state] == 0 {
 		t.Errorf("the logs begin at %v; the stopped target is at %d", low, copyAt())
 	}
@@ -222,7 +222,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 5_000 })
 	eventually(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
 	kept := map[string]int64{}
-	bounded("after a target was away", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic(), names.PlatformTopic())
+	bounded("after a target was stopped", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic(), names.PlatformTopic())
 	eventually(t, "few records are left", func() bool {
 		trim()
 		low, end := lows(), ends()

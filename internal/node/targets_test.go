@@ -146,7 +146,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 			t.Fatal(err)
 		}
 		work()
-		eventually(t, other+" goes on while "+name+" is away", func() bool { return has(other) })
+		eventually(t, other+" continues while "+name+" is down", func() bool { return has(other) })
 		eventually(t, "the status mentions "+name, func() bool { return failing(name) })
 		if failing(other) {
 			t.Errorf("%s fails, too: %+v", other, n.StorageStatus())
@@ -159,7 +159,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 		if !has(name) {
 			t.Errorf("%s lacks the latest change", name)
 		}
-		eventually(t, "nothing fails any more", func() bool { return !failing(name) && !failing(other) })
+		eventually(t, "both targets have recovered", func() bool { return !failing(name) && !failing(other) })
 	}
 	if got := len(n.StorageStatus()); got != 2*3 {
 		t.Errorf("%d storage workers, want one per Concern and target", got)

@@ -2,29 +2,29 @@ package telemetry
 
 import "strings"
 
-// Kind is how a metric behaves.
+// Kind is the type of a metric.
 type Kind string
 
-// The kinds.
+// Kinds of metrics.
 const (
-	// KindCounter only grows while a process lives.
+	// KindCounter only increases during the life of a process.
 	KindCounter Kind = "counter"
-	// KindGauge is how much there is now.
+	// KindGauge is a current value.
 	KindGauge Kind = "gauge"
-	// KindHistogram counts values by size.
+	// KindHistogram is a distribution of values.
 	KindHistogram Kind = "histogram"
 )
 
-// Labels of metrics. Each has as many values as the application, the platform
-// file or the program has names for; none is a key or an id.
+// Labels of metrics. Their values come from the application, the platform file or the program, so
+// their cardinality is bounded. No label holds an instance key or an ID.
 const (
-	LabelMethod    = "rpc_method"               // of a service, as "package.Service/Method"
-	LabelStatus    = "rpc_response_status_code" // OK or the code of gRPC
-	LabelCode      = "code"                     // OK or why something was refused
+	LabelMethod    = "rpc_method"               // "package.Service/Method"
+	LabelStatus    = "rpc_response_status_code" // a gRPC status code
+	LabelCode      = "code"                     // OK or an error code
 	LabelConcern   = "concern"                  // a Concern
 	LabelCommand   = "command"                  // a command of a Concern
 	LabelOutcome   = "outcome"                  // OutcomeDone or OutcomeFailed
-	LabelPartition = "partition"                // number of a partition
+	LabelPartition = "partition"                // a partition number
 	LabelLimit     = "limit"                    // an entry of edge.callers in the platform file
 	LabelTarget    = "target"                   // a storage target
 	LabelSchedule  = "schedule"
@@ -38,7 +38,7 @@ const (
 	OutcomeFailed = "failed"
 )
 
-// Roles that have metrics.
+// Values of Metric.Role.
 const (
 	RoleAll       = "every process"
 	RoleEdge      = "edge"
@@ -48,19 +48,19 @@ const (
 
 // Metric describes one metric.
 type Metric struct {
-	// Name as OpenTelemetry has it. Instruments are made by it, once, where it is measured.
+	// Name is the OpenTelemetry name, by which the instrument is created.
 	Name string
 	Kind Kind
-	// Unit is one of UCUM: s, By, or what is counted in braces.
+	// Unit is a UCUM unit: s, By, or the counted thing in braces.
 	Unit string
-	// Role is who has it.
+	// Role is the role of the processes that export the metric.
 	Role   string
 	Labels []string
 	Help   string
 }
 
-// PrometheusName returns what Prometheus calls a metric; of a histogram there are
-// more, with _bucket, _sum and _count behind.
+// PrometheusName returns the metric's name in Prometheus. The series of a histogram add the
+// suffixes _bucket, _sum and _count.
 func (m Metric) PrometheusName() string {
 	name := strings.ReplaceAll(m.Name, ".", "_")
 	switch m.Unit {

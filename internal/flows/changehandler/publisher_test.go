@@ -113,13 +113,16 @@ func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 	// An event that cannot be encoded is not skipped, and the status reports it.
 	stop = publish(func(context.Context, *rkcyv1.Change) ([]record.Record, error) { return nil, errors.New("no such type") })
 	write(7)
-	f.await("the status says so", func() bool { _, note := f.position("events"); return strings.Contains(note.Failure(), "no such type") })
+	f.await("the status reports the error", func() bool {
+		_, metadata := f.position("events")
+		return strings.Contains(metadata.Failure(), "no such type")
+	})
 	if err := stop(); err == nil {
-		t.Error("it goes on")
+		t.Error("the publisher skipped the event")
 	}
 	stop = publish(encode)
 	f.await("it is published in the end", func() bool { return slices.Equal(published(), []int64{1, 2, 3, 4, 5, 6, 7}) })
-	f.await("the status forgets", func() bool { _, note := f.position("events"); return note.Failure() == "" })
+	f.await("the status is clear again", func() bool { _, metadata := f.position("events"); return metadata.Failure() == "" })
 	if err := stop(); err != nil {
 		t.Error(err)
 	}

@@ -166,8 +166,8 @@ func (f *feed) position(group string) (int64, changehandler.Metadata) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	note, _ := changehandler.ParseMetadata(at[tp].Metadata)
-	return at[tp].Offset, note
+	metadata, _ := changehandler.ParseMetadata(at[tp].Metadata)
+	return at[tp].Offset, metadata
 }
 
 // A failing instance blocks only its own changes. After a restart, handled changes are not
@@ -180,13 +180,13 @@ func TestFailingInstanceBlocksOnlyItself(t *testing.T) {
 	f.write("a 1", "b 2", "a 3", "b 4", "c 5")
 	f.gets("a 1", "a 3", "c 5")
 	f.await("it is noted", func() bool {
-		_, note := f.position("mails")
-		return note.Next == 5 && note.Failing == 1 && strings.HasPrefix(note.Failure(), `instance "b" fails, change `) && strings.HasSuffix(note.Failure(), `: no such address`)
+		_, metadata := f.position("mails")
+		return metadata.Next == 5 && metadata.Failing == 1 && strings.HasPrefix(metadata.Failure(), `instance "b" fails, change `) && strings.HasSuffix(metadata.Failure(), `: no such address`)
 	})
 	if offset, _ := f.position("mails"); offset != 1 {
 		t.Errorf("the position is %d, and the change at 1 is needed", offset)
 	}
-	f.await("the status says so", func() bool { n, fault, _ := w.Status(); return n == 3 && strings.Contains(fault, "no such address") })
+	f.await("the status reports the error", func() bool { n, fault, _ := w.Status(); return n == 3 && strings.Contains(fault, "no such address") })
 	stop()
 	// After a processor takeover, the log contains duplicates.
 	f.write("b 4", "c 5", "c 6", "a 8", "a 7", "a 8")
@@ -194,7 +194,7 @@ func TestFailingInstanceBlocksOnlyItself(t *testing.T) {
 	f.gets("c 6", "a 7", "a 8")
 	f.set("b", "")
 	f.gets("b 2", "b 4")
-	f.await("all is dealt with", func() bool { offset, note := f.position("mails"); return offset == 11 && note.Failure() == "" })
+	f.await("all changes are handled", func() bool { offset, metadata := f.position("mails"); return offset == 11 && metadata.Failure() == "" })
 	stop()
 }
 
@@ -222,8 +222,8 @@ func TestNewHandlerFindsItsStart(t *testing.T) {
 	if err := changehandler.RenewOffsets(t.Context(), later); err != nil {
 		t.Fatal(err)
 	}
-	if offset, note := f.position("later.2"); offset != 5 || note.Sequence != 3 {
-		t.Errorf("a handler that has not run yet starts at %d after change %d", offset, note.Sequence)
+	if offset, metadata := f.position("later.2"); offset != 5 || metadata.Sequence != 3 {
+		t.Errorf("a handler that has not run yet starts at %d after change %d", offset, metadata.Sequence)
 	}
 	_, stop = f.run(later)
 	f.gets("b 4")
@@ -255,7 +255,7 @@ func TestPanicsAndInvalidRecordsAreFailures(t *testing.T) {
 	w, stop := f.run(cfg)
 	defer stop()
 	f.gets("a 2", "c 4")
-	f.await("it says so", func() bool {
+	f.await("the status reports the failure", func() bool {
 		_, fault, _ := w.Status()
 		return strings.Contains(fault, `"d" fails, change at-0: not a change`)
 	})
