@@ -228,8 +228,10 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	if roles.Processor || roles.Storage || roles.Admin {
 		c.supervise(core, "maintenance", func(ctx context.Context) error { return n.runMaintenance(ctx, router) })
 	}
-	if roles.Processor || roles.Storage {
+	if roles.Processor || roles.Storage || roles.Edge { // an edge reports the stalls of its sources
 		c.supervise(core, "stall monitor", m.WatchStalls)
+	}
+	if roles.Processor || roles.Storage {
 		c.supervise(core, "progress watch", m.WatchProgress)
 	}
 	if roles.Processor {

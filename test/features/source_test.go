@@ -264,7 +264,8 @@ func TestSourceRefusesLostOffsets(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(producer.Close)
-	game := w.start(node.AllRoles())
+	w.start(node.Roles{Processor: true, Storage: true})
+	game := w.start(node.Roles{Edge: true}) // it must report the stall without the other roles
 	w.cast(game)
 	conn, err := grpc.NewClient(game.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
