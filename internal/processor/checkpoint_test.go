@@ -247,20 +247,20 @@ func TestTakeoverRefusesDeletedRecords(t *testing.T) {
 func TestWorkerNoticesDeletedProcessRecords(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	var err error
-	if w.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
+	if w.member.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
 		t.Fatal(err)
 	}
-	defer w.admin.Close()
+	defer w.member.admin.Close()
 	tp := adoptEmpty(w)
 	for range 6 {
-		if err := w.fast.Send(t.Context(), tp.Topic, 0, nil, nil); err != nil {
+		if err := w.member.fast.Send(t.Context(), tp.Topic, 0, nil, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if err := w.checkFetched([]record.Record{{Topic: tp.Topic}, {Topic: tp.Topic, Offset: 2}}); err != nil {
 		t.Errorf("a gap without a deletion: %v", err)
 	}
-	if err := w.admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{tp: 5}); err != nil {
+	if err := w.member.admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{tp: 5}); err != nil {
 		t.Fatal(err)
 	}
 	if err := w.checkFetched([]record.Record{{Topic: tp.Topic, Offset: 5}}); err == nil || !strings.Contains(err.Error(), "offsets 3 to 4") {

@@ -326,3 +326,8 @@ func (c *committer) sending() int {
 
 // failure returns why the committer is of no use any more, nil while it is.
 func (c *committer) failure() error { return context.Cause(c.ctx) }
+
+// position returns where the next commit goes. It is exact only while no commit is in flight.
+func (c *committer) position() engine.JournalPosition {
+	return engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: c.journal.Next()}
+}

@@ -26,13 +26,13 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := newWorker(p, 0)
-	w.base = t.Context()
-	if w.group, err = kafka.NewGroup(r.cfg, kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, w.poller); err != nil {
+	w := newWorker(p)
+	w.member.base = t.Context()
+	if w.member.group, err = kafka.NewGroup(r.cfg, kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, w.poller); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := w.group.Close(); err != nil {
+		if err := w.member.group.Close(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -46,8 +46,8 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 		t.Fatal(err)
 	}
 	c := newCommitter(t.Context(), journal, producer, producer)
-	w.fast, w.bulk = producer, producer
-	w.committer.Store(c)
+	w.member.fast, w.member.bulk = producer, producer
+	w.pipeline.committer.Store(c)
 	return w, c
 }
 
@@ -60,7 +60,7 @@ func TestSettleEndsWithItsCommitter(t *testing.T) {
 	go func() { done <- w.settle() }()
 	select {
 	case settled := <-done:
-		if settled || w.committer.Load() != nil {
+		if settled || w.pipeline.committer.Load() != nil {
 			t.Errorf("settled: %v", settled)
 		}
 	case <-time.After(time.Minute):
@@ -80,7 +80,7 @@ func TestSettleSavesWhatWokeUp(t *testing.T) {
 	for _, records := range [][]record.Record{{{Topic: tp.Topic, Value: cancel}}, nil} {
 		w.engine.Step(engine.Input{Now: func() time.Time { return now }, Records: records})
 		w.engine.Tick()
-		w.dirty = false // the last batch was a checkpoint
+		w.checkpointer.dirty = false // the last batch was a checkpoint
 		if !w.settle() {
 			t.Fatal("not settled")
 		}

@@ -169,7 +169,7 @@ func (s *served) await(ctx context.Context, key string, r Read) (cache.Result, e
 // taken: the lease may be one of a later assignment, which begins after the mirrors
 // of the one before were closed.
 func (s *served) answer(concern, key string, value *rkcyv1.Instance) Found {
-	if !s.worker.lease.valid() || s.mirror.Closed() {
+	if !s.worker.member.lease.valid() || s.mirror.Closed() {
 		return Found{Err: errNotOwner(concern, key)}
 	}
 	return Found{Instance: value}
@@ -238,7 +238,7 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 			value = &rkcyv1.Instance{}
 		}
 		if found[m.i] = m.at.answer(concern, m.key, value); found[m.i].Err == nil && value.GetVersion() > 0 {
-			m.at.worker.offer(engine.Offer{View: m.at.mirror, Key: m.key, Instance: value, Version: m.removed})
+			m.at.worker.database.offer(engine.Offer{View: m.at.mirror, Key: m.key, Instance: value, Version: m.removed})
 		}
 	}
 }
@@ -247,19 +247,10 @@ func errNotOwner(concern, key string) *txn.Error {
 	return txn.Errorf(errcode.Unavailable, "%s %q is not served by this processor now; ask its owner", concern, key).With(errdetail.NotOwner, "true")
 }
 
-// offer gives the worker an instance to cache. It does not wait: the next read
-// loads again what was not taken.
-func (w *worker) offer(l engine.Offer) {
-	select {
-	case w.offered <- l:
-	default:
-	}
-}
-
 // serveDirect lets direct reads see a partition that was restored.
 func (w *worker) serveDirect(tp record.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.mirrors.open(tp, &served{mirror: view, worker: w})
-		w.askForLease()
+		w.member.askForLease()
 	}
 }

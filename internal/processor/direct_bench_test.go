@@ -24,8 +24,8 @@ func BenchmarkDirectRead(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	w := newWorker(p, 0)
-	w.lease.renew(w.lease.now(), time.Now().Add(time.Hour))
+	w := newWorker(p)
+	w.member.lease.renew(w.member.lease.now(), time.Now().Add(time.Hour))
 	topic, n, err := router.Route("list", "k")
 	if err != nil {
 		b.Fatal(err)

@@ -52,9 +52,9 @@ func (l *lease) valid() bool {
 }
 
 // askForLease makes keepLease renew the lease at once.
-func (w *worker) askForLease() {
+func (m *member) askForLease() {
 	select {
-	case w.assigned <- struct{}{}:
+	case m.assigned <- struct{}{}:
 	default:
 	}
 }
@@ -71,24 +71,24 @@ func (p *Processor) leaseOf(owned []record.TopicPartition) (record.TopicPartitio
 }
 
 // keepLease renews the worker's lease until ctx ends.
-func (w *worker) keepLease(ctx context.Context) {
-	tick := time.NewTicker(max(w.cfg.SessionTimeout/6, 50*time.Millisecond))
+func (m *member) keepLease(ctx context.Context) {
+	tick := time.NewTicker(max(m.cfg.SessionTimeout/6, 50*time.Millisecond))
 	defer tick.Stop()
 	for {
-		if _, owned := w.p.leaseOf(w.ownedPartitions()); owned {
-			epoch, asked := w.lease.now(), time.Now()
-			if err := w.prove(); err == nil {
+		if _, owned := m.p.leaseOf(m.ownedPartitions()); owned {
+			epoch, asked := m.lease.now(), time.Now()
+			if err := m.prove(); err == nil {
 				// A tenth less, for clocks that do not run alike.
-				w.lease.renew(epoch, asked.Add(w.cfg.SessionTimeout-w.cfg.SessionTimeout/10))
+				m.lease.renew(epoch, asked.Add(m.cfg.SessionTimeout-m.cfg.SessionTimeout/10))
 			} else if ctx.Err() == nil {
-				w.cfg.Logger.Debug("the lease for direct reads could not be renewed", "error", err)
+				m.cfg.Logger.Debug("the lease for direct reads could not be renewed", "error", err)
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-		case <-w.assigned:
+		case <-m.assigned:
 		}
 	}
 }

@@ -164,7 +164,7 @@ func TestDirectReadRefusals(t *testing.T) {
 // was stopped and goes on finds out, nor once its assignment has ended.
 func TestDirectReadNeedsALease(t *testing.T) {
 	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
-	w := &worker{}
+	w := &worker{member: &member{}}
 	s := &served{mirror: cache.NewTable(record.TopicPartition{}).View(), worker: w}
 	refused := func() bool {
 		f := s.answer("list", "k", value)
@@ -173,22 +173,22 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	if !refused() {
 		t.Error("no lease")
 	}
-	w.lease.renew(w.lease.now(), time.Now().Add(time.Hour))
+	w.member.lease.renew(w.member.lease.now(), time.Now().Add(time.Hour))
 	if refused() {
 		t.Error("refused with a lease")
 	}
-	epoch := w.lease.now()
-	w.lease.end()
-	w.lease.renew(epoch, time.Now().Add(time.Hour)) // was asked before
+	epoch := w.member.lease.now()
+	w.member.lease.end()
+	w.member.lease.renew(epoch, time.Now().Add(time.Hour)) // was asked before
 	if !refused() {
 		t.Error("the assignment has ended")
 	}
-	w.lease.renew(w.lease.now(), time.Now().Add(-time.Millisecond))
+	w.member.lease.renew(w.member.lease.now(), time.Now().Add(-time.Millisecond))
 	if !refused() {
 		t.Error("the lease has passed")
 	}
 	// The value was looked up before, by a reader that was frozen meanwhile.
-	w.lease.renew(w.lease.now(), time.Now().Add(time.Hour))
+	w.member.lease.renew(w.member.lease.now(), time.Now().Add(time.Hour))
 	s.mirror.Close()
 	if !refused() {
 		t.Error("the lease is of a later assignment")

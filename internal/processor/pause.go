@@ -75,15 +75,15 @@ func (w *worker) applyPauses() {
 	}
 	before := w.paused
 	w.paused = next
-	for _, tp := range w.ownedPartitions() {
+	for _, tp := range w.member.ownedPartitions() {
 		name := w.p.served[tp.Topic].Name()
 		switch was, is := before.Has(name, tp.Partition), next.Has(name, tp.Partition); {
 		case is && !was:
-			if err := w.group.Pause(tp); err != nil {
+			if err := w.member.group.Pause(tp); err != nil {
 				// Its records are dropped, since the engine does not have it.
 				w.cfg.Logger.Warn("a partition could not be paused", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			}
-			w.cancelRestore(tp)
+			w.restorer.cancel(tp)
 			w.release([]record.TopicPartition{tp})
 			w.cfg.Logger.Info("partition paused", "topic", tp.Topic, "partition", tp.Partition)
 		case was && !is:

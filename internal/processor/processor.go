@@ -249,8 +249,8 @@ func New(cfg Config) (*Processor, error) {
 // partitions and returns nil. An error means that a worker could not go on.
 func (p *Processor) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
-	for i := range p.cfg.Workers {
-		w := newWorker(p, i)
+	for range p.cfg.Workers {
+		w := newWorker(p)
 		p.mu.Lock()
 		p.workers = append(p.workers, w)
 		p.mu.Unlock()
@@ -265,65 +265,11 @@ func (p *Processor) Settled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, w := range p.workers {
-		if s := w.status.Load(); s == nil || !w.joined.Load() || s.Restoring > 0 {
+		if s := w.status.snapshot.Load(); s == nil || !w.status.joined.Load() || s.Restoring > 0 {
 			return false
 		}
 	}
 	return len(p.workers) == p.cfg.Workers
-}
-
-// Status is what a processor tells about itself.
-type Status struct {
-	Stats engine.Stats
-	// Partitions owned, and how many of them are being restored.
-	Partitions, Restoring int
-	// CacheBytes used, of which PinnedBytes may not be evicted; Instances is
-	// their number.
-	CacheBytes, PinnedBytes int64
-	Instances               int
-	// Blocked is the number of handlers that have been running for 10 s, including abandoned ones.
-	Blocked int
-	// Commits are batches in the journal, Records what came in with them. Lost counts how often
-	// a worker dropped what it had in memory, and restored its partitions.
-	Commits, Records, Lost uint64
-	// Sending is the number of committed batches whose effects are not all in the log yet.
-	Sending int
-	// Waiting is at most a second old.
-	Waiting engine.Waiting
-	// Stalls lists the owned partitions that cannot make progress.
-	Stalls []Stall
-}
-
-// Status returns the sum over all workers. Safe for concurrent use.
-func (p *Processor) Status() Status {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	var sum Status
-	for _, w := range p.workers {
-		sum.Stalls = append(sum.Stalls, w.currentStalls(time.Now())...)
-		s := w.status.Load()
-		if s == nil {
-			continue
-		}
-		sum.Stats = sum.Stats.Add(s.Stats)
-		sum.Partitions += s.Partitions
-		sum.Restoring += s.Restoring
-		sum.CacheBytes += s.CacheBytes
-		sum.PinnedBytes += s.PinnedBytes
-		sum.Instances += s.Instances
-		sum.Commits += s.Commits
-		sum.Records += s.Records
-		sum.Lost += s.Lost
-		sum.Waiting = sum.Waiting.Add(s.Waiting)
-		if c := w.committer.Load(); c != nil {
-			sum.Sending += c.sending()
-		}
-		sum.Blocked += int(w.watchdog.abandoned.Load())
-		if w.watchdog.blocked.Load() {
-			sum.Blocked++
-		}
-	}
-	return sum
 }
 
 // Retired is a process topic of a former generation of a Concern that is served.
@@ -360,7 +306,7 @@ func (p *Processor) Owned() map[string][]int32 {
 	defer p.mu.Unlock()
 	out := map[string][]int32{}
 	for _, w := range p.workers {
-		for _, tp := range w.ownedPartitions() {
+		for _, tp := range w.member.ownedPartitions() {
 			name := p.served[tp.Topic].Name()
 			out[name] = append(out[name], tp.Partition)
 		}

@@ -166,14 +166,14 @@ func (f *commitFailures) conditions(owned []record.TopicPartition, restoring boo
 
 // observeConditions updates the conditions that follow from the state of the worker and its engine.
 func (w *worker) observeConditions(now time.Time) {
-	failing := w.failures.conditions(w.ownedPartitions(), len(w.restoring) > 0, now)
+	failing := w.failures.conditions(w.member.ownedPartitions(), len(w.restorer.running) > 0, now)
 	w.stalls.setDerived(append(w.engine.Conditions(), failing...), now)
 }
 
 // currentStalls returns the stalls of the partitions that the worker owns. It may be called from
 // any goroutine.
 func (w *worker) currentStalls(now time.Time) (out []Stall) {
-	owned, conditions := w.ownedPartitions(), w.stalls.lasting(now)
+	owned, conditions := w.member.ownedPartitions(), w.stalls.lasting(now)
 	if h, since, ok := w.watchdog.blockedHandler(); ok {
 		for _, tp := range owned {
 			conditions = append(conditions, observedCondition{since: since, Condition: engine.Condition{

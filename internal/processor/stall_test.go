@@ -68,12 +68,12 @@ func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
 	w.engine.Committed()
 	w.engine.Delivered(idle, nil, engine.JournalPosition{})
 	for _, failed := range []bool{false, true, false} {
-		w.dirty = false
-		w.checkpointWrite = &checkpointWrite{checkpoints: map[record.TopicPartition]engine.Checkpoint{tp: {}}, failed: failed, done: make(chan struct{})}
-		close(w.checkpointWrite.done)
-		w.awaitCheckpoints()
-		if repeated := len(w.engine.Delivered(idle, nil, engine.JournalPosition{})) > 0; repeated != failed || w.dirty != failed {
-			t.Errorf("write failed: %v; repeated: %v, checkpoint scheduled: %v", failed, repeated, w.dirty)
+		w.checkpointer.dirty = false
+		w.checkpointer.running = &checkpointWrite{checkpoints: map[record.TopicPartition]engine.Checkpoint{tp: {}}, failed: failed, done: make(chan struct{})}
+		close(w.checkpointer.running.done)
+		w.checkpointer.wait(w.engine)
+		if repeated := len(w.engine.Delivered(idle, nil, engine.JournalPosition{})) > 0; repeated != failed || w.checkpointer.dirty != failed {
+			t.Errorf("write failed: %v; repeated: %v, checkpoint scheduled: %v", failed, repeated, w.checkpointer.dirty)
 		}
 	}
 }

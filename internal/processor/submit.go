@@ -94,7 +94,7 @@ func (s *submission) wait(ctx context.Context) submitted {
 	case out := <-s.done:
 		return out
 	case <-ctx.Done():
-	case <-s.worker.base.Done():
+	case <-s.worker.member.base.Done():
 		why = "ends"
 	}
 	return submitted{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.Record.Topic, s.Record.Partition, why)}

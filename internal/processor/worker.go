@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
@@ -18,10 +16,6 @@ import (
 // pollWait is how long a poll waits for the first record, and how long a worker waits for
 // anything: the resolution of deadlines of parked visits, and how soon a restored partition starts.
 const pollWait = 50 * time.Millisecond
-
-// checkpointInterval is how often a worker writes checkpoints of its partitions. Whoever takes them over
-// has to read that much of the journal.
-const checkpointInterval = 500 * time.Millisecond
 
 const (
 	// sendTimeout is how long a record may take to be acknowledged before a commit counts as lost.
@@ -34,107 +28,63 @@ const (
 // flight.
 const finishWait = 15 * time.Second
 
-// worker is one member of the consumer group: a loop that turns each polled
-// batch into one record of its journal. Everything but the restores and the
-// watermarks happens on its goroutine.
+// worker is one member of the consumer group. Its poll loop passes input to the engine and the
+// engine's batches to the commit pipeline, and it coordinates its parts when partitions move.
+//
+// The loop runs on the worker goroutine, which also runs command handlers and rebalance callbacks.
+// That role passes to a new goroutine when a handler is abandoned; see supervise.
 type worker struct {
-	p     *Processor
-	cfg   Config
-	index int
+	p   *Processor
+	cfg Config
 
-	group      *kafka.Group
-	poller     *poller
-	admin      *kafka.Admin
-	fast, bulk *kafka.Producer
-	// committer has the journal; nil until a partition has been taken over. claiming is
-	// held by whoever makes one.
-	committer atomic.Pointer[committer]
-	claiming  sync.Mutex
-	tails     tails
-	engine    *engine.Engine
-	status    atomic.Pointer[Status]
-	joined    atomic.Bool // the group has given it its share
-	counts    Status
-	past      engine.Stats // of engines thrown away
-	watchdog  watchdog
-	recorder  *stepRecorder
-	waiting   engine.Waiting
-	looked    time.Time // when waiting was
-	stalls    stallSet
-	failures  commitFailures
+	// The parts are set once. Each documents which goroutines may use its fields.
+	member       *member
+	poller       *poller
+	pipeline     *commitPipeline
+	checkpointer *checkpointer
+	restorer     *restorer
+	calls        *callRunner
+	database     *database
+	recorder     *stepRecorder
+	watchdog     watchdog
+	stalls       stallSet
+	status       workerStatus
 
-	// keyScan is the running scan of idempotency keys, or nil.
-	keyScan *keyScan
-
-	// paused are the partitions that are not to be worked on.
-	paused *PauseSet
-	// stopped are the partitions in which an invariant of the engine has failed.
-	stopped map[record.TopicPartition]bool
-	// restores under way, by process partition.
-	restoring map[record.TopicPartition]context.CancelFunc
-	restored  chan restoredPartition
-	// flight tells what became of the batch in flight; nil if there is
-	// none.
-	flight chan commitResult
-	// submissions come from edges.
+	// submissions carries records from Processor.Submit to the worker goroutine.
 	submissions chan []*engine.Submission
-	// called gets the outcomes of calls of other services, answers are those that wait for the next batch. calls
-	// has the scopes of the partitions that have some, calling counts them.
-	called  chan *engine.CallResult
-	answers []*engine.CallResult
-	calls   map[record.TopicPartition]callScope
-	calling sync.WaitGroup
-	// checked is when the last checkpoint began, dirty that something was committed since.
-	checked time.Time
-	dirty   bool
-	// checkpoints are those not written yet, by process partition.
-	checkpoints map[record.TopicPartition]engine.Checkpoint
-	// checkpointWrite is the write in progress, or nil.
-	checkpointWrite *checkpointWrite
-	// saveFailed is when SaveCheckpoint last failed.
-	saveFailed time.Time
-	// ownWriters has the journal writers that this worker has given up and that checkpoints may still name.
-	ownWriters map[uint64]bool
+
+	// The remaining fields belong to the worker goroutine.
+
+	// engine holds the state of the running partitions. restart replaces it.
+	engine *engine.Engine
+	// paused is the set of pauses that the worker has applied.
+	paused *PauseSet
+	// stopped has the partitions in which an invariant of the engine was violated.
+	stopped map[record.TopicPartition]bool
 	// fetched has the offset after the last record that was polled from each process partition.
 	fetched map[record.TopicPartition]int64
-
-	wg sync.WaitGroup
-	//nolint:containedctx // the lifetime of restores that the rebalance callback starts
-	base context.Context
-
-	mu         sync.Mutex
-	watermarks map[record.TopicPartition]uint64 // by process partition
-	owned      []record.TopicPartition
-	// foreign has what other programs have changed, by Concern; foreignAll: it may be anything.
-	foreign    map[string][]string
-	foreignAll bool
-
-	// For direct reads: until when ownership is certain, what renews that at once,
-	// and what reads have loaded.
-	lease    lease
-	assigned chan struct{}
-	offered  chan engine.Offer
+	// failures tracks failed commits in order to report a stall.
+	failures commitFailures
 }
 
-type restoredPartition struct {
-	ctx       context.Context //nolint:containedctx // tells whether the restore was cancelled
-	partition record.TopicPartition
-	restorer  *engine.Restorer
-	// checkpoint is that of the previous owner, advanced to the end of its journal.
-	checkpoint engine.Checkpoint
-}
-
-func newWorker(p *Processor, index int) *worker {
+func newWorker(p *Processor) *worker {
+	m := &member{p: p, cfg: p.cfg, assigned: make(chan struct{}, 1)}
 	w := &worker{
-		p: p, cfg: p.cfg, index: index,
-		restoring: map[record.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
-		stopped: map[record.TopicPartition]bool{}, checkpoints: map[record.TopicPartition]engine.Checkpoint{},
-		fetched:    map[record.TopicPartition]int64{},
-		ownWriters: map[uint64]bool{},
-		assigned:   make(chan struct{}, 1), offered: make(chan engine.Offer, 1024), submissions: make(chan []*engine.Submission, 256),
-		called: make(chan *engine.CallResult, 256), calls: map[record.TopicPartition]callScope{},
+		p: p, cfg: p.cfg, member: m,
+		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},
+		calls:        &callRunner{member: m, results: make(chan *engine.CallResult, 256), scopes: map[record.TopicPartition]callScope{}},
+		database:     &database{member: m, offers: make(chan engine.Offer, 1024)},
+		recorder:     newStepRecorder(p.telemetry),
+		submissions:  make(chan []*engine.Submission, 256),
+		stopped:      map[record.TopicPartition]bool{},
+		fetched:      map[record.TopicPartition]int64{},
 	}
-	w.poller, w.recorder = newPoller(w), newStepRecorder(p.telemetry)
+	w.poller = newPoller(w)
+	w.pipeline = &commitPipeline{member: m, recorder: w.recorder, ownWriters: map[uint64]bool{}}
+	w.restorer = &restorer{
+		member: m, pipeline: w.pipeline, stalls: &w.stalls,
+		running: map[record.TopicPartition]context.CancelFunc{}, results: make(chan restoredPartition, 1024),
+	}
 	w.engine = w.newEngine()
 	return w
 }
@@ -142,7 +92,7 @@ func newWorker(p *Processor, index int) *worker {
 func (w *worker) newEngine() *engine.Engine {
 	n := int64(w.cfg.Workers)
 	return engine.New(engine.Config{
-		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, Router: w.cfg.Router, Database: database{w},
+		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, Router: w.cfg.Router, Database: w.database,
 		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.OverlayBytes/n, 1), StateRecords: w.cfg.StateRecords,
 		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes,
 		SaveCheckpoint: w.saveCheckpoint, Exclusive: &w.p.attempts, Watchdog: &w.watchdog, Observer: w.recorder.observer(), Logger: w.cfg.Logger,
@@ -154,7 +104,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	// the brokers may be away.
 	base, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	w.base = base
+	w.member.base = base
 	defer context.AfterFunc(ctx, func() {
 		select {
 		case <-time.After(finishWait):
@@ -163,49 +113,49 @@ func (w *worker) run(ctx context.Context) (err error) {
 		}
 	})()
 
-	if w.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
+	if w.member.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
-	defer w.admin.Close()
+	defer w.member.admin.Close()
 	log := w.cfg.Stream
 	log = log.WithDefaults()
 	log.SendTimeout, log.MaxMessageBytes = min(log.SendTimeout, sendTimeout), engine.MaxBatchBytes
-	if w.fast, err = kafka.NewProducer(log); err != nil {
+	if w.member.fast, err = kafka.NewProducer(log); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
-	defer w.fast.Close()
+	defer w.member.fast.Close()
 	log.Linger = bulkLinger
-	if w.bulk, err = kafka.NewProducer(log); err != nil {
+	if w.member.bulk, err = kafka.NewProducer(log); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
-	defer w.bulk.Close()
+	defer w.member.bulk.Close()
 	topics := slices.Sorted(maps.Keys(w.p.served))
-	w.group, err = kafka.NewGroup(w.cfg.Stream, kafka.GroupConfig{
+	w.member.group, err = kafka.NewGroup(w.cfg.Stream, kafka.GroupConfig{
 		Group: w.cfg.Group, Topics: topics, SessionTimeout: w.cfg.SessionTimeout, Cooperative: w.cfg.Cooperative,
 	}, w.poller)
 	if err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
-	w.poller.group = w.group
-	w.wg.Go(func() { w.poller.run(ctx) })
+	w.poller.group = w.member.group
+	w.member.wg.Go(func() { w.poller.run(ctx) })
 	defer func() {
 		w.poller.end()
 		// This revokes the partitions, for which the other clients are needed.
-		err = errors.Join(err, w.group.Close())
-		w.awaitCalls()
+		err = errors.Join(err, w.member.group.Close())
+		w.calls.close()
 		stop()
-		w.wg.Wait()
-		if c := w.committer.Load(); c != nil {
+		w.member.wg.Wait()
+		if c := w.pipeline.committer.Load(); c != nil {
 			c.close()
 		}
 	}()
-	w.wg.Add(1)
+	w.member.wg.Add(1)
 	go func() {
-		defer w.wg.Done()
-		w.followWatermarks(base)
+		defer w.member.wg.Done()
+		w.database.followWatermarks(base)
 	}()
-	w.wg.Go(func() { w.keepLease(base) })
-	w.wg.Go(func() { w.follow(base) })
+	w.member.wg.Go(func() { w.member.keepLease(base) })
+	w.member.wg.Go(func() { w.database.follow(base) })
 	if err := w.supervise(ctx); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
@@ -217,13 +167,13 @@ func (w *worker) run(ctx context.Context) (err error) {
 func (w *worker) turn(tick <-chan time.Time) error {
 	w.applyPauses()
 	w.takeArrived()
-	if w.flight == nil && !w.poller.busy {
+	if w.pipeline.flight == nil && !w.poller.busy {
 		w.adopt()
 	}
 	// Restored partitions are taken in when nothing is read or in flight. While there is always
 	// something to do that has to be brought about.
 	room, pending := w.engine.Room(), w.engine.Pending()
-	full := room == 0 || len(w.restored) > 0 && w.committer.Load() != nil
+	full := room == 0 || len(w.restorer.results) > 0 && w.pipeline.committer.Load() != nil
 	if !full && !w.poller.busy && !w.engine.Backlogged() {
 		w.poller.ask(room)
 	}
@@ -232,9 +182,9 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	} else if err := w.await(tick, full); err != nil {
 		return err
 	}
-	if w.flight == nil {
+	if w.pipeline.flight == nil {
 		w.engine.Tick() // not in settle: handlers must not run inside a rebalance, where they could not be abandoned
-		w.startCommit(time.Since(w.checked) >= checkpointInterval)
+		w.startCommit(w.checkpointer.due())
 		w.publish()
 	}
 	return nil
@@ -242,7 +192,7 @@ func (w *worker) turn(tick <-chan time.Time) error {
 
 // await waits until something comes, and works on it.
 func (w *worker) await(tick <-chan time.Time, full bool) error {
-	submissions, called := w.submissions, w.called
+	submissions, called := w.submissions, w.calls.results
 	if full {
 		submissions, called = nil, nil
 	}
@@ -253,10 +203,7 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	case first := <-submissions:
 		w.process(nil, w.moreSubmitted(first))
 	case r := <-called:
-		w.answers = append(w.answers, r)
-		for len(called) > 0 {
-			w.answers = append(w.answers, <-called)
-		}
+		w.calls.collect(r)
 		w.process(nil, nil)
 	case got := <-w.poller.given:
 		records, err := w.poller.take(got)
@@ -270,10 +217,10 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 		}
 	case f := <-w.poller.calls:
 		f()
-	case r := <-w.flight:
+	case r := <-w.pipeline.flight:
 		w.committed(r)
 	case <-tick:
-		if w.flight == nil {
+		if w.pipeline.flight == nil {
 			w.process(nil, nil)
 		}
 	}
@@ -284,32 +231,18 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	in := engine.Input{
 		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(),
-		Records: records, Submissions: direct, CallResults: w.answers, KeyScan: w.finishedKeyScan(),
+		Records: records, Submissions: direct, CallResults: w.calls.take(), KeyScan: w.database.finishedKeyScan(),
 	}
-	w.answers = nil
-	w.mu.Lock()
-	in.Applied, in.Stale, in.AllStale = w.watermarks, w.foreign, w.foreignAll
-	w.watermarks, w.foreign, w.foreignAll = nil, nil, false
-	w.mu.Unlock()
-	for range len(w.offered) {
-		in.Offers = append(in.Offers, <-w.offered)
-	}
+	w.database.fill(&in)
 	decline(w.engine.Step(in))
-	w.startKeyScan()
-}
-
-// commitResult is what became of a batch.
-type commitResult struct {
-	records int // input records in it
-	err     error
+	w.database.startKeyScan(w.engine)
 }
 
 // startCommit ends the batch and brings it into the journal, if there is anything in it.
 // Nothing is in flight.
 func (w *worker) startCommit(checkpoint bool) {
-	c := w.committer.Load() // nil until a partition is taken over
-	w.dirty = w.dirty || w.engine.Dirty()
-	checkpoint = checkpoint && w.dirty && c != nil
+	c := w.pipeline.committer.Load() // nil until a partition is taken over
+	checkpoint = w.checkpointer.begin(checkpoint && c != nil, w.engine.Dirty())
 	b, err := w.engine.Ready(checkpoint)
 	if err != nil {
 		w.stopPartition(err)
@@ -325,64 +258,48 @@ func (w *worker) startCommit(checkpoint bool) {
 		w.engine.Committed()
 		return
 	}
-	w.dirty = !checkpoint
-	if checkpoint {
-		w.checked = time.Now()
-	}
-	done := make(chan commitResult, 1)
-	r := commitResult{records: b.Inputs}
-	w.flight = done
-	told, began := w.recorder.take(), time.Now()
-	w.wg.Add(1)
-	go func() {
-		defer w.wg.Done()
-		if r.err = c.commit(b); r.err != nil {
-			failSubmissions(b, r.err)
-		}
-		ended := time.Now()
-		done <- r
-		w.recorder.settle(told, began, ended, r.err)
-	}()
+	w.checkpointer.started(checkpoint)
+	w.pipeline.start(c, b)
 }
 
 // committed takes note of what became of the batch in flight.
 func (w *worker) committed(r commitResult) {
-	w.flight = nil
+	w.pipeline.flight = nil
 	if r.err != nil {
 		w.startAgain(r.err)
 		return
 	}
-	w.counts.Commits++
-	w.counts.Records += uint64(r.records) //nolint:gosec // not negative
-	w.makeCalls(w.engine.Committed())
+	w.status.counts.Commits++
+	w.status.counts.Records += uint64(r.records) //nolint:gosec // not negative
+	w.calls.start(w.engine.Committed())
 }
 
 // settle brings what was built into the journal, and waits until all that follows from it has
 // arrived. It reports whether that is so: then a new owner needs no journal.
 func (w *worker) settle() bool {
-	if w.flight != nil {
-		w.committed(<-w.flight)
+	if w.pipeline.flight != nil {
+		w.committed(<-w.pipeline.flight)
 	}
-	c := w.committer.Load()
+	c := w.pipeline.committer.Load()
 	if c == nil {
 		return true // nothing was taken over yet
 	}
 	w.startCommit(true)
-	if w.flight != nil {
-		w.committed(<-w.flight)
+	if w.pipeline.flight != nil {
+		w.committed(<-w.pipeline.flight)
 	}
-	for w.committer.Load() == c {
+	for w.pipeline.committer.Load() == c {
 		left := w.takeArrived()
-		if w.committer.Load() != c {
+		if w.pipeline.committer.Load() != c {
 			return false // it failed, and has no more news
 		}
 		if left == 0 {
-			w.awaitCheckpoints()
+			w.checkpointer.wait(w.engine)
 			return true
 		}
 		select {
 		case <-c.news:
-		case <-w.base.Done():
+		case <-w.member.base.Done():
 			return false
 		}
 	}
@@ -391,8 +308,8 @@ func (w *worker) settle() bool {
 
 // takeArrived notes which batches have arrived, and returns how many have not.
 func (w *worker) takeArrived() (left int) {
-	c := w.committer.Load()
-	if c == nil || w.flight != nil && c.failure() != nil {
+	c := w.pipeline.committer.Load()
+	if c == nil || w.pipeline.flight != nil && c.failure() != nil {
 		return 0 // what is in flight fails, too
 	}
 	if err := c.failure(); err != nil {
@@ -401,84 +318,9 @@ func (w *worker) takeArrived() (left int) {
 	}
 	arrived, left := c.take()
 	for _, s := range arrived {
-		w.truncate(s.batch.Obsolete)
-		maps.Copy(w.checkpoints, w.engine.Delivered(s.batch, s.last, engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: s.from}))
+		w.checkpointer.truncate(s.batch.Obsolete)
+		maps.Copy(w.checkpointer.pending, w.engine.Delivered(s.batch, s.last, engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: s.from}))
 	}
-	w.flushCheckpoints()
+	w.checkpointer.startWrite(w.engine)
 	return left
 }
-
-// followWatermarks reads how far the primary target has come.
-func (w *worker) followWatermarks(ctx context.Context) {
-	tick := time.NewTicker(w.cfg.WatermarkInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-		byGroup := map[string][]record.TopicPartition{}
-		for _, tp := range w.ownedPartitions() {
-			c := w.p.served[tp.Topic]
-			if c.Retired != nil {
-				continue
-			}
-			group := w.p.storage[tp.Topic].StorageGroup
-			byGroup[group] = append(byGroup[group], record.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition})
-		}
-		for group, tps := range byGroup {
-			positions, err := w.admin.GroupPositions(ctx, group, tps)
-			if err != nil {
-				if ctx.Err() == nil {
-					w.cfg.Logger.Debug("watermarks could not be read", "group", group, "error", err)
-				}
-				continue
-			}
-			w.mu.Lock()
-			if w.watermarks == nil {
-				w.watermarks = map[record.TopicPartition]uint64{}
-			}
-			for topic, c := range w.p.served {
-				for tp, at := range positions {
-					if tp.Topic == c.Topics.Storage {
-						w.watermarks[record.TopicPartition{Topic: topic, Partition: tp.Partition}] = at.AppliedOffset().Number
-					}
-				}
-			}
-			w.mu.Unlock()
-		}
-	}
-}
-
-// truncate deletes state records that a snapshot has replaced.
-func (w *worker) truncate(before map[record.TopicPartition]int64) {
-	maps.DeleteFunc(before, func(_ record.TopicPartition, offset int64) bool { return offset <= 0 })
-	if len(before) == 0 {
-		return
-	}
-	w.wg.Go(func() {
-		ctx, cancel := context.WithTimeout(w.base, 30*time.Second)
-		defer cancel()
-		if err := w.admin.DeleteRecordsBefore(ctx, before); err != nil && w.base.Err() == nil {
-			// The next snapshot tries again, with a later offset.
-			w.cfg.Logger.Warn("state records could not be deleted", "error", err)
-		}
-	})
-}
-
-func (w *worker) publish() {
-	s, current := w.counts, w.engine.Status()
-	s.Stats = w.past.Add(current.Stats)
-	s.Partitions, s.Restoring = len(w.ownedPartitions()), len(w.restoring)
-	s.CacheBytes, s.PinnedBytes, s.Instances = current.CacheBytes, current.PinnedBytes, current.Instances
-	if now := time.Now(); now.Sub(w.looked) >= waitingInterval {
-		w.waiting, w.looked = w.engine.Waiting(), now
-		w.observeConditions(now)
-	}
-	s.Waiting = w.waiting
-	w.status.Store(&s)
-}
-
-// waitingInterval is how often a worker looks what stands in its partitions.
-const waitingInterval = 500 * time.Millisecond

@@ -20,7 +20,7 @@ func (w *worker) supervise(ctx context.Context) error {
 	watching, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	timedOut := make(chan runningHandler, 1)
-	w.wg.Go(func() {
+	w.member.wg.Go(func() {
 		w.watchdog.watch(watching, w.cfg.Logger, min(slowHandlerAfter, w.cfg.HandlerTimeout), w.cfg.HandlerTimeout, timedOut)
 	})
 	for {
@@ -60,27 +60,16 @@ func (w *worker) loop(ctx context.Context) error {
 func (w *worker) abandon(h runningHandler) {
 	w.cfg.Logger.Error("a handler has timed out and is abandoned; the worker restores its partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
 	w.engine.AbandonAttempt()
-	if w.flight != nil {
-		<-w.flight // the restore finds out whether it counts
-		w.flight = nil
+	if w.pipeline.flight != nil {
+		<-w.pipeline.flight // the restore finds out whether it counts
+		w.pipeline.flight = nil
 	}
 	w.restart()
 }
 
-// SaveCheckpoint writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
-// while: handlers run without a record of their attempts rather than wait for a timeout each.
+// saveCheckpoint implements engine.Config.SaveCheckpoint.
 func (w *worker) saveCheckpoint(tp record.TopicPartition, c engine.Checkpoint) {
-	if time.Since(w.saveFailed) < sendTimeout {
-		return
+	if offset, ok := w.checkpointer.save(tp, c); ok {
+		w.engine.CheckpointWritten(tp, c, offset)
 	}
-	ctx, cancel := context.WithTimeout(w.base, checkpointTimeout)
-	defer cancel()
-	state := w.p.stateOf(tp)
-	offsets, err := w.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
-	if err != nil {
-		w.saveFailed = time.Now()
-		w.cfg.Logger.Warn("the attempt of a handler could not be recorded", "topic", tp.Topic, "partition", tp.Partition, "error", err)
-		return
-	}
-	w.engine.CheckpointWritten(tp, c, offsets[state])
 }

@@ -18,8 +18,8 @@ func TestDuplicatesDoNotStayInBatch(t *testing.T) {
 		t.Fatal("the batch is not full")
 	}
 	w.startCommit(false)
-	if w.flight != nil || w.engine.Room() == 0 || !w.dirty {
-		t.Errorf("in flight: %v, full: %v, a checkpoint will note their offsets: %v", w.flight != nil, w.engine.Room() == 0, w.dirty)
+	if w.pipeline.flight != nil || w.engine.Room() == 0 || !w.checkpointer.dirty {
+		t.Errorf("in flight: %v, full: %v, a checkpoint will note their offsets: %v", w.pipeline.flight != nil, w.engine.Room() == 0, w.checkpointer.dirty)
 	}
 }
 

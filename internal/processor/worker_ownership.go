@@ -16,7 +16,7 @@ import (
 // startAgain throws away all that is in memory, after a commit whose outcome is not
 // known or effects that may not have arrived, and takes the partitions over from itself.
 func (w *worker) startAgain(why error) {
-	w.counts.Lost++
+	w.status.counts.Lost++
 	w.failures.add(why, time.Now())
 	w.cfg.Logger.Warn("a commit failed; what is in memory is dropped and the partitions restored", "error", why)
 	w.restart()
@@ -40,13 +40,13 @@ func (w *worker) stopPartition(err error) {
 func (w *worker) restart() {
 	decline(w.engine.Discard())
 	w.giveUp()
-	tps := w.ownedPartitions()
-	if err := w.group.Pause(tps...); err != nil {
+	tps := w.member.ownedPartitions()
+	if err := w.member.group.Pause(tps...); err != nil {
 		// Records of a partition that is not in the engine are dropped, so
 		// this costs time only.
 		w.cfg.Logger.Warn("partitions could not be paused", "error", err)
 	}
-	w.past = w.past.Add(w.engine.Status().Stats)
+	w.status.past = w.status.past.Add(w.engine.Status().Stats)
 	w.recorder.drop()
 	w.poller.stale = true
 	w.engine = w.newEngine()
@@ -57,55 +57,39 @@ func (w *worker) restart() {
 
 // giveUp ends the journal.
 func (w *worker) giveUp() {
-	w.awaitCheckpoints()
-	clear(w.checkpoints)
-	w.claiming.Lock()
-	defer w.claiming.Unlock()
-	if c := w.committer.Swap(nil); c != nil {
-		w.ownWriters[c.journal.Writer()] = true
-		c.close()
-	}
-}
-
-func (w *worker) ownedPartitions() []record.TopicPartition {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.Clone(w.owned)
+	w.checkpointer.wait(w.engine)
+	clear(w.checkpointer.pending)
+	w.pipeline.release()
 }
 
 // gain takes in partitions that the group has assigned. They are paused.
 func (w *worker) gain(tps []record.TopicPartition) {
 	w.cfg.Logger.Info("partitions assigned", "partitions", len(tps))
-	w.mu.Lock()
-	w.owned = append(w.owned, tps...)
-	w.mu.Unlock()
+	w.member.add(tps)
 	for _, tp := range tps {
 		w.restore(tp)
 	}
 	w.publish() // before others may see it as joined
-	w.joined.Store(true)
-	w.askForLease() // of what it kept
+	w.status.joined.Store(true)
+	w.member.askForLease() // of what it kept
 }
 
 // lose gives up partitions that the group takes away. What was taken in is committed, as far as
 // the group still lets this member.
 func (w *worker) lose(tps []record.TopicPartition, lost bool) {
 	w.cfg.Logger.Info("partitions revoked", "partitions", len(tps), "lost", lost)
-	w.lease.end()
+	w.member.lease.end()
 	w.p.mirrors.close(tps...)
 	for _, tp := range tps {
-		w.cancelRestore(tp)
+		w.restorer.cancel(tp)
 	}
-	w.mu.Lock()
-	w.owned = slices.DeleteFunc(w.owned, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
-	left := len(w.owned)
-	w.mu.Unlock()
+	left := w.member.remove(tps)
 	w.release(tps)
 	for _, tp := range tps {
 		delete(w.stopped, tp)
 		w.stalls.clear(tp, stallInvariant)
 	}
-	switch c := w.committer.Load(); {
+	switch c := w.pipeline.committer.Load(); {
 	case c == nil:
 	case left == 0:
 		w.giveUp()
@@ -121,18 +105,18 @@ func (w *worker) changeJournal() {
 		return
 	}
 	w.giveUp()
-	if err := w.claim(w.base); err != nil {
+	if err := w.pipeline.claim(w.member.base); err != nil {
 		w.startAgain(err)
 		return
 	}
-	bids := w.engine.JournalBids(w.committer.Load().position())
-	placeBids(w.base, w.cfg.Stream, w.fast, bids)
+	bids := w.engine.JournalBids(w.pipeline.committer.Load().position())
+	placeBids(w.member.base, w.cfg.Stream, w.member.fast, bids)
 	for _, b := range bids {
 		if b.Err != nil {
 			w.startAgain(b.Err)
 			return
 		}
-		w.checkpoints[b.Partition] = w.engine.SwitchJournal(b) // for the group offset
+		w.checkpointer.pending[b.Partition] = w.engine.SwitchJournal(b) // for the group offset
 	}
 }
 
@@ -140,30 +124,35 @@ func (w *worker) changeJournal() {
 // at the journal.
 func (w *worker) release(tps []record.TopicPartition) {
 	for _, tp := range tps {
-		w.stopCalls(tp)
+		w.calls.stop(tp)
 	}
 	if w.settle() {
-		w.writeCheckpoints(w.engine.FinalCheckpoints(tps))
+		w.checkpointer.write(w.engine.FinalCheckpoints(tps))
 	}
 	for _, tp := range tps {
 		decline(w.engine.Drop(tp))
-		delete(w.checkpoints, tp)
+		delete(w.checkpointer.pending, tp)
 	}
 }
 
-func (w *worker) cancelRestore(tp record.TopicPartition) {
-	if cancel := w.restoring[tp]; cancel != nil {
-		cancel()
-		delete(w.restoring, tp)
+// restore starts to take a partition over, which stays paused until adopt takes
+// it in. It is called on the worker's goroutine.
+func (w *worker) restore(tp record.TopicPartition) {
+	w.p.mirrors.close(tp)
+	w.calls.reset(tp)
+	w.restorer.cancel(tp)
+	if w.isPaused(tp) || w.stopped[tp] {
+		return
 	}
+	w.restorer.start(tp)
 }
 
 // adopt begins a new epoch for each restored partition, and starts those whose bid wins. No commit
 // may be in flight.
 func (w *worker) adopt() {
 	var ready []restoredPartition
-	for w.committer.Load() != nil && len(w.restored) > 0 {
-		if r := <-w.restored; r.ctx.Err() == nil { // else it was revoked or restored again
+	for w.pipeline.committer.Load() != nil && len(w.restorer.results) > 0 {
+		if r := <-w.restorer.results; r.ctx.Err() == nil { // else it was revoked or restored again
 			ready = append(ready, r)
 		}
 	}
@@ -172,12 +161,12 @@ func (w *worker) adopt() {
 	}
 	for _, b := range w.bidFor(ready) {
 		tp := b.Partition
-		w.cancelRestore(tp)
+		w.restorer.cancel(tp)
 		err := b.Err
 		if err == nil {
 			w.engine.Adopt(b)
 			w.fetched[tp] = b.First.Next
-			err = w.group.Start(tp, b.First.Next)
+			err = w.member.group.Start(tp, b.First.Next)
 		}
 		if err != nil {
 			w.cfg.Logger.Warn("partition could not be started; it is restored again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
@@ -187,9 +176,9 @@ func (w *worker) adopt() {
 		}
 		w.serveDirect(tp)
 	}
-	if len(w.restoring) == 0 {
-		w.tails.forget()
-		clear(w.ownWriters)
+	if len(w.restorer.running) == 0 {
+		w.restorer.tails.forget()
+		clear(w.pipeline.ownWriters)
 	}
 }
 
@@ -199,7 +188,7 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 	bids := make([]*engine.Bid, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}
 	for i, r := range ready {
-		if last := r.checkpoint.Writer; last != 0 && last != position.Writer && !w.ownWriters[last] {
+		if last := r.checkpoint.Writer; last != 0 && last != position.Writer && !w.pipeline.ownWriters[last] {
 			r.checkpoint.Crashes++
 		}
 		bids[i] = r.restorer.Bid(r.checkpoint.Successor(position))
@@ -208,7 +197,7 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 	if err == nil {
 		// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
 		// had read the checkpoints, so it cannot displace a later owner that serves direct reads under a lease.
-		err = w.group.Commit(offsets)
+		err = w.member.group.Commit(offsets)
 	}
 	if err != nil {
 		for _, b := range bids {
@@ -216,7 +205,7 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 		}
 		return bids
 	}
-	placeBids(w.base, w.cfg.Stream, w.fast, bids)
+	placeBids(w.member.base, w.cfg.Stream, w.member.fast, bids)
 	return bids
 }
 
@@ -226,11 +215,11 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 func (w *worker) retainedPosition() (engine.JournalPosition, error) {
 	if w.engine.Status().Partitions == 0 {
 		w.giveUp()
-		if err := w.claim(w.base); err != nil {
+		if err := w.pipeline.claim(w.member.base); err != nil {
 			return engine.JournalPosition{}, err
 		}
 	}
-	return w.committer.Load().position(), nil
+	return w.pipeline.committer.Load().position(), nil
 }
 
 // checkFetched returns an error if the consumer has skipped process records because they were deleted,
@@ -244,8 +233,8 @@ func (w *worker) checkFetched(records []record.Record) error {
 		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}
 		// The markers of another program's Kafka transactions leave gaps, too.
 		if want := w.fetched[tp]; first.Offset > want && w.engine.View(tp) != nil {
-			ctx, cancel := context.WithTimeout(w.base, sendTimeout)
-			lows, err := w.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+			ctx, cancel := context.WithTimeout(w.member.base, sendTimeout)
+			lows, err := w.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 			cancel()
 			if err != nil {
 				return err

@@ -1,0 +1,171 @@
+package processor
+
+import (
+	"context"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// callRunner runs the external calls of one worker in the background and collects their results.
+type callRunner struct {
+	member *member
+	// results carries results from the goroutines of the calls to the worker goroutine.
+	results chan *engine.CallResult
+	// wg tracks the calls that are queued or running.
+	wg sync.WaitGroup
+
+	// The remaining fields belong to the worker goroutine.
+
+	// pending has the results that wait for the next step of the engine.
+	pending []*engine.CallResult
+	// scopes has the context of each partition's calls.
+	scopes map[record.TopicPartition]callScope
+}
+
+// callQueue makes the calls of one command, so many at a time. The others wait in order.
+type callQueue struct {
+	mu      sync.Mutex
+	running int
+	waiting []func()
+}
+
+func (q *callQueue) do(parallel int, f func()) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.waiting = append(q.waiting, f)
+	if q.running >= parallel {
+		return
+	}
+	q.running++
+	go func() {
+		for {
+			q.mu.Lock()
+			if len(q.waiting) == 0 {
+				q.running--
+				q.mu.Unlock()
+				return
+			}
+			next := q.waiting[0]
+			q.waiting = q.waiting[1:]
+			q.mu.Unlock()
+			next()
+		}
+	}()
+}
+
+// callScope ends the calls of a partition when its worker gives it up.
+type callScope struct {
+	ctx    context.Context //nolint:containedctx // a lifetime
+	cancel context.CancelFunc
+}
+
+// start starts what a batch asked for, which is in the journal now.
+func (cr *callRunner) start(calls []*engine.Call) {
+	for _, c := range calls {
+		ctx := cr.scopeOf(c.Partition).ctx
+		cr.wg.Add(1)
+		cr.member.p.queues[c.Command].do(c.Command.External.Parallel, func() {
+			defer cr.wg.Done()
+			cr.run(ctx, c)
+		})
+	}
+}
+
+// stop ends the calls of a partition, also those that are not made yet. Their outcomes do not
+// count.
+func (cr *callRunner) stop(tp record.TopicPartition) {
+	cr.scopeOf(tp).cancel()
+}
+
+// reset cancels the calls of a partition and allows new ones.
+func (cr *callRunner) reset(tp record.TopicPartition) {
+	cr.stop(tp)
+	delete(cr.scopes, tp)
+}
+
+// collect adds first, and all other results that have arrived, to the pending results.
+func (cr *callRunner) collect(first *engine.CallResult) {
+	cr.pending = append(cr.pending, first)
+	for len(cr.results) > 0 {
+		cr.pending = append(cr.pending, <-cr.results)
+	}
+}
+
+// take removes and returns the pending results.
+func (cr *callRunner) take() (results []*engine.CallResult) {
+	results, cr.pending = cr.pending, nil
+	return results
+}
+
+func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
+	scope, ok := cr.scopes[tp]
+	if !ok {
+		scope.ctx, scope.cancel = context.WithCancel(cr.member.base)
+		cr.scopes[tp] = scope
+	}
+	return scope
+}
+
+// lateCall is how long a handler may go on after its context has ended. Then it counts as failed,
+// although it still has its place among those that run.
+const lateCall = time.Second
+
+func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
+	if ctx.Err() != nil {
+		return
+	}
+	var once sync.Once
+	tell := func(r *engine.CallResult) {
+		once.Do(func() {
+			select {
+			case cr.results <- r:
+			case <-ctx.Done():
+			}
+		})
+	}
+	timeout := c.Command.External.Timeout
+	if c.DeadlineMs != math.MaxInt64 {
+		timeout = min(timeout, time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now()))
+	}
+	if timeout <= 0 {
+		tell(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.ResourceExhausted, "%d other calls were under way all the time, the limit", c.Command.External.Parallel)})
+		return
+	}
+	describe := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
+	defer time.AfterFunc(timeout+lateCall, func() {
+		if ctx.Err() == nil {
+			cr.member.cfg.Logger.Error("a handler that calls another service does not end with its context; it is called again while it still runs", describe...)
+		}
+		tell(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.DeadlineExceeded, "the handler has not come back after %v", timeout)})
+	}).Stop()
+	ctxCall, done := cr.member.p.telemetry.call(ctx, c)
+	r := c.Run(ctxCall, timeout)
+	done(r.Err)
+	if r.Stack != "" {
+		cr.member.cfg.Logger.Error("handler panicked", append(describe, "error", r.Err, "stack", r.Stack)...)
+	}
+	tell(r)
+}
+
+// close gives handlers whose context has ended some time to come back.
+func (cr *callRunner) close() {
+	for tp := range cr.scopes {
+		cr.stop(tp)
+	}
+	done := make(chan struct{})
+	go func() {
+		cr.wg.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+	case <-time.After(5 * lateCall):
+		cr.member.cfg.Logger.Error("handlers that call other services do not end with their context; the processor does not wait for them")
+	}
+}

@@ -1,0 +1,171 @@
+package processor
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// checkpointInterval is how often a busy worker writes checkpoints. It determines how much of the
+// journal the next owner has to replay after a crash.
+const checkpointInterval = 500 * time.Millisecond
+
+// checkpointTimeout bounds the wait for checkpoints, which can delay a rebalance. If they arrive late, the
+// next owner only has more of the journal to replay.
+const checkpointTimeout = 3 * time.Second
+
+// checkpointer decides when a worker takes checkpoints, and writes them to the state topics in the
+// background. Its fields belong to the worker goroutine.
+type checkpointer struct {
+	member *member
+
+	// checked is when the last checkpoint batch was started.
+	checked time.Time
+	// dirty is set if a checkpoint is needed: the engine has advanced since the last one, or its
+	// write has failed.
+	dirty bool
+	// pending has the checkpoints that wait for the next write, by process partition.
+	pending map[record.TopicPartition]engine.Checkpoint
+	// running is the write in progress, or nil.
+	running *checkpointWrite
+	// saveFailed is when save last failed.
+	saveFailed time.Time
+}
+
+// running is a set of checkpoints, by process partition, that is being written.
+type checkpointWrite struct {
+	checkpoints map[record.TopicPartition]engine.Checkpoint
+	// offsets has the acknowledged offsets by state partition. It is set before done is closed.
+	offsets map[record.TopicPartition]int64
+	// failed is set before done is closed if a checkpoint or a group offset may not have been written.
+	failed bool
+	done   chan struct{}
+}
+
+func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
+	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.State, Partition: tp.Partition}
+}
+
+// due reports whether checkpointInterval has passed since the last checkpoint batch.
+func (cp *checkpointer) due() bool { return time.Since(cp.checked) >= checkpointInterval }
+
+// begin decides whether the batch that is about to be closed becomes a checkpoint batch: only if
+// one is wanted and there is progress to record. changed reports whether the batch itself has any.
+func (cp *checkpointer) begin(wanted, changed bool) bool {
+	cp.dirty = cp.dirty || changed
+	return wanted && cp.dirty
+}
+
+// started records that a batch has entered the commit pipeline.
+func (cp *checkpointer) started(checkpoint bool) {
+	cp.dirty = !checkpoint
+	if checkpoint {
+		cp.checked = time.Now()
+	}
+}
+
+// startWrite starts to write the pending checkpoints, unless a write is in progress.
+func (cp *checkpointer) startWrite(e *engine.Engine) {
+	if last := cp.running; last != nil {
+		select {
+		case <-last.done:
+			cp.wait(e)
+		default:
+			return
+		}
+	}
+	if len(cp.pending) == 0 {
+		return
+	}
+	write := &checkpointWrite{checkpoints: cp.pending, done: make(chan struct{})}
+	cp.pending, cp.running = map[record.TopicPartition]engine.Checkpoint{}, write
+	cp.member.wg.Go(func() {
+		defer close(write.done)
+		write.offsets, write.failed = cp.write(write.checkpoints)
+	})
+}
+
+// write appends checkpoints to their state partitions, commits the group offsets of those that
+// were acknowledged, and returns their offsets. A failure is harmless: the previous checkpoint stays valid.
+func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Checkpoint) (offsets map[record.TopicPartition]int64, failed bool) {
+	records := make([]record.Record, 0, len(checkpoints))
+	for tp, c := range checkpoints {
+		records = append(records, c.Record(cp.member.p.stateOf(tp)))
+	}
+	ctx, cancel := context.WithTimeout(cp.member.base, checkpointTimeout)
+	defer cancel()
+	offsets, err := cp.member.bulk.Deliver(ctx, records).Wait(ctx)
+	if err != nil && cp.member.base.Err() == nil {
+		cp.member.cfg.Logger.Warn("checkpoints could not be written", "error", err)
+	}
+	positions := map[record.TopicPartition]kafka.Position{}
+	for tp, c := range checkpoints {
+		if _, ok := offsets[cp.member.p.stateOf(tp)]; ok {
+			positions[tp] = groupPosition(c)
+		}
+	}
+	if err := cp.member.group.Commit(positions); err != nil {
+		cp.member.cfg.Logger.Debug("group offsets could not be committed", "error", err)
+		return offsets, true
+	}
+	return offsets, len(positions) < len(checkpoints)
+}
+
+// wait waits for the write in progress, so that its group offsets cannot overwrite those
+// of the next owner.
+func (cp *checkpointer) wait(e *engine.Engine) {
+	write := cp.running
+	if write == nil {
+		return
+	}
+	<-write.done
+	for tp, c := range write.checkpoints {
+		if offset, ok := write.offsets[cp.member.p.stateOf(tp)]; ok {
+			e.CheckpointWritten(tp, c, offset)
+		}
+		// Without a retry, the group offset of an idle partition would show a backlog that never moves.
+		if write.failed {
+			e.CheckpointFailed(tp)
+			cp.dirty = true
+		}
+	}
+	cp.running = nil
+}
+
+// save writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
+// while: handlers run without a record of their attempts rather than wait for a timeout each.
+func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (offset int64, ok bool) {
+	if time.Since(cp.saveFailed) < sendTimeout {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(cp.member.base, checkpointTimeout)
+	defer cancel()
+	state := cp.member.p.stateOf(tp)
+	offsets, err := cp.member.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
+	if err != nil {
+		cp.saveFailed = time.Now()
+		cp.member.cfg.Logger.Warn("the attempt of a handler could not be recorded", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+		return 0, false
+	}
+	return offsets[state], true
+}
+
+// truncate deletes state records that a snapshot has replaced.
+func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
+	maps.DeleteFunc(before, func(_ record.TopicPartition, offset int64) bool { return offset <= 0 })
+	if len(before) == 0 {
+		return
+	}
+	cp.member.wg.Go(func() {
+		ctx, cancel := context.WithTimeout(cp.member.base, 30*time.Second)
+		defer cancel()
+		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil && cp.member.base.Err() == nil {
+			// The next snapshot tries again, with a later offset.
+			cp.member.cfg.Logger.Warn("state records could not be deleted", "error", err)
+		}
+	})
+}

@@ -1,0 +1,131 @@
+package processor
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// commitPipeline makes the batches of a worker durable and then sends their effects.
+//
+// A batch passes through five stages, and different batches can be in different stages at once:
+//
+//  1. Build (worker goroutine). The engine adds the effects of its input to the open batch. When no
+//     commit is in flight, worker.startCommit closes that batch and passes it to start.
+//  2. Commit (one goroutine per batch; committer.commit). The batch is appended to the journal as one
+//     record. A successful append is the commit point. The batch's messages are then sent, and the
+//     worker learns the result, publishes the changes to direct reads and starts external calls.
+//  3. Respond (committer.answer). Once the brokers have acknowledged the messages, the responses are
+//     released. If no message is outstanding, stage 2 does this itself.
+//  4. Flush (committer.collect). Changes, state records and copies of submissions have no waiting
+//     caller, so those of several batches are sent together. When the brokers have acknowledged all
+//     effects of a batch, it is delivered.
+//  5. Checkpoint (worker goroutine). worker.takeArrived reports delivered batches to the engine and
+//     passes the resulting checkpoints to the checkpointer.
+//
+// The pipeline maintains these invariants:
+//
+//   - At most one commit is in flight, and batches pass every stage in journal order. The next batch
+//     grows in the meantime, so batches get larger under load without a timer.
+//   - No effect of a batch leaves the worker before its commit point.
+//   - A response is released only after the messages of its batch and of all earlier batches are in
+//     the log. A request that the client sends next is therefore ordered after those messages.
+//   - A checkpoint covers only delivered batches. All later commits are still in the journal, from
+//     which the next owner sends their effects again. Receivers drop duplicates by sequence number.
+//   - The pipeline never retries. After a failed append the outcome is unknown, and after a failed
+//     send the log may have a gap. In both cases the worker discards the committer and the engine,
+//     and takes its partitions over from the log, as it would after another worker's crash.
+//   - The committed but undelivered batches are bounded by sendingMax and sendingBytes. At either
+//     limit stage 2 blocks, the open batch fills up, and the worker stops taking input.
+//
+// The pipeline lasts as long as its worker. Stages 2 to 4 are implemented by a committer, which lasts
+// from the acquisition of a journal until its release.
+type commitPipeline struct {
+	member   *member
+	recorder *stepRecorder
+
+	// committer is nil while the worker has no journal. Any goroutine may load it. Restore goroutines
+	// and the worker goroutine set it; only the worker goroutine clears it.
+	committer atomic.Pointer[committer]
+	// claiming is held while committer is set or cleared.
+	claiming sync.Mutex
+
+	// The remaining fields belong to the worker goroutine.
+
+	// flight receives the result of the commit in flight. It is nil if there is none.
+	flight chan commitResult
+	// ownWriters has the IDs of journal writers that this worker has released and that checkpoints may
+	// still name. A takeover from one of them does not count as a crash.
+	ownWriters map[uint64]bool
+}
+
+// commitResult is what became of a batch.
+type commitResult struct {
+	records int // input records in it
+	err     error
+}
+
+// start commits b with c in the background. The result arrives on pl.flight, which must be nil.
+func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
+	done := make(chan commitResult, 1)
+	r := commitResult{records: b.Inputs}
+	pl.flight = done
+	steps, began := pl.recorder.take(), time.Now()
+	pl.member.wg.Go(func() {
+		if r.err = c.commit(b); r.err != nil {
+			failSubmissions(b, r.err)
+		}
+		ended := time.Now()
+		done <- r
+		pl.recorder.settle(steps, began, ended, r.err)
+	})
+}
+
+// claim makes sure that the worker has a journal: that of the first of its partitions. So no two
+// workers want the same one, except for a moment while partitions move.
+func (pl *commitPipeline) claim(ctx context.Context) error {
+	pl.claiming.Lock()
+	defer pl.claiming.Unlock()
+	if pl.committer.Load() != nil {
+		return nil
+	}
+	owned := pl.member.ownedPartitions()
+	if len(owned) == 0 {
+		return errors.New("no partition is left")
+	}
+	home := owned[0]
+	if i := slices.IndexFunc(owned, func(tp record.TopicPartition) bool { return pl.member.p.served[tp.Topic].Retired == nil }); i >= 0 {
+		home = owned[i]
+	}
+	if err := pl.member.prove(); err != nil {
+		return err
+	}
+	journal, err := journal.Acquire(ctx, pl.member.cfg.Stream, pl.member.fast, pl.member.p.journalOf(home))
+	if err != nil {
+		return err
+	}
+	pl.committer.Store(newCommitter(pl.member.base, journal, pl.member.fast, pl.member.bulk))
+	return nil
+}
+
+// release closes the committer, if there is one, without waiting for undelivered effects.
+func (pl *commitPipeline) release() {
+	pl.claiming.Lock()
+	defer pl.claiming.Unlock()
+	if c := pl.committer.Swap(nil); c != nil {
+		pl.ownWriters[c.journal.Writer()] = true
+		c.close()
+	}
+}
+
+// journalOf returns the journal that belongs to a process partition.
+func (p *Processor) journalOf(tp record.TopicPartition) record.TopicPartition {
+	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.Journal, Partition: tp.Partition}
+}

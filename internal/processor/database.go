@@ -1,0 +1,225 @@
+package processor
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// KeyLoader reads completed idempotency records from a database. It must be safe for concurrent use.
+type KeyLoader interface {
+	// LoadKeys returns the records of keys that were written within the window,
+	// and the start of the window by the database's clock. Errors are as for Load.
+	LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
+	// ScanKeys calls add with the index terms of at least all rows that have hash terms
+	// and belong to the partition or to another generation.
+	ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error
+}
+
+const (
+	keyScanTimeout = 10 * time.Minute
+	keyScanPause   = time.Second // after a failed scan
+)
+
+// keyScan rebuilds the filter of one partition in the background. A worker runs one at a time.
+type keyScan struct {
+	scan   *engine.KeyScan
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// database connects a worker's engine to the primary database. It implements engine.Database, and
+// collects the results of background reads for the engine's next step.
+type database struct {
+	member *member
+
+	// keyScan is the running scan of idempotency keys, or nil. It belongs to the worker goroutine.
+	keyScan *keyScan
+	// offers carries the rows that direct reads have loaded to the worker goroutine.
+	offers chan engine.Offer
+
+	// mu guards the remaining fields, which background goroutines set and fill clears.
+	mu sync.Mutex
+	// applied has, by process partition, the sequence number of the last change in the database.
+	applied map[record.TopicPartition]uint64
+	// stale has, by Concern, the keys of rows that other programs have changed.
+	stale map[string][]string
+	// allStale is set if other programs may have changed any row.
+	allStale bool
+}
+
+// fill moves the applied offsets, stale keys and offers collected since the last call into in.
+func (d *database) fill(in *engine.Input) {
+	d.mu.Lock()
+	in.Applied, in.Stale, in.AllStale = d.applied, d.stale, d.allStale
+	d.applied, d.stale, d.allStale = nil, nil, false
+	d.mu.Unlock()
+	for range len(d.offers) {
+		in.Offers = append(in.Offers, <-d.offers)
+	}
+}
+
+func (d *database) Load(concern string, keys []string) engine.Rows {
+	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
+	defer cancel()
+	return d.member.p.load(ctx, concern, keys)
+}
+
+func (d *database) LoadKeys(keys []string, window time.Duration) engine.KeyLookup {
+	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
+	defer cancel()
+	found, since, err := d.member.cfg.Loader.LoadKeys(ctx, keys, window)
+	if err != nil {
+		err = unread(d.member.cfg.Logger, "idempotency records", len(keys), err)
+	}
+	return engine.KeyLookup{Found: found, Since: since, Err: err}
+}
+
+// finishedKeyScan returns the running scan if it has ended, and otherwise nil.
+func (d *database) finishedKeyScan() *engine.KeyScan {
+	s := d.keyScan
+	if s == nil {
+		return nil
+	}
+	if s.scan.Obsolete() {
+		s.cancel()
+	}
+	select {
+	case <-s.done:
+		d.keyScan = nil
+		return s.scan
+	default:
+		return nil
+	}
+}
+
+// startKeyScan starts the next scan that is due, unless one is running.
+func (d *database) startKeyScan(e *engine.Engine) {
+	if d.keyScan != nil {
+		return
+	}
+	scan := e.NextKeyScan()
+	if scan == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(d.member.base, keyScanTimeout)
+	done := make(chan struct{})
+	d.keyScan = &keyScan{scan, cancel, done}
+	d.member.wg.Go(func() {
+		defer close(done)
+		defer cancel()
+		if err := d.member.cfg.Loader.ScanKeys(ctx, scan.Generation, scan.Partition.Partition, scan.Add); err != nil {
+			d.member.cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", scan.Partition.Topic, "partition", scan.Partition.Partition, "error", err)
+			scan.Failed = true
+			select {
+			case <-time.After(keyScanPause):
+			case <-ctx.Done():
+			}
+		}
+	})
+}
+
+// offer gives the worker an instance to cache. It does not wait: the next read
+// loads again what was not taken.
+func (d *database) offer(l engine.Offer) {
+	select {
+	case d.offers <- l:
+	default:
+	}
+}
+
+// followWatermarks reads how far the primary target has come.
+func (d *database) followWatermarks(ctx context.Context) {
+	tick := time.NewTicker(d.member.cfg.WatermarkInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		byGroup := map[string][]record.TopicPartition{}
+		for _, tp := range d.member.ownedPartitions() {
+			c := d.member.p.served[tp.Topic]
+			if c.Retired != nil {
+				continue
+			}
+			group := d.member.p.storage[tp.Topic].StorageGroup
+			byGroup[group] = append(byGroup[group], record.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition})
+		}
+		for group, tps := range byGroup {
+			positions, err := d.member.admin.GroupPositions(ctx, group, tps)
+			if err != nil {
+				if ctx.Err() == nil {
+					d.member.cfg.Logger.Debug("watermarks could not be read", "group", group, "error", err)
+				}
+				continue
+			}
+			d.mu.Lock()
+			if d.applied == nil {
+				d.applied = map[record.TopicPartition]uint64{}
+			}
+			for topic, c := range d.member.p.served {
+				for tp, at := range positions {
+					if tp.Topic == c.Topics.Storage {
+						d.applied[record.TopicPartition{Topic: topic, Partition: tp.Partition}] = at.AppliedOffset().Number
+					}
+				}
+			}
+			d.mu.Unlock()
+		}
+	}
+}
+
+// Follower is a Loader whose rows other programs change, too (Definition.Keep).
+type Follower interface {
+	// Changed returns the keys of the rows that they have changed since a mark, by Concern, and the
+	// mark of now. A nil map says that any may have changed: the mark is "", or of another database.
+	Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error)
+}
+
+// followInterval is how often the database is asked what other programs have changed.
+const followInterval = 100 * time.Millisecond
+
+// follow asks what other programs have changed, for the next Step of the engine.
+func (d *database) follow(ctx context.Context) {
+	follower, ok := d.member.cfg.Loader.(Follower)
+	shared := false
+	for _, c := range d.member.p.served {
+		shared = shared || c.Commands.Definition.Keep != nil
+	}
+	if !ok || !shared {
+		return
+	}
+	mark := ""
+	tick := time.NewTicker(followInterval)
+	defer tick.Stop()
+	for {
+		asked, cancel := context.WithTimeout(ctx, d.member.cfg.LoadTimeout)
+		keys, now, err := follower.Changed(asked, mark)
+		cancel()
+		if err == nil {
+			mark = now
+			d.mu.Lock()
+			if d.stale == nil {
+				d.stale = map[string][]string{}
+			}
+			for name, some := range keys {
+				d.stale[name] = append(d.stale[name], some...)
+			}
+			d.allStale = d.allStale || keys == nil
+			d.mu.Unlock()
+		} else if ctx.Err() == nil {
+			d.member.cfg.Logger.Debug("what other programs have changed could not be read", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}

@@ -1,0 +1,218 @@
+package processor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// restorer rebuilds partitions from the log, each on its own goroutine, while the worker continues
+// to serve its other partitions.
+type restorer struct {
+	member *member
+	// pipeline acquires a journal for the worker during the first restore.
+	pipeline *commitPipeline
+	// stalls receives the reasons for which restores fail.
+	stalls *stallSet
+
+	// running has the cancel function of each partition that is being restored or awaits adoption.
+	// It belongs to the worker goroutine.
+	running map[record.TopicPartition]context.CancelFunc
+	// results carries restored partitions to the worker goroutine.
+	results chan restoredPartition
+	// tails is shared by the restore goroutines.
+	tails tails
+}
+
+type restoredPartition struct {
+	ctx       context.Context //nolint:containedctx // tells whether the restore was cancelled
+	partition record.TopicPartition
+	restorer  *engine.Restorer
+	// checkpoint is that of the previous owner, advanced to the end of its journal.
+	checkpoint engine.Checkpoint
+}
+
+func (rs *restorer) cancel(tp record.TopicPartition) {
+	if cancel := rs.running[tp]; cancel != nil {
+		cancel()
+		delete(rs.running, tp)
+	}
+}
+
+// start restores tp in the background, and retries until it succeeds or is canceled. It must be
+// called on the worker goroutine, and no restore of tp may be running.
+func (rs *restorer) start(tp record.TopicPartition) {
+	ctx, cancel := context.WithCancel(rs.member.base)
+	rs.running[tp] = cancel
+	rs.member.wg.Add(1)
+	go func() {
+		defer rs.member.wg.Done()
+		defer rs.stalls.clear(tp, stallRestoreFailing, stallDataLoss)
+		for attempt := 0; ; attempt++ {
+			r, c, err := rs.takeOver(ctx, tp)
+			switch {
+			case err == nil:
+				select {
+				case rs.results <- restoredPartition{ctx, tp, r, c}:
+				case <-ctx.Done():
+				}
+				return
+			case ctx.Err() != nil:
+				return
+			}
+			rs.stalls.set(restoreCondition(tp, err), time.Now())
+			rs.member.cfg.Logger.Warn("restore failed; it starts again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+			select {
+			case <-time.After(min(time.Duration(100<<min(attempt, 6))*time.Millisecond, 5*time.Second)):
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+}
+
+// takeOver follows section "Taking over a partition" of docs/design.md up to the bid, which adopt places.
+// It returns the restored partition and the previous owner's checkpoint, advanced to the end of its journal.
+func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*engine.Restorer, engine.Checkpoint, error) {
+	began := time.Now()
+	served := rs.member.p.served[tp.Topic]
+	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: tp.Partition}
+	state := rs.member.p.stateOf(tp)
+	r := engine.NewRestorer(tp, served)
+	reader, err := kafka.NewReader(rs.member.cfg.Stream)
+	if err != nil {
+		return nil, engine.Checkpoint{}, err
+	}
+	defer reader.Close()
+	logs := []record.TopicPartition{tp, state}
+	if served.Retired == nil {
+		logs = append(logs, storage)
+	}
+	var ends map[record.TopicPartition]int64
+	readState := func() (err error) {
+		if ends, err = rs.member.admin.EndOffsets(ctx, logs); err == nil {
+			_, err = reader.ReadUntil(ctx, state, cmp.Or(r.StateOffset(), kafka.OffsetBeginning), ends[state], r.AddState)
+		}
+		return err
+	}
+	if err := readState(); err != nil {
+		return nil, engine.Checkpoint{}, fmt.Errorf("state: %w", err)
+	}
+	c := r.Checkpoint()
+	if err := rs.checkGenerations(ctx, c); err != nil {
+		return nil, c, err
+	}
+	if old := served.Retired; old != nil && int(tp.Partition) < len(old.Ends) {
+		c.Next = max(c.Next, old.Ends[tp.Partition])
+	}
+	if c.Writer != 0 {
+		left, err := rs.tails.read(ctx, rs, c)
+		if err != nil {
+			return nil, c, fmt.Errorf("replay the journal of the previous owner: %w", err)
+		}
+		c = c.Follow(tp, storage, left.tail, left.last)
+		if err := readState(); err != nil {
+			return nil, c, fmt.Errorf("state: %w", err)
+		}
+	}
+	if r.Checkpoint().Epoch != c.Epoch {
+		return nil, c, fmt.Errorf("another worker has begun epoch %d", r.Checkpoint().Epoch)
+	}
+	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	if err == nil {
+		err = c.CheckRetained(tp, lows[tp], ends[tp], ends[state]+ends[storage] > 0)
+	}
+	if err == nil && served.Retired == nil {
+		err = r.CheckState(ends[state])
+	}
+	if err == nil {
+		err = rs.pipeline.claim(ctx)
+	}
+	if err == nil && served.Retired == nil {
+		r.SetBacklog(ends[tp])
+		// The checkpoint knows the end even if a former leader has answered.
+		err = rs.readChanges(ctx, reader, r, c, tp, storage, max(ends[storage], c.StorageEnd))
+	}
+	if err != nil {
+		return nil, c, err
+	}
+	records, instances := r.Size()
+	rs.member.cfg.Logger.Info("partition restored", "topic", tp.Topic, "partition", tp.Partition, "offset", c.Next,
+		"state_records", records, "instances", instances, "took", time.Since(began).Round(time.Millisecond))
+	return r, c, nil
+}
+
+// applied returns how far the primary target has applied a storage partition that is not empty. The storage
+// group knows a lower bound, unless its offset has expired or was reset; then the database is asked.
+func (rs *restorer) applied(ctx context.Context, served Served, storage record.TopicPartition) (record.AppliedOffset, error) {
+	positions, err := rs.member.admin.GroupPositions(ctx, served.StorageGroup, []record.TopicPartition{storage})
+	if at := positions[storage]; err != nil || at.IsGenuine() || served.Applied == nil {
+		return at.AppliedOffset(), err
+	}
+	ask, cancel := context.WithTimeout(ctx, rs.member.cfg.LoadTimeout)
+	defer cancel()
+	mark, dbErr := served.Applied(ask, storage.Partition)
+	if dbErr == nil {
+		return mark, nil
+	}
+	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{storage})
+	if err != nil || lows[storage] == 0 { // all changes are still in the log
+		return record.AppliedOffset{}, err
+	}
+	return record.AppliedOffset{}, txn.Errorf(errcode.Unavailable, "the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database: %w",
+		served.StorageGroup, storage.Topic, storage.Partition, dbErr)
+}
+
+// readChanges gives r the changes that the primary target does not have yet, up to the offset end.
+func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint, tp, storage record.TopicPartition, end int64) (err error) {
+	var watermark record.AppliedOffset
+	if end > 0 {
+		if watermark, err = rs.applied(ctx, rs.member.p.storage[tp.Topic], storage); err != nil {
+			return fmt.Errorf("applied offset: %w", err)
+		}
+	}
+	r.SetApplied(watermark.Number)
+	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
+	siblings := slices.DeleteFunc(rs.member.ownedPartitions(), func(o record.TopicPartition) bool { return o.Topic != tp.Topic })
+	changes := max(end-watermark.Next, int64(c.Changes-watermark.Number)) //nolint:gosec // negative if the checkpoint is out of date
+	r.Reserve(min(changes, rs.member.cfg.OverlayBytes/int64(cache.EntryOverhead*rs.member.cfg.Workers*max(len(siblings), 1))))
+	change := func(rec record.Record) error {
+		if rec.Sequence%64 == 0 {
+			runtime.Gosched() // else requests for other partitions would wait 10 ms for each restore, at every step
+		}
+		return r.AddChange(rec)
+	}
+	if _, err := reader.ReadUntil(ctx, storage, watermark.Next, end, change); err != nil {
+		return fmt.Errorf("storage: %w", err)
+	}
+	return r.CheckChanges(c.Changes)
+}
+
+// checkGenerations returns an error if a repartitioning has replaced the worker's topics, or if
+// the one that c names could still do so.
+func (rs *restorer) checkGenerations(ctx context.Context, c engine.Checkpoint) error {
+	if c.Announcement == 0 {
+		return nil
+	}
+	outdated, err := rs.member.cfg.Outdated(ctx, c.Announcement)
+	if err != nil {
+		return fmt.Errorf("decide the last repartitioning: %w", err)
+	}
+	if outdated {
+		return errOutdated
+	}
+	return nil
+}
+
+var errOutdated = errors.New("the number of partitions has changed, and this processor has not loaded the new version yet")

@@ -1,0 +1,89 @@
+package processor
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// tails are what former owners have left. Partitions that had the same owner share one.
+type tails struct {
+	mu sync.Mutex
+	of map[engine.JournalPosition]*leftTail
+}
+
+// forget drops what was read, once no partition needs it.
+func (t *tails) forget() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	clear(t.of)
+}
+
+// leftTail is a tail that was sent again. last has the offsets of its last records.
+type leftTail struct {
+	tail *engine.Tail
+	last map[record.TopicPartition]int64
+	err  error
+	done chan struct{}
+}
+
+// read ends a writer, and returns once all that its journal has from an offset on has arrived.
+func (t *tails) read(ctx context.Context, rs *restorer, c engine.Checkpoint) (*leftTail, error) {
+	at := c.TailStart()
+	t.mu.Lock()
+	l := t.of[at]
+	if l == nil {
+		if t.of == nil {
+			t.of = map[engine.JournalPosition]*leftTail{}
+		}
+		l = &leftTail{tail: engine.NewTail(c.From), done: make(chan struct{})}
+		t.of[at] = l
+		rs.member.wg.Go(func() {
+			defer close(l.done)
+			if l.last, l.err = rs.recover(l.tail, c); l.err != nil {
+				t.mu.Lock()
+				delete(t.of, at) // whoever asks next tries again
+				t.mu.Unlock()
+			}
+		})
+	}
+	t.mu.Unlock()
+	select {
+	case <-l.done:
+		return l, l.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// recover reads what a writer has left, and sends it again.
+func (rs *restorer) recover(t *engine.Tail, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
+	if err := rs.member.prove(); err != nil {
+		return nil, err
+	}
+	last, err := sendAgain(rs.member.base, t, rs.member.cfg.Stream, rs.member.fast, c)
+	rs.member.cfg.Logger.Info("the effects of another owner were sent again", "journal", c.Journal.Topic, "partition", c.Journal.Partition,
+		"changes", len(t.Changes), "messages", len(t.Messages), "responses", len(t.Responses))
+	return last, err
+}
+
+// sendAgain reads what a writer has left in its journal, which ends it, and sends that again. It
+// returns the offset of the last record in each partition.
+func sendAgain(ctx context.Context, t *engine.Tail, log kafka.Config, p *kafka.Producer, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
+	if err := journal.Read(ctx, log, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
+		return nil, err
+	}
+	last, err := p.Deliver(ctx, slices.Concat(t.State, t.Changes, t.Messages)).Wait(ctx)
+	if err == nil {
+		for i := range t.Responses { // they are not numbered, and the history wants them once
+			t.Responses[i].Headers = append(t.Responses[i].Headers, record.Header{Key: record.Again})
+		}
+		_, err = p.Deliver(ctx, t.Responses).Wait(ctx)
+	}
+	return last, err
+}
