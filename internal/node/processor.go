@@ -60,7 +60,7 @@ func (n *Node) ConfigVersion() uint64 {
 // ready reports whether the processor has joined its group and serves its partitions.
 func (r *processorRole) ready() bool {
 	p := r.current.Load()
-	return p != nil && p.Settled()
+	return p != nil && p.Ready()
 }
 
 // setPauses tells the processor which partitions are paused and which edges are fenced.

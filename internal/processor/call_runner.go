@@ -112,16 +112,16 @@ func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
 	return scope
 }
 
-// lateCall is how long a handler may go on after its context has ended. Then it counts as failed,
+// callGracePeriod is how long a handler may go on after its context has ended. Then it counts as failed,
 // although it still has its place among those that run.
-const lateCall = time.Second
+const callGracePeriod = time.Second
 
 func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
 	if ctx.Err() != nil {
 		return
 	}
 	var once sync.Once
-	tell := func(r *engine.CallResult) {
+	report := func(r *engine.CallResult) {
 		once.Do(func() {
 			select {
 			case cr.results <- r:
@@ -134,23 +134,23 @@ func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
 		timeout = min(timeout, time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now()))
 	}
 	if timeout <= 0 {
-		tell(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.ResourceExhausted, "%d other calls were under way all the time, the limit", c.Command.External.Parallel)})
+		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.ResourceExhausted, "%d other calls were under way all the time, the limit", c.Command.External.Parallel)})
 		return
 	}
-	describe := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
-	defer time.AfterFunc(timeout+lateCall, func() {
+	attrs := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
+	defer time.AfterFunc(timeout+callGracePeriod, func() {
 		if ctx.Err() == nil {
-			cr.member.cfg.Logger.Error("a handler that calls another service does not end with its context; it is called again while it still runs", describe...)
+			cr.member.cfg.Logger.Error("a handler that calls another service does not end with its context; it is called again while it still runs", attrs...)
 		}
-		tell(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.DeadlineExceeded, "the handler has not come back after %v", timeout)})
+		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.DeadlineExceeded, "the handler has not come back after %v", timeout)})
 	}).Stop()
 	ctxCall, done := cr.member.p.telemetry.call(ctx, c)
 	r := c.Run(ctxCall, timeout)
 	done(r.Err)
 	if r.Stack != "" {
-		cr.member.cfg.Logger.Error("handler panicked", append(describe, "error", r.Err, "stack", r.Stack)...)
+		cr.member.cfg.Logger.Error("handler panicked", append(attrs, "error", r.Err, "stack", r.Stack)...)
 	}
-	tell(r)
+	report(r)
 }
 
 // close gives handlers whose context has ended some time to come back.
@@ -165,7 +165,7 @@ func (cr *callRunner) close() {
 	}()
 	select {
 	case <-done:
-	case <-time.After(5 * lateCall):
+	case <-time.After(5 * callGracePeriod):
 		cr.member.cfg.Logger.Error("handlers that call other services do not end with their context; the processor does not wait for them")
 	}
 }

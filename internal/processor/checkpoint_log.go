@@ -16,7 +16,7 @@ import (
 
 // placeBids writes the checkpoints of bids, at most one per partition, and sets the outcome of each.
 // A bid with an error may still be the current checkpoint, but its epoch must not be used.
-func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []*engine.Bid) {
+func placeBids(ctx context.Context, stream kafka.Config, p *kafka.Producer, bids []*engine.Bid) {
 	records := make([]record.Record, len(bids))
 	for i, b := range bids {
 		records[i] = b.First.Record(b.State)
@@ -32,7 +32,7 @@ func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []
 		}
 		g.Go(func() error {
 			b.Err = b.Decide(func(from, end int64, fn func(record.Record) error) error {
-				reader, err := kafka.NewReader(log)
+				reader, err := kafka.NewReader(stream)
 				if err != nil {
 					return err
 				}
@@ -57,7 +57,7 @@ type Checkpoints struct {
 
 // Update reads the records that were appended to the state partitions since the last call, and drops
 // all other partitions. After an error the checkpoints may be out of date.
-func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka.Admin, states []record.TopicPartition) error {
+func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *kafka.Admin, states []record.TopicPartition) error {
 	ends, err := admin.EndOffsets(ctx, states)
 	if err != nil {
 		return err
@@ -71,7 +71,7 @@ func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka
 		}
 	}
 	c.current, c.read = current, read
-	err = log.Live(ctx, maps.Clone(read), ends, func(records []record.Record) error {
+	err = stream.Live(ctx, maps.Clone(read), ends, func(records []record.Record) error {
 		for _, r := range records {
 			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			at := current[tp]

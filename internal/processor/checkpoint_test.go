@@ -207,7 +207,7 @@ func TestTakeoverIgnoresGroupOffsets(t *testing.T) {
 }
 
 // A partition that has lost records which its checkpoint needs is refused.
-func TestTakeoverRefusesDeletedRecords(t *testing.T) {
+func TestTakeoverFailsOnDeletedRecords(t *testing.T) {
 	t.Parallel()
 	for kind, want := range map[string]string{
 		"journal": "so committed transactions may be missing",

@@ -23,8 +23,8 @@ const checkpointTimeout = 3 * time.Second
 type checkpointer struct {
 	member *member
 
-	// checked is when the last checkpoint batch was started.
-	checked time.Time
+	// lastBatch is when the last checkpoint batch was started.
+	lastBatch time.Time
 	// dirty is set if a checkpoint is needed: the engine has advanced since the last one, or its
 	// write has failed.
 	dirty bool
@@ -32,8 +32,8 @@ type checkpointer struct {
 	pending map[record.TopicPartition]engine.Checkpoint
 	// running is the write in progress, or nil.
 	running *checkpointWrite
-	// saveFailed is when save last failed.
-	saveFailed time.Time
+	// lastSaveFailure is when save last failed.
+	lastSaveFailure time.Time
 }
 
 // running is a set of checkpoints, by process partition, that is being written.
@@ -51,7 +51,7 @@ func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
 }
 
 // due reports whether checkpointInterval has passed since the last checkpoint batch.
-func (cp *checkpointer) due() bool { return time.Since(cp.checked) >= checkpointInterval }
+func (cp *checkpointer) due() bool { return time.Since(cp.lastBatch) >= checkpointInterval }
 
 // begin decides whether the batch that is about to be closed becomes a checkpoint batch: only if
 // one is wanted and there is progress to record. changed reports whether the batch itself has any.
@@ -64,7 +64,7 @@ func (cp *checkpointer) begin(wanted, changed bool) bool {
 func (cp *checkpointer) started(checkpoint bool) {
 	cp.dirty = !checkpoint
 	if checkpoint {
-		cp.checked = time.Now()
+		cp.lastBatch = time.Now()
 	}
 }
 
@@ -139,7 +139,7 @@ func (cp *checkpointer) wait(e *engine.Engine) {
 // save writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
 // while: handlers run without a record of their attempts rather than wait for a timeout each.
 func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (offset int64, ok bool) {
-	if time.Since(cp.saveFailed) < sendTimeout {
+	if time.Since(cp.lastSaveFailure) < sendTimeout {
 		return 0, false
 	}
 	ctx, cancel := context.WithTimeout(cp.member.base, checkpointTimeout)
@@ -147,7 +147,7 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 	state := cp.member.p.stateOf(tp)
 	offsets, err := cp.member.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
 	if err != nil {
-		cp.saveFailed = time.Now()
+		cp.lastSaveFailure = time.Now()
 		cp.member.cfg.Logger.Warn("the attempt of a handler could not be recorded", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 		return 0, false
 	}

@@ -54,13 +54,13 @@ type commitPipeline struct {
 	// committer is nil while the worker has no journal. Any goroutine may load it. Restore goroutines
 	// and the worker goroutine set it; only the worker goroutine clears it.
 	committer atomic.Pointer[committer]
-	// claiming is held while committer is set or cleared.
-	claiming sync.Mutex
+	// mu is held while committer is set or cleared.
+	mu sync.Mutex
 
 	// The remaining fields belong to the worker goroutine.
 
-	// flight receives the result of the commit in flight. It is nil if there is none.
-	flight chan commitResult
+	// inFlight receives the result of the commit in flight. It is nil if there is none.
+	inFlight chan commitResult
 	// ownWriters has the IDs of journal writers that this worker has released and that checkpoints may
 	// still name. A takeover from one of them does not count as a crash.
 	ownWriters map[uint64]bool
@@ -76,7 +76,7 @@ type commitResult struct {
 func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	done := make(chan commitResult, 1)
 	r := commitResult{records: b.Inputs}
-	pl.flight = done
+	pl.inFlight = done
 	steps, began := pl.recorder.take(), time.Now()
 	pl.member.wg.Go(func() {
 		if r.err = c.commit(b); r.err != nil {
@@ -84,15 +84,15 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 		}
 		ended := time.Now()
 		done <- r
-		pl.recorder.settle(steps, began, ended, r.err)
+		pl.recorder.finish(steps, began, ended, r.err)
 	})
 }
 
-// claim makes sure that the worker has a journal: that of the first of its partitions. So no two
+// acquire makes sure that the worker has a journal: that of the first of its partitions. So no two
 // workers want the same one, except for a moment while partitions move.
-func (pl *commitPipeline) claim(ctx context.Context) error {
-	pl.claiming.Lock()
-	defer pl.claiming.Unlock()
+func (pl *commitPipeline) acquire(ctx context.Context) error {
+	pl.mu.Lock()
+	defer pl.mu.Unlock()
 	if pl.committer.Load() != nil {
 		return nil
 	}
@@ -100,14 +100,14 @@ func (pl *commitPipeline) claim(ctx context.Context) error {
 	if len(owned) == 0 {
 		return errors.New("no partition is left")
 	}
-	home := owned[0]
+	first := owned[0]
 	if i := slices.IndexFunc(owned, func(tp record.TopicPartition) bool { return pl.member.p.served[tp.Topic].Retired == nil }); i >= 0 {
-		home = owned[i]
+		first = owned[i]
 	}
-	if err := pl.member.prove(); err != nil {
+	if err := pl.member.confirmMembership(); err != nil {
 		return err
 	}
-	journal, err := journal.Acquire(ctx, pl.member.cfg.Stream, pl.member.fast, pl.member.p.journalOf(home))
+	journal, err := journal.Acquire(ctx, pl.member.cfg.Stream, pl.member.fast, pl.member.p.journalOf(first))
 	if err != nil {
 		return err
 	}
@@ -117,8 +117,8 @@ func (pl *commitPipeline) claim(ctx context.Context) error {
 
 // release closes the committer, if there is one, without waiting for undelivered effects.
 func (pl *commitPipeline) release() {
-	pl.claiming.Lock()
-	defer pl.claiming.Unlock()
+	pl.mu.Lock()
+	defer pl.mu.Unlock()
 	if c := pl.committer.Swap(nil); c != nil {
 		pl.ownWriters[c.journal.Writer()] = true
 		c.close()

@@ -19,8 +19,8 @@ import (
 
 // How many batches may be on their way at once, and how large they may be together.
 const (
-	sendingMax   = 1024
-	sendingBytes = 2 * engine.MaxBatchBytes
+	maxUndeliveredBatches = 1024
+	maxUndeliveredBytes   = 2 * engine.MaxBatchBytes
 )
 
 // A request to a broker costs as much as dozens of records, and is for one partition only. So under steady load, what no
@@ -30,12 +30,12 @@ const (
 // Large batches mean that callers queue up. Then the CPU is better spent on them: the pause is as long again for
 // every busyBatch answers in a batch. A checkpoint, or roundBytes, ends any pause.
 const (
-	roundTime     = 20 * time.Millisecond
-	roundTimeEach = time.Millisecond
-	roundTimeMax  = 200 * time.Millisecond
-	roundCredit   = time.Second
-	roundBytes    = 16 << 20
-	busyBatch     = 24
+	flushInterval             = 20 * time.Millisecond
+	flushIntervalPerPartition = time.Millisecond
+	maxFlushInterval          = 200 * time.Millisecond
+	maxFlushCredit            = time.Second
+	flushBytes                = 16 << 20
+	busyBatchResponses        = 24
 )
 
 // committer writes the batches of a worker to its journal, one after another, and sends what
@@ -53,34 +53,34 @@ type committer struct {
 	wg   sync.WaitGroup
 
 	// Batches go through both, in order.
-	answering, arriving chan *sending
+	respondQueue, flushQueue chan *committedBatch
 	// unacknowledged counts batches whose messages may not have arrived.
 	unacknowledged atomic.Int64
 
-	answers answerQueue
-	room    *semaphore.Weighted // of sendingBytes
+	responses responseQueue
+	capacity  *semaphore.Weighted // of sendingBytes
 
-	mu      sync.Mutex
-	left    int // batches that have not arrived
-	arrived []*sending
-	news    chan struct{} // has an element when arrived has, or when something failed
+	mu          sync.Mutex
+	undelivered int // batches that have not arrived
+	delivered   []*committedBatch
+	wake        chan struct{} // has an element when arrived has, or when something failed
 }
 
-// sending is a batch whose effects are on their way.
-type sending struct {
+// committedBatch is a batch whose effects are on their way.
+type committedBatch struct {
 	batch *engine.Batch
 	// from is the offset of the journal behind the batch.
-	from     int64
-	bytes    int64
-	copies   []record.Record
-	messages *kafka.Delivery
-	answered bool
+	from      int64
+	bytes     int64
+	copies    []record.Record
+	messages  *kafka.Delivery
+	responded bool
 	// last has the last offsets of a round, for its last batch.
 	last map[record.TopicPartition]int64
 }
 
-// answerQueue keeps answers in order on their way to the response topic.
-type answerQueue struct {
+// responseQueue keeps answers in order on their way to the response topic.
+type responseQueue struct {
 	mu     sync.Mutex
 	unsent []record.Record
 	sent   []*kafka.Delivery
@@ -88,12 +88,12 @@ type answerQueue struct {
 
 func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer) *committer {
 	c := &committer{
-		journal: journal, fast: fast, bulk: bulk, news: make(chan struct{}, 1), room: semaphore.NewWeighted(sendingBytes),
-		answering: make(chan *sending, sendingMax), arriving: make(chan *sending, sendingMax),
+		journal: journal, fast: fast, bulk: bulk, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
+		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
 	}
 	c.ctx, c.stop = context.WithCancelCause(ctx)
-	c.wg.Go(c.answer)
-	c.wg.Go(c.collect)
+	c.wg.Go(c.respondLoop)
+	c.wg.Go(c.flushLoop)
 	return c
 }
 
@@ -101,20 +101,20 @@ func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kaf
 func (c *committer) close() {
 	c.stop(nil)
 	c.wg.Wait()
-	for len(c.answering) > 0 {
-		failSubmissions((<-c.answering).batch, c.failure())
+	for len(c.respondQueue) > 0 {
+		failSubmissions((<-c.respondQueue).batch, c.failure())
 	}
 }
 
 // commit writes a batch to the journal. Once it returns nil, the batch is committed, and its effects
 // are on their way. One goroutine commits at a time.
 func (c *committer) commit(b *engine.Batch) error {
-	s := &sending{batch: b, copies: b.Copies()}
+	s := &committedBatch{batch: b, copies: b.Copies()}
 	if !b.IsEmpty() {
 		b.Offset = c.journal.Next()
 		value := b.Marshal(c.buffer[:0])
-		s.bytes = min(int64(len(value)), sendingBytes)
-		if c.room.Acquire(c.ctx, s.bytes) != nil {
+		s.bytes = min(int64(len(value)), maxUndeliveredBytes)
+		if c.capacity.Acquire(c.ctx, s.bytes) != nil {
 			return c.failure()
 		}
 		failpoint.Hit(failpoint.CommitBefore)
@@ -127,9 +127,9 @@ func (c *committer) commit(b *engine.Batch) error {
 		}
 	}
 	s.from = c.journal.Next()
-	date(b.Changes, b.StateRecords)
+	setTimestamps(b.Changes, b.StateRecords)
 	c.mu.Lock()
-	c.left++
+	c.undelivered++
 	c.mu.Unlock()
 	s.messages = c.fast.Deliver(c.ctx, b.Messages)
 	if len(b.Messages) == 0 && c.unacknowledged.Load() == 0 {
@@ -138,20 +138,20 @@ func (c *committer) commit(b *engine.Batch) error {
 		c.unacknowledged.Add(1)
 	}
 	select {
-	case c.answering <- s:
+	case c.respondQueue <- s:
 		return nil
 	case <-c.ctx.Done():
 		return context.Cause(c.ctx)
 	}
 }
 
-// answer sends the answers that wait for messages: whoever has one may send a request at once, and
+// respondLoop sends the answers that wait for messages: whoever has one may send a request at once, and
 // must find it behind them.
-func (c *committer) answer() {
+func (c *committer) respondLoop() {
 	for {
 		select {
-		case s := <-c.answering:
-			if !s.answered {
+		case s := <-c.respondQueue:
+			if !s.responded {
 				if _, err := s.messages.Wait(c.ctx); err != nil {
 					failSubmissions(s.batch, err)
 					c.fail(err)
@@ -161,7 +161,7 @@ func (c *committer) answer() {
 				c.unacknowledged.Add(-1)
 			}
 			select {
-			case c.arriving <- s:
+			case c.flushQueue <- s:
 			case <-c.ctx.Done():
 				return
 			}
@@ -173,20 +173,20 @@ func (c *committer) answer() {
 
 // respond gives out the answers of a batch. If their edges get all of them directly, the log can wait
 // for the next round.
-func (c *committer) respond(s *sending) {
-	s.answered = true
-	date(s.batch.Responses)
-	told := completeSubmissions(s.batch)
-	c.answers.mu.Lock()
-	defer c.answers.mu.Unlock()
-	c.answers.unsent = append(c.answers.unsent, s.batch.Responses...)
-	if !told {
-		c.sendAnswers()
+func (c *committer) respond(s *committedBatch) {
+	s.responded = true
+	setTimestamps(s.batch.Responses)
+	complete := completeSubmissions(s.batch)
+	c.responses.mu.Lock()
+	defer c.responses.mu.Unlock()
+	c.responses.unsent = append(c.responses.unsent, s.batch.Responses...)
+	if !complete {
+		c.sendResponses()
 	}
 }
 
-// date keeps the wait for a round out of timelines, and out of the durations in the history.
-func date(lists ...[]record.Record) {
+// setTimestamps keeps the wait for a round out of timelines, and out of the durations in the history.
+func setTimestamps(lists ...[]record.Record) {
 	now := time.Now()
 	for _, list := range lists {
 		for i := range list {
@@ -195,98 +195,98 @@ func date(lists ...[]record.Record) {
 	}
 }
 
-// sendAnswers needs the lock of the queue.
-func (c *committer) sendAnswers() {
-	q := &c.answers
+// sendResponses needs the lock of the queue.
+func (c *committer) sendResponses() {
+	q := &c.responses
 	q.sent, q.unsent = append(q.sent, c.fast.Deliver(c.ctx, q.unsent)), nil
 }
 
 // gather returns the batches of the next round: all that are answered until a time, and at least one.
 // It returns nil if the committer ends.
-func (c *committer) gather(until time.Time) (round []*sending) {
+func (c *committer) gather(until time.Time) (batches []*committedBatch) {
 	var due <-chan time.Time
 	var bytes int64
-	for over := false; !over || len(c.arriving) > 0; {
+	for expired := false; !expired || len(c.flushQueue) > 0; {
 		select {
-		case s := <-c.arriving:
-			round, bytes = append(round, s), bytes+s.bytes
+		case s := <-c.flushQueue:
+			batches, bytes = append(batches, s), bytes+s.bytes
 			// A checkpoint ends its round: it names the offsets that its own records got.
-			if s.batch.Checkpoint || bytes >= roundBytes {
-				return round
+			if s.batch.Checkpoint || bytes >= flushBytes {
+				return batches
 			}
 			if due == nil {
 				due = time.After(time.Until(until))
 			}
 		case <-due:
-			over = true
+			expired = true
 		case <-c.ctx.Done():
 			return nil
 		}
 	}
-	return round
+	return batches
 }
 
-// roundPause returns how long the next round waits after one that went to a number of partitions.
-func roundPause(round []*sending, partitions int) time.Duration {
-	answers := 0
-	for _, s := range round {
-		answers += len(s.batch.Replies)
+// flushPause returns how long the next round waits after one that went to a number of partitions.
+func flushPause(batches []*committedBatch, partitions int) time.Duration {
+	responses := 0
+	for _, s := range batches {
+		responses += len(s.batch.Replies)
 	}
-	pause := min(roundTime+time.Duration(partitions)*roundTimeEach, roundTimeMax)
-	return min(pause+pause*time.Duration(answers)/time.Duration(len(round)*busyBatch), checkpointInterval)
+	pause := min(flushInterval+time.Duration(partitions)*flushIntervalPerPartition, maxFlushInterval)
+	return min(pause+pause*time.Duration(responses)/time.Duration(len(batches)*busyBatchResponses), checkpointInterval)
 }
 
-// collect sends the remaining effects in rounds, and notes what has arrived.
-func (c *committer) collect() {
+// flushLoop sends the remaining effects in rounds, and notes what has arrived.
+func (c *committer) flushLoop() {
 	var next time.Time // of the next round
 	for {
-		round := c.gather(next)
-		if round == nil {
+		batches := c.gather(next)
+		if batches == nil {
 			return
 		}
-		last, err := c.send(round)
+		last, err := c.flush(batches)
 		if err != nil {
 			c.fail(err)
 			return
 		}
-		round[len(round)-1].last = last
-		for _, s := range round {
-			c.room.Release(s.bytes)
+		batches[len(batches)-1].last = last
+		for _, s := range batches {
+			c.capacity.Release(s.bytes)
 		}
 		failpoint.Hit(failpoint.CommitSent)
 		c.mu.Lock()
-		c.left -= len(round)
-		c.arrived = append(c.arrived, round...)
+		c.undelivered -= len(batches)
+		c.delivered = append(c.delivered, batches...)
 		c.mu.Unlock()
-		c.tell()
+		c.notify()
 
-		credit := min(max(time.Since(next), 0), roundCredit)
-		next = time.Now().Add(roundPause(round, len(last)) - credit)
+		credit := min(max(time.Since(next), 0), maxFlushCredit)
+		next = time.Now().Add(flushPause(batches, len(last)) - credit)
 	}
 }
 
-// send returns once all effects of some answered batches have arrived, with the last offset in each
+// flush returns once all effects of some answered batches have arrived, with the last offset in each
 // state and storage partition.
-func (c *committer) send(round []*sending) (map[record.TopicPartition]int64, error) {
-	c.answers.mu.Lock()
-	c.sendAnswers()
-	answers := c.answers.sent
-	c.answers.sent = nil
-	c.answers.mu.Unlock()
-	lists := make([][]record.Record, 0, 3*len(round))
-	for _, s := range round {
+func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]int64, error) {
+	c.responses.mu.Lock()
+	c.sendResponses()
+	responses := c.responses.sent
+	c.responses.sent = nil
+	c.responses.mu.Unlock()
+	lists := make([][]record.Record, 0, 3*len(batches))
+	for _, s := range batches {
 		lists = append(lists, s.batch.Changes)
 	}
 	lists = append(lists[:0], record.AggregateChanges(lists...))
-	for _, s := range round {
+	for _, s := range batches {
 		lists = append(lists, s.batch.StateRecords)
 	}
 	// One topic after the other: a consumer fetches all its partitions again for as long as records trickle in.
-	for _, s := range round {
+	for _, s := range batches {
 		lists = append(lists, s.copies)
 	}
 	rest := c.bulk.Deliver(c.ctx, lists...)
-	for _, d := range answers {
+	for _, d := range responses {
 		if _, err := d.Wait(c.ctx); err != nil {
 			return nil, err
 		}
@@ -296,32 +296,32 @@ func (c *committer) send(round []*sending) (map[record.TopicPartition]int64, err
 
 func (c *committer) fail(err error) {
 	c.stop(fmt.Errorf("effects of a batch may not have arrived: %w", err))
-	c.tell()
+	c.notify()
 }
 
-func (c *committer) tell() {
+func (c *committer) notify() {
 	select {
-	case c.news <- struct{}{}:
+	case c.wake <- struct{}{}:
 	default:
 	}
 }
 
 // take returns the batches that have arrived since it was called last, and how many have not.
-func (c *committer) take() (arrived []*sending, left int) {
+func (c *committer) take() (delivered []*committedBatch, left int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	arrived, c.arrived = c.arrived, nil
-	return arrived, c.left
+	delivered, c.delivered = c.delivered, nil
+	return delivered, c.undelivered
 }
 
-// sending returns how many batches are on their way.
-func (c *committer) sending() int {
+// backlog returns how many batches are on their way.
+func (c *committer) backlog() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failure() != nil {
 		return 0 // the next owner sends them
 	}
-	return c.left
+	return c.undelivered
 }
 
 // failure returns why the committer is of no use any more, nil while it is.

@@ -52,16 +52,16 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 }
 
 // Whoever gives partitions up does not wait for news of a committer that has failed.
-func TestSettleEndsWithItsCommitter(t *testing.T) {
+func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 	w, c := newCommittingWorker(t)
-	c.left = 1
+	c.undelivered = 1
 	c.stop(errors.New("a send has failed, and the news of it were taken"))
 	done := make(chan bool, 1)
-	go func() { done <- w.settle() }()
+	go func() { done <- w.drain() }()
 	select {
-	case settled := <-done:
-		if settled || w.pipeline.committer.Load() != nil {
-			t.Errorf("settled: %v", settled)
+	case drained := <-done:
+		if drained || w.pipeline.committer.Load() != nil {
+			t.Errorf("settled: %v", drained)
 		}
 	case <-time.After(time.Minute):
 		t.Fatal("it waits for news of a committer that is gone")
@@ -70,7 +70,7 @@ func TestSettleEndsWithItsCommitter(t *testing.T) {
 
 // The next owner of a partition that was given up reads its state topic only. So that has to have
 // the changes of state that no input record caused.
-func TestSettleSavesWhatWokeUp(t *testing.T) {
+func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	tp, id, now := adoptEmpty(w), txn.NewID(), time.Now()
 	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: now.UnixMilli()}}})
@@ -81,7 +81,7 @@ func TestSettleSavesWhatWokeUp(t *testing.T) {
 		w.engine.Step(engine.Input{Now: func() time.Time { return now }, Records: records})
 		w.engine.Tick()
 		w.checkpointer.dirty = false // the last batch was a checkpoint
-		if !w.settle() {
+		if !w.drain() {
 			t.Fatal("not settled")
 		}
 		now = now.Add(time.Second) // the cancel expires
@@ -104,35 +104,35 @@ func TestSettleSavesWhatWokeUp(t *testing.T) {
 }
 
 // A checkpoint does not wait for the pause between rounds, nor do batches that are large together.
-func TestRoundEndsEarly(t *testing.T) {
-	for _, last := range []*sending{{batch: &engine.Batch{Checkpoint: true}}, {batch: &engine.Batch{}, bytes: roundBytes}} {
-		c := &committer{ctx: t.Context(), arriving: make(chan *sending, 3)}
-		for _, s := range []*sending{{batch: &engine.Batch{}}, last, {batch: &engine.Batch{}}} {
-			c.arriving <- s
+func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
+	for _, last := range []*committedBatch{{batch: &engine.Batch{Checkpoint: true}}, {batch: &engine.Batch{}, bytes: flushBytes}} {
+		c := &committer{ctx: t.Context(), flushQueue: make(chan *committedBatch, 3)}
+		for _, s := range []*committedBatch{{batch: &engine.Batch{}}, last, {batch: &engine.Batch{}}} {
+			c.flushQueue <- s
 		}
-		if round := c.gather(time.Now().Add(time.Hour)); len(round) != 2 {
-			t.Errorf("a round of %d batches", len(round))
+		if batches := c.gather(time.Now().Add(time.Hour)); len(batches) != 2 {
+			t.Errorf("a round of %d batches", len(batches))
 		}
 	}
 }
 
 // Batches share rounds. All the same each partition gets its records in order, also answers of which some can
 // wait and others cannot, and each checkpoint learns the offset of its own state records.
-func TestRoundsKeepOrder(t *testing.T) {
+func TestFlushesPreserveOrder(t *testing.T) {
 	w, c := newCommittingWorker(t)
 	var topics engine.Topics
 	for _, served := range w.p.served {
 		topics = served.Topics
 	}
-	answers := topics.DeadLetter // a client reads the response topic, and these are no responses
+	responses := topics.DeadLetter // a client reads the response topic, and these are no responses
 	const batches, checkpoints = 600, 50
 	for i := range batches {
 		to := func(topic string) []record.Record {
 			return []record.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
 		}
-		b := &engine.Batch{Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(answers), Replies: []engine.Reply{{Edge: 1}}}}
+		b := &engine.Batch{Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(responses), Replies: []engine.Reply{{Edge: 1}}}}
 		if i%7 != 0 {
-			b.Submissions = []*engine.Submission{{Record: to(topics.Process)[0], Tag: &submission{edge: 1, done: make(chan submitted, 1)}}}
+			b.Submissions = []*engine.Submission{{Record: to(topics.Process)[0], Tag: &submission{edge: 1, done: make(chan submissionResult, 1)}}}
 		}
 		if i%checkpoints == 0 {
 			b.Checkpoint, b.StateRecords = true, to(topics.State)
@@ -142,16 +142,16 @@ func TestRoundsKeepOrder(t *testing.T) {
 		}
 	}
 	committed := time.Now()
-	for c.sending() > 0 {
-		<-c.news
+	for c.backlog() > 0 {
+		<-c.wake
 	}
-	arrived, _ := c.take()
-	if len(arrived) != batches {
-		t.Fatalf("%d batches have arrived: %v", len(arrived), c.failure())
+	delivered, _ := c.take()
+	if len(delivered) != batches {
+		t.Fatalf("%d batches have arrived: %v", len(delivered), c.failure())
 	}
 	for i := 0; i < batches; i += checkpoints {
-		if at, ok := arrived[i].last[record.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
-			t.Errorf("the checkpoint of batch %d has the offsets %v", i, arrived[i].last)
+		if at, ok := delivered[i].last[record.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
+			t.Errorf("the checkpoint of batch %d has the offsets %v", i, delivered[i].last)
 		}
 	}
 	reader, err := kafka.NewReader(w.cfg.Stream)
@@ -159,7 +159,7 @@ func TestRoundsKeepOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	for _, topic := range []string{topics.Storage, answers} {
+	for _, topic := range []string{topics.Storage, responses} {
 		next := 0
 		_, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: topic}, 0, func(r record.Record) error {
 			if string(r.Value) != strconv.Itoa(next) || r.Time.After(committed) {

@@ -74,7 +74,7 @@ func (d *database) LoadKeys(keys []string, window time.Duration) engine.KeyLooku
 	defer cancel()
 	found, since, err := d.member.cfg.Loader.LoadKeys(ctx, keys, window)
 	if err != nil {
-		err = unread(d.member.cfg.Logger, "idempotency records", len(keys), err)
+		err = loadError(d.member.cfg.Logger, "idempotency records", len(keys), err)
 	}
 	return engine.KeyLookup{Found: found, Since: since, Err: err}
 }
@@ -132,9 +132,9 @@ func (d *database) offer(l engine.Offer) {
 	}
 }
 
-// followWatermarks reads how far the primary target has come.
-func (d *database) followWatermarks(ctx context.Context) {
-	tick := time.NewTicker(d.member.cfg.WatermarkInterval)
+// pollAppliedOffsets reads how far the primary target has come.
+func (d *database) pollAppliedOffsets(ctx context.Context) {
+	tick := time.NewTicker(d.member.cfg.AppliedOffsetInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -182,11 +182,11 @@ type Follower interface {
 	Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error)
 }
 
-// followInterval is how often the database is asked what other programs have changed.
-const followInterval = 100 * time.Millisecond
+// changePollInterval is how often the database is asked what other programs have changed.
+const changePollInterval = 100 * time.Millisecond
 
-// follow asks what other programs have changed, for the next Step of the engine.
-func (d *database) follow(ctx context.Context) {
+// pollChanges asks what other programs have changed, for the next Step of the engine.
+func (d *database) pollChanges(ctx context.Context) {
 	follower, ok := d.member.cfg.Loader.(Follower)
 	shared := false
 	for _, c := range d.member.p.served {
@@ -196,11 +196,11 @@ func (d *database) follow(ctx context.Context) {
 		return
 	}
 	mark := ""
-	tick := time.NewTicker(followInterval)
+	tick := time.NewTicker(changePollInterval)
 	defer tick.Stop()
 	for {
-		asked, cancel := context.WithTimeout(ctx, d.member.cfg.LoadTimeout)
-		keys, now, err := follower.Changed(asked, mark)
+		readCtx, cancel := context.WithTimeout(ctx, d.member.cfg.LoadTimeout)
+		keys, now, err := follower.Changed(readCtx, mark)
 		cancel()
 		if err == nil {
 			mark = now
@@ -208,8 +208,8 @@ func (d *database) follow(ctx context.Context) {
 			if d.stale == nil {
 				d.stale = map[string][]string{}
 			}
-			for name, some := range keys {
-				d.stale[name] = append(d.stale[name], some...)
+			for name, changed := range keys {
+				d.stale[name] = append(d.stale[name], changed...)
 			}
 			d.allStale = d.allStale || keys == nil
 			d.mu.Unlock()

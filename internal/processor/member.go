@@ -36,8 +36,8 @@ type member struct {
 
 	// lease permits direct reads.
 	lease lease
-	// assigned wakes keepLease for an immediate renewal.
-	assigned chan struct{}
+	// renewNow wakes keepLease for an immediate renewal.
+	renewNow chan struct{}
 }
 
 // add records that the group has assigned tps to the member.
@@ -61,12 +61,12 @@ func (m *member) ownedPartitions() []record.TopicPartition {
 	return slices.Clone(m.owned)
 }
 
-// prove returns an error unless the worker is a member of its group, so that one that was frozen does
+// confirmMembership returns an error unless the worker is a member of its group, so that one that was frozen does
 // not get in the way of those who have its partitions now. The question is a commit of an offset that
 // means nothing, of a partition of a state topic, which the group never reads: the coordinator
 // compares member and generation.
-func (m *member) prove() error {
-	at, owned := m.p.leaseOf(m.ownedPartitions())
+func (m *member) confirmMembership() error {
+	at, owned := m.p.leasePartition(m.ownedPartitions())
 	if !owned {
 		return nil
 	}

@@ -11,77 +11,77 @@ import (
 // library cannot wait for records and for anything else at once. It reads when it is asked to.
 // What the group tells its member is done on the worker's goroutine.
 type poller struct {
-	worker *worker
-	group  *kafka.Group
-	asked  chan int // at most how many records
-	given  chan polled
-	calls  chan func()
+	worker    *worker
+	group     *kafka.Group
+	requests  chan int // at most how many records
+	results   chan pollResult
+	callbacks chan func()
 	// Of the worker: busy until it has taken what it has asked for; stale if that is of no use.
 	busy, stale bool
-	ended       bool
+	closed      bool
 	// behind: the last poll was full, so the log may have more.
-	behind bool
+	lagging bool
 }
 
-type polled struct {
+type pollResult struct {
 	records []record.Record
 	more    bool
 	err     error
 }
 
 func newPoller(w *worker) *poller {
-	return &poller{worker: w, asked: make(chan int, 1), given: make(chan polled, 1), calls: make(chan func())}
+	return &poller{worker: w, requests: make(chan int, 1), results: make(chan pollResult, 1), callbacks: make(chan func())}
 }
 
 func (p *poller) run(ctx context.Context) {
 	wait := pollWait
-	for maximum := range p.asked {
+	for maximum := range p.requests {
 		records, err := p.group.Poll(ctx, maximum, wait)
 		more := len(records) >= maximum
 		if wait = pollWait; more {
 			wait = 0 // submissions wait for the next poll
 		}
-		p.given <- polled{records, more, err}
+		p.results <- pollResult{records, more, err}
 	}
 }
 
-// ask asks for records. They come by given, to be passed through take.
-func (p *poller) ask(maximum int) {
+// request asks for records. They come by given, to be passed through take.
+func (p *poller) request(maximum int) {
 	p.busy, p.stale = true, false
-	p.asked <- maximum
+	p.requests <- maximum
 }
 
 // take returns the records that count.
-func (p *poller) take(got polled) ([]record.Record, error) {
-	p.busy, p.behind = false, got.more
+func (p *poller) take(got pollResult) ([]record.Record, error) {
+	p.busy, p.lagging = false, got.more
 	if p.stale {
 		return nil, got.err
 	}
 	return got.records, got.err
 }
 
-// end returns once nothing is read any more.
-func (p *poller) end() {
-	close(p.asked)
+// close returns once nothing is read any more.
+func (p *poller) close() {
+	close(p.requests)
 	for p.busy {
 		select {
-		case <-p.given:
+		case <-p.results:
 			p.busy = false
-		case f := <-p.calls:
+		case f := <-p.callbacks:
 			f()
 		}
 	}
-	p.ended = true
+	p.closed = true
 }
 
 // onWorker runs f on the worker's goroutine, which is the caller's once nothing is read any more.
 func (p *poller) onWorker(f func()) {
-	if p.ended {
+	if p.closed {
 		f()
 		return
 	}
 	done := make(chan struct{})
-	p.calls <- func() {
+	p.callbacks <- func() {
 		defer close(done)
 		f()
 	}
@@ -90,10 +90,10 @@ func (p *poller) onWorker(f func()) {
 
 // Assigned implements kafka.Listener.
 func (p *poller) Assigned(tps []record.TopicPartition) {
-	p.onWorker(func() { p.worker.gain(tps) })
+	p.onWorker(func() { p.worker.onAssigned(tps) })
 }
 
 // Revoked implements kafka.Listener.
 func (p *poller) Revoked(tps []record.TopicPartition, lost bool) {
-	p.onWorker(func() { p.worker.lose(tps, lost) })
+	p.onWorker(func() { p.worker.onRevoked(tps, lost) })
 }

@@ -69,9 +69,9 @@ type Config struct {
 	// CacheBytes bounds the instances in memory, of all workers together.
 	// Default 256 MiB.
 	CacheBytes int64
-	// OverlayBytes is how many of them may wait for the database before new
+	// UnflushedBytes is how many of them may wait for the database before new
 	// writes are refused. Default: CacheBytes.
-	OverlayBytes int64
+	UnflushedBytes int64
 	// BatchMax is the largest number of records that are worked on in one batch.
 	// Default 1,000.
 	BatchMax int
@@ -79,8 +79,8 @@ type Config struct {
 	LoadTimeout time.Duration
 	// HandlerTimeout is how long a command handler may run before it is abandoned. Default 30 s.
 	HandlerTimeout time.Duration
-	// WatermarkInterval is how often the watermarks are read. Default 500 ms.
-	WatermarkInterval time.Duration
+	// AppliedOffsetInterval is how often the watermarks are read. Default 500 ms.
+	AppliedOffsetInterval time.Duration
 	// SessionTimeout is how long a worker may be silent before others take
 	// over its partitions. Default 6 s.
 	SessionTimeout time.Duration
@@ -130,8 +130,8 @@ func (c Config) WithDefaults() Config {
 	if c.CacheBytes == 0 {
 		c.CacheBytes = defaults.CacheBytes
 	}
-	if c.OverlayBytes == 0 {
-		c.OverlayBytes = c.CacheBytes
+	if c.UnflushedBytes == 0 {
+		c.UnflushedBytes = c.CacheBytes
 	}
 	if c.ConfigSet == nil {
 		c.ConfigSet = func() *concern.ConfigSet { return nil }
@@ -148,8 +148,8 @@ func (c Config) WithDefaults() Config {
 	if c.HandlerTimeout == 0 {
 		c.HandlerTimeout = defaults.HandlerTimeout
 	}
-	if c.WatermarkInterval == 0 {
-		c.WatermarkInterval = 500 * time.Millisecond
+	if c.AppliedOffsetInterval == 0 {
+		c.AppliedOffsetInterval = 500 * time.Millisecond
 	}
 	if c.SessionTimeout == 0 {
 		c.SessionTimeout = defaults.SessionTimeout
@@ -165,32 +165,32 @@ func (c Config) WithDefaults() Config {
 
 // Validate reports every fault of the configuration.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.Group == "" || c.ResponseTopic == "" {
-		faults = append(faults, errors.New("group and response topic are needed"))
+		errs = append(errs, errors.New("group and response topic are needed"))
 	}
 	if c.Router == nil || c.Loader == nil {
-		faults = append(faults, errors.New("router and loader are needed"))
+		errs = append(errs, errors.New("router and loader are needed"))
 	}
 	if len(c.Concerns) == 0 {
-		faults = append(faults, errors.New("no Concern to serve"))
+		errs = append(errs, errors.New("no Concern to serve"))
 	}
-	if c.Workers < 0 || c.HandlerTimeout < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.OverlayBytes < 0 || c.StateRecords < 0 ||
+	if c.Workers < 0 || c.HandlerTimeout < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.UnflushedBytes < 0 || c.StateRecords < 0 ||
 		c.IdempotencyFilterBytes < 0 || c.IdempotencyBytes < 0 {
-		faults = append(faults, errors.New("a limit is negative"))
+		errs = append(errs, errors.New("a limit is negative"))
 	}
 	seen := map[string]bool{}
 	for _, s := range c.Concerns {
-		faults = append(faults, s.Definition.Validate())
+		errs = append(errs, s.Definition.Validate())
 		if seen[s.Definition.Name] {
-			faults = append(faults, fmt.Errorf("concern %q is there twice", s.Definition.Name))
+			errs = append(errs, fmt.Errorf("concern %q is there twice", s.Definition.Name))
 		}
 		seen[s.Definition.Name] = true
 		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.DeadLetter, t.Journal, s.StorageGroup}, "") {
-			faults = append(faults, fmt.Errorf("concern %q: topics and storage group are needed", s.Definition.Name))
+			errs = append(errs, fmt.Errorf("concern %q: topics and storage group are needed", s.Definition.Name))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // Processor serves the partitions that the consumer group gives it.
@@ -207,7 +207,7 @@ type Processor struct {
 	mu      sync.Mutex
 	workers []*worker
 
-	mirrors mirrors
+	views viewSet
 	// attempts is the engine.Config.exclusive of all workers.
 	attempts sync.Mutex
 }
@@ -259,9 +259,9 @@ func (p *Processor) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// Settled reports whether every worker has joined the group and serves what it
+// Ready reports whether every worker has joined the group and serves what it
 // was given. Safe for concurrent use.
-func (p *Processor) Settled() bool {
+func (p *Processor) Ready() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, w := range p.workers {

@@ -38,7 +38,7 @@ type rig struct {
 	pauses     atomic.Pointer[PauseSet]
 	processors sync.Map // *Processor, all that were started
 	submitted  atomic.Int64
-	outside    []concern.Command // besides those of enginetest.ListDefinition
+	external   []concern.Command // besides those of enginetest.ListDefinition
 }
 
 // submit implements kafka.Owner: some records are given to their owner, which cannot always say so.
@@ -48,14 +48,14 @@ func (r *rig) submit(ctx context.Context, record record.Record) error {
 		return err
 	}
 	for p := range r.processors.Range {
-		answers, refused, err := p.(*Processor).Submit(ctx, rigEdge, record)
-		if err == nil && refused[0] {
+		responses, declined, err := p.(*Processor).Submit(ctx, rigEdge, record)
+		if err == nil && declined[0] {
 			continue
 		}
 		if n%4 == 1 {
 			return errors.New("the answer was lost")
 		}
-		for _, a := range answers {
+		for _, a := range responses {
 			err = errors.Join(err, r.client.Deliver(a))
 		}
 		return err
@@ -105,12 +105,12 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	if _, err := admin.EnsureTopics(t.Context(), specs); err != nil {
 		t.Fatal(err)
 	}
-	packer, err := kafka.NewAggregator(r.cfg, r.submit)
+	aggregator, err := kafka.NewAggregator(r.cfg, r.submit)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(packer.Close)
-	r.client, err = txnclient.New(txnclient.Config{Router: r, Sender: packer, EdgeID: rigEdge})
+	t.Cleanup(aggregator.Close)
+	r.client, err = txnclient.New(txnclient.Config{Router: r, Sender: aggregator, EdgeID: rigEdge})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +139,7 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 // config is that of a processor.
 func (r *rig) config(session time.Duration) Config {
 	lists := enginetest.ListDefinition("list")
-	lists.Commands = append(lists.Commands, r.outside...)
+	lists.Commands = append(lists.Commands, r.external...)
 	return Config{
 		Stream: r.cfg, Group: r.prefix + ".process", ResponseTopic: r.prefix + ".response", Router: r,
 		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load,
@@ -241,20 +241,20 @@ func TestProcessorRunsTransactions(t *testing.T) {
 	t.Logf("%+v", p.Status())
 }
 
-// awayDatabase fails as PostgreSQL's client does.
-type awayDatabase struct{ emptyDatabase }
+// unavailableDatabase fails as PostgreSQL's client does.
+type unavailableDatabase struct{ emptyDatabase }
 
-func (awayDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
+func (unavailableDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
 }
 
 // Whoever needs an instance that cannot be read gets a code, a sentence and an id. The
 // log has the rest under that id.
-func TestProcessorWithholdsWhatTheDatabaseSays(t *testing.T) {
+func TestProcessorRedactsDatabaseErrors(t *testing.T) {
 	r := newRig(t, 1)
 	var log lockedBuffer
 	cfg := r.config(0)
-	cfg.Loader, cfg.Logger = awayDatabase{}, slog.New(slog.NewTextHandler(&log, nil))
+	cfg.Loader, cfg.Logger = unavailableDatabase{}, slog.New(slog.NewTextHandler(&log, nil))
 	p, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -353,7 +353,7 @@ func TestProcessorsShareAndTakeOver(t *testing.T) {
 }
 
 // A partition that was restored is served, however busy the others are all the time.
-func TestProcessorTakesInPartitionsUnderLoad(t *testing.T) {
+func TestProcessorAdoptsPartitionsUnderLoad(t *testing.T) {
 	r := newRig(t, 2)
 	_, stop := r.start(0)
 	defer stop()

@@ -9,11 +9,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Settle takes over the process partitions of a group, of which the caller is the only member, and replays the
+// Recover takes over the process partitions of a group, of which the caller is the only member, and replays the
 // journals of their owners. announcement is the offset at which the caller announced its repartitioning. The
 // checkpoints record it, so no processor serves these partitions again until that repartitioning is decided.
-func Settle(
-	ctx context.Context, log kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]engine.Topics, partitions []record.TopicPartition,
+func Recover(
+	ctx context.Context, stream kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]engine.Topics, partitions []record.TopicPartition,
 	announcement int64,
 ) (map[record.TopicPartition]engine.Settled, error) {
 	states, storages := make([]record.TopicPartition, len(partitions)), make([]record.TopicPartition, len(partitions))
@@ -22,12 +22,12 @@ func Settle(
 		storages[i] = record.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition}
 	}
 	var checkpoints Checkpoints
-	if err := checkpoints.Update(ctx, log, admin, states); err != nil {
+	if err := checkpoints.Update(ctx, stream, admin, states); err != nil {
 		return nil, err
 	}
-	log = log.WithDefaults()
-	log.MaxMessageBytes = engine.MaxBatchBytes
-	producer, err := kafka.NewProducer(log)
+	stream = stream.WithDefaults()
+	stream.MaxMessageBytes = engine.MaxBatchBytes
+	producer, err := kafka.NewProducer(stream)
 	if err != nil {
 		return nil, err
 	}
@@ -40,19 +40,19 @@ func Settle(
 	if err != nil {
 		return nil, err
 	}
-	tails, bids, offsets := map[engine.JournalPosition]*leftTail{}, make([]*engine.Bid, len(partitions)), map[record.TopicPartition]kafka.Position{}
+	tails, bids, offsets := map[engine.JournalPosition]*recoveredTail{}, make([]*engine.Bid, len(partitions)), map[record.TopicPartition]kafka.Position{}
 	for i, tp := range partitions {
 		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
 		if c.Writer != 0 {
-			left := tails[c.TailStart()]
-			if left == nil {
-				left = &leftTail{tail: engine.NewTail(c.From)}
-				if left.last, err = sendAgain(ctx, left.tail, log, producer, c); err != nil {
+			recovered := tails[c.TailStart()]
+			if recovered == nil {
+				recovered = &recoveredTail{tail: engine.NewTail(c.From)}
+				if recovered.last, err = replayJournal(ctx, recovered.tail, stream, producer, c); err != nil {
 					return nil, err
 				}
-				tails[c.TailStart()] = left
+				tails[c.TailStart()] = recovered
 			}
-			c = c.Follow(tp, storages[i], left.tail, left.last)
+			c = c.Follow(tp, storages[i], recovered.tail, recovered.last)
 		}
 		// An owner that missed the announcement may have gone beyond the end that was read.
 		if err := c.CheckRetained(tp, lows[tp], max(ends[tp], c.Next), read+ends[storages[i]] > 0); err != nil {
@@ -64,7 +64,7 @@ func Settle(
 	if err := group.Commit(offsets); err != nil { // proves the membership, as in worker.adopt
 		return nil, err
 	}
-	placeBids(ctx, log, producer, bids)
+	placeBids(ctx, stream, producer, bids)
 	out := map[record.TopicPartition]engine.Settled{}
 	for i, b := range bids {
 		if b.Err != nil {

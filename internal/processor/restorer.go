@@ -31,8 +31,8 @@ type restorer struct {
 	running map[record.TopicPartition]context.CancelFunc
 	// results carries restored partitions to the worker goroutine.
 	results chan restoredPartition
-	// tails is shared by the restore goroutines.
-	tails tails
+	// tailCache is shared by the restore goroutines.
+	tails tailCache
 }
 
 type restoredPartition struct {
@@ -117,11 +117,11 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 		c.Next = max(c.Next, old.Ends[tp.Partition])
 	}
 	if c.Writer != 0 {
-		left, err := rs.tails.read(ctx, rs, c)
+		recovered, err := rs.tails.read(ctx, rs, c)
 		if err != nil {
 			return nil, c, fmt.Errorf("replay the journal of the previous owner: %w", err)
 		}
-		c = c.Follow(tp, storage, left.tail, left.last)
+		c = c.Follow(tp, storage, recovered.tail, recovered.last)
 		if err := readState(); err != nil {
 			return nil, c, fmt.Errorf("state: %w", err)
 		}
@@ -137,7 +137,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 		err = r.CheckState(ends[state])
 	}
 	if err == nil {
-		err = rs.pipeline.claim(ctx)
+		err = rs.pipeline.acquire(ctx)
 	}
 	if err == nil && served.Retired == nil {
 		r.SetBacklog(ends[tp])
@@ -153,18 +153,18 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	return r, c, nil
 }
 
-// applied returns how far the primary target has applied a storage partition that is not empty. The storage
+// appliedOffset returns how far the primary target has applied a storage partition that is not empty. The storage
 // group knows a lower bound, unless its offset has expired or was reset; then the database is asked.
-func (rs *restorer) applied(ctx context.Context, served Served, storage record.TopicPartition) (record.AppliedOffset, error) {
+func (rs *restorer) appliedOffset(ctx context.Context, served Served, storage record.TopicPartition) (record.AppliedOffset, error) {
 	positions, err := rs.member.admin.GroupPositions(ctx, served.StorageGroup, []record.TopicPartition{storage})
 	if at := positions[storage]; err != nil || at.IsGenuine() || served.Applied == nil {
 		return at.AppliedOffset(), err
 	}
-	ask, cancel := context.WithTimeout(ctx, rs.member.cfg.LoadTimeout)
+	readCtx, cancel := context.WithTimeout(ctx, rs.member.cfg.LoadTimeout)
 	defer cancel()
-	mark, dbErr := served.Applied(ask, storage.Partition)
+	offset, dbErr := served.Applied(readCtx, storage.Partition)
 	if dbErr == nil {
-		return mark, nil
+		return offset, nil
 	}
 	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{storage})
 	if err != nil || lows[storage] == 0 { // all changes are still in the log
@@ -176,24 +176,24 @@ func (rs *restorer) applied(ctx context.Context, served Served, storage record.T
 
 // readChanges gives r the changes that the primary target does not have yet, up to the offset end.
 func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint, tp, storage record.TopicPartition, end int64) (err error) {
-	var watermark record.AppliedOffset
+	var applied record.AppliedOffset
 	if end > 0 {
-		if watermark, err = rs.applied(ctx, rs.member.p.storage[tp.Topic], storage); err != nil {
+		if applied, err = rs.appliedOffset(ctx, rs.member.p.storage[tp.Topic], storage); err != nil {
 			return fmt.Errorf("applied offset: %w", err)
 		}
 	}
-	r.SetApplied(watermark.Number)
+	r.SetApplied(applied.Number)
 	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
 	siblings := slices.DeleteFunc(rs.member.ownedPartitions(), func(o record.TopicPartition) bool { return o.Topic != tp.Topic })
-	changes := max(end-watermark.Next, int64(c.Changes-watermark.Number)) //nolint:gosec // negative if the checkpoint is out of date
-	r.Reserve(min(changes, rs.member.cfg.OverlayBytes/int64(cache.EntryOverhead*rs.member.cfg.Workers*max(len(siblings), 1))))
+	changes := max(end-applied.Next, int64(c.Changes-applied.Number)) //nolint:gosec // negative if the checkpoint is out of date
+	r.Reserve(min(changes, rs.member.cfg.UnflushedBytes/int64(cache.EntryOverhead*rs.member.cfg.Workers*max(len(siblings), 1))))
 	change := func(rec record.Record) error {
 		if rec.Sequence%64 == 0 {
 			runtime.Gosched() // else requests for other partitions would wait 10 ms for each restore, at every step
 		}
 		return r.AddChange(rec)
 	}
-	if _, err := reader.ReadUntil(ctx, storage, watermark.Next, end, change); err != nil {
+	if _, err := reader.ReadUntil(ctx, storage, applied.Next, end, change); err != nil {
 		return fmt.Errorf("storage: %w", err)
 	}
 	return r.CheckChanges(c.Changes)

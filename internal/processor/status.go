@@ -51,7 +51,7 @@ func (p *Processor) Status() Status {
 		sum.Lost += s.Lost
 		sum.Waiting = sum.Waiting.Add(s.Waiting)
 		if c := w.pipeline.committer.Load(); c != nil {
-			sum.Sending += c.sending()
+			sum.Sending += c.backlog()
 		}
 		sum.Blocked += int(w.watchdog.abandoned.Load())
 		if w.watchdog.blocked.Load() {
@@ -72,21 +72,21 @@ type workerStatus struct {
 
 	// counts has the counters Commits, Records and Lost.
 	counts Status
-	// past is the sum of the statistics of discarded engines.
-	past engine.Stats
+	// pastStats is the sum of the statistics of discarded engines.
+	pastStats engine.Stats
 	// waiting caches the result of engine.Waiting, which is expensive.
 	waiting engine.Waiting
-	// looked is when waiting was computed.
-	looked time.Time
+	// waitingTime is when waiting was computed.
+	waitingTime time.Time
 }
 
 func (w *worker) publish() {
 	s, current := w.status.counts, w.engine.Status()
-	s.Stats = w.status.past.Add(current.Stats)
+	s.Stats = w.status.pastStats.Add(current.Stats)
 	s.Partitions, s.Restoring = len(w.member.ownedPartitions()), len(w.restorer.running)
 	s.CacheBytes, s.PinnedBytes, s.Instances = current.CacheBytes, current.PinnedBytes, current.Instances
-	if now := time.Now(); now.Sub(w.status.looked) >= waitingInterval {
-		w.status.waiting, w.status.looked = w.engine.Waiting(), now
+	if now := time.Now(); now.Sub(w.status.waitingTime) >= waitingInterval {
+		w.status.waiting, w.status.waitingTime = w.engine.Waiting(), now
 		w.observeConditions(now)
 	}
 	s.Waiting = w.status.waiting

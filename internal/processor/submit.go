@@ -21,7 +21,7 @@ type submission struct {
 	engine.Submission
 	edge   uint64
 	worker *worker
-	done   chan submitted
+	done   chan submissionResult
 }
 
 func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) } //nolint:forcetypeassert // set by Submit
@@ -29,35 +29,37 @@ func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission)
 // decline tells edges to append their records to the log.
 func decline(submissions []*engine.Submission) {
 	for _, s := range submissions {
-		submissionOf(s).end(nil, kafka.ErrNotTaken)
+		submissionOf(s).finish(nil, kafka.ErrNotTaken)
 	}
 }
 
-// submitted is what became of a submission.
-type submitted struct {
-	answers [][]byte
-	err     error
+// submissionResult is what became of a submission.
+type submissionResult struct {
+	responses [][]byte
+	err       error
 }
 
-func (s *submission) end(answers [][]byte, err error) { s.done <- submitted{answers, err} }
+func (s *submission) finish(responses [][]byte, err error) {
+	s.done <- submissionResult{responses, err}
+}
 
 // Submit takes records of first visits without the log: ones that kafka.Aggregator has numbered. Once
 // it returns nil each record is committed or refused, and answers has what there is to tell the edge by then.
 // A refused record belongs in the log. After an error all do, with their numbers, since
 // they may have been taken. Safe for concurrent use.
-func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (answers [][]byte, refused []bool, err error) {
+func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, declined []bool, err error) {
 	all, byWorker := make([]submission, len(records)), map[*worker][]*engine.Submission{}
 	for i, r := range records {
-		at := p.mirrors.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+		at := p.views.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 		if at == nil || !writerid.IsEdge(r.Writer) || r.Sequence == 0 || p.served[r.Topic].Retired != nil {
 			continue
 		}
-		if p.parents[p.served[r.Topic].Name()] && !onlyClaims(&r) {
+		if p.parents[p.served[r.Topic].Name()] && !onlyIdempotencyKeys(&r) {
 			continue
 		}
 		r.Time = p.cfg.Now()
 		r.Date(time.Now())
-		all[i] = submission{Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, worker: at.worker, done: make(chan submitted, 1)}
+		all[i] = submission{Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, worker: at.worker, done: make(chan submissionResult, 1)}
 		byWorker[at.worker] = append(byWorker[at.worker], &all[i].Submission)
 	}
 	for w, list := range byWorker {
@@ -67,46 +69,46 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 			delete(byWorker, w)
 		}
 	}
-	refused = make([]bool, len(records))
+	declined = make([]bool, len(records))
 	for i := range all {
-		out := submitted{err: kafka.ErrNotTaken}
+		out := submissionResult{err: kafka.ErrNotTaken}
 		if byWorker[all[i].worker] != nil {
 			out = all[i].wait(ctx)
 		}
-		if refused[i] = errors.Is(out.err, kafka.ErrNotTaken); out.err != nil && !refused[i] {
+		if declined[i] = errors.Is(out.err, kafka.ErrNotTaken); out.err != nil && !declined[i] {
 			return nil, nil, out.err
 		}
-		answers = append(answers, out.answers...)
+		responses = append(responses, out.responses...)
 	}
-	return answers, refused, nil
+	return responses, declined, nil
 }
 
-// onlyClaims reports whether all messages in r are addressed to idempotency keys. Unlike
+// onlyIdempotencyKeys reports whether all messages in r are addressed to idempotency keys. Unlike
 // visits to a parent, they need not queue after the updates from its children.
-func onlyClaims(r *record.Record) bool {
+func onlyIdempotencyKeys(r *record.Record) bool {
 	prefix := []byte(protocol.CoordinatorKey(""))
 	return !slices.ContainsFunc(r.Split(), func(one record.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
 }
 
-func (s *submission) wait(ctx context.Context) submitted {
-	why := "does not answer"
+func (s *submission) wait(ctx context.Context) submissionResult {
+	reason := "does not answer"
 	select {
 	case out := <-s.done:
 		return out
 	case <-ctx.Done():
 	case <-s.worker.member.base.Done():
-		why = "ends"
+		reason = "ends"
 	}
-	return submitted{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.Record.Topic, s.Record.Partition, why)}
+	return submissionResult{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.Record.Topic, s.Record.Partition, reason)}
 }
 
-// submittedBytes is how much of what waits is taken in at once: some hundred requests.
-const submittedBytes = 128 << 10
+// maxSubmissionBytes is how much of what waits is taken in at once: some hundred requests.
+const maxSubmissionBytes = 128 << 10
 
-// moreSubmitted adds submissions that are waiting.
-func (w *worker) moreSubmitted(all []*engine.Submission) []*engine.Submission {
+// gatherSubmissions adds submissions that are waiting.
+func (w *worker) gatherSubmissions(all []*engine.Submission) []*engine.Submission {
 	for i, size := 0, 0; i < len(all); i++ {
-		if size += len(all[i].Record.Value); i == len(all)-1 && size < submittedBytes && len(w.submissions) > 0 {
+		if size += len(all[i].Record.Value); i == len(all)-1 && size < maxSubmissionBytes && len(w.submissions) > 0 {
 			all = append(all, <-w.submissions...)
 		}
 	}
@@ -117,7 +119,7 @@ func (w *worker) moreSubmitted(all []*engine.Submission) []*engine.Submission {
 // not have arrived.
 func failSubmissions(b *engine.Batch, err error) {
 	for _, s := range b.Submissions {
-		submissionOf(s).end(nil, err)
+		submissionOf(s).finish(nil, err)
 	}
 	b.Submissions = nil
 }
@@ -128,15 +130,15 @@ func completeSubmissions(b *engine.Batch) bool {
 	if len(b.Submissions) == 0 {
 		return len(b.Replies) == 0
 	}
-	answers := map[uint64][][]byte{}
+	responses := map[uint64][][]byte{}
 	for _, r := range b.Replies {
-		answers[r.Edge] = append(answers[r.Edge], r.Value)
+		responses[r.Edge] = append(responses[r.Edge], r.Value)
 	}
 	for _, one := range b.Submissions {
 		s := submissionOf(one)
-		s.end(answers[s.edge], nil)
-		delete(answers, s.edge)
+		s.finish(responses[s.edge], nil)
+		delete(responses, s.edge)
 	}
 	b.Submissions = nil
-	return len(answers) == 0
+	return len(responses) == 0
 }

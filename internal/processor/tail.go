@@ -11,21 +11,21 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// tails are what former owners have left. Partitions that had the same owner share one.
-type tails struct {
-	mu sync.Mutex
-	of map[engine.JournalPosition]*leftTail
+// tailCache are what former owners have left. Partitions that had the same owner share one.
+type tailCache struct {
+	mu      sync.Mutex
+	byStart map[engine.JournalPosition]*recoveredTail
 }
 
 // forget drops what was read, once no partition needs it.
-func (t *tails) forget() {
+func (t *tailCache) forget() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	clear(t.of)
+	clear(t.byStart)
 }
 
-// leftTail is a tail that was sent again. last has the offsets of its last records.
-type leftTail struct {
+// recoveredTail is a tail that was sent again. last has the offsets of its last records.
+type recoveredTail struct {
 	tail *engine.Tail
 	last map[record.TopicPartition]int64
 	err  error
@@ -33,21 +33,21 @@ type leftTail struct {
 }
 
 // read ends a writer, and returns once all that its journal has from an offset on has arrived.
-func (t *tails) read(ctx context.Context, rs *restorer, c engine.Checkpoint) (*leftTail, error) {
+func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint) (*recoveredTail, error) {
 	at := c.TailStart()
 	t.mu.Lock()
-	l := t.of[at]
+	l := t.byStart[at]
 	if l == nil {
-		if t.of == nil {
-			t.of = map[engine.JournalPosition]*leftTail{}
+		if t.byStart == nil {
+			t.byStart = map[engine.JournalPosition]*recoveredTail{}
 		}
-		l = &leftTail{tail: engine.NewTail(c.From), done: make(chan struct{})}
-		t.of[at] = l
+		l = &recoveredTail{tail: engine.NewTail(c.From), done: make(chan struct{})}
+		t.byStart[at] = l
 		rs.member.wg.Go(func() {
 			defer close(l.done)
-			if l.last, l.err = rs.recover(l.tail, c); l.err != nil {
+			if l.last, l.err = rs.recoverJournal(l.tail, c); l.err != nil {
 				t.mu.Lock()
-				delete(t.of, at) // whoever asks next tries again
+				delete(t.byStart, at) // whoever asks next tries again
 				t.mu.Unlock()
 			}
 		})
@@ -61,21 +61,21 @@ func (t *tails) read(ctx context.Context, rs *restorer, c engine.Checkpoint) (*l
 	}
 }
 
-// recover reads what a writer has left, and sends it again.
-func (rs *restorer) recover(t *engine.Tail, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
-	if err := rs.member.prove(); err != nil {
+// recoverJournal reads what a writer has left, and sends it again.
+func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
+	if err := rs.member.confirmMembership(); err != nil {
 		return nil, err
 	}
-	last, err := sendAgain(rs.member.base, t, rs.member.cfg.Stream, rs.member.fast, c)
+	last, err := replayJournal(rs.member.base, t, rs.member.cfg.Stream, rs.member.fast, c)
 	rs.member.cfg.Logger.Info("the effects of another owner were sent again", "journal", c.Journal.Topic, "partition", c.Journal.Partition,
 		"changes", len(t.Changes), "messages", len(t.Messages), "responses", len(t.Responses))
 	return last, err
 }
 
-// sendAgain reads what a writer has left in its journal, which ends it, and sends that again. It
+// replayJournal reads what a writer has left in its journal, which ends it, and sends that again. It
 // returns the offset of the last record in each partition.
-func sendAgain(ctx context.Context, t *engine.Tail, log kafka.Config, p *kafka.Producer, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
-	if err := journal.Read(ctx, log, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
+func replayJournal(ctx context.Context, t *engine.Tail, stream kafka.Config, p *kafka.Producer, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
+	if err := journal.Read(ctx, stream, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
 		return nil, err
 	}
 	last, err := p.Deliver(ctx, slices.Concat(t.State, t.Changes, t.Messages)).Wait(ctx)

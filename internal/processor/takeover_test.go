@@ -14,7 +14,7 @@ import (
 )
 
 // A repartitioning fences outdated processors at every later takeover, not only at the first.
-func TestTakeoverRefusesOutdatedProcessor(t *testing.T) {
+func TestTakeoverRejectsOutdatedProcessor(t *testing.T) {
 	t.Parallel()
 	const announcement = 7
 	r := newRig(t, 1)

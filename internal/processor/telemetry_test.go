@@ -55,7 +55,7 @@ func TestStepsAreRecordedWithoutAllocation(t *testing.T) {
 				r.Started()
 				r.Finished(s)
 			}
-			r.settle(r.take(), now, now, nil)
+			r.finish(r.take(), now, now, nil)
 		}
 		batch() // room for a batch
 		batch()
@@ -73,12 +73,12 @@ func BenchmarkStepRecorder(b *testing.B) {
 		r.Started()
 		r.Finished(s)
 		if n++; n%100 == 0 {
-			r.settle(r.take(), r.began, r.began, nil)
+			r.finish(r.take(), r.began, r.began, nil)
 		}
 	}
 }
 
-func TestBatchesOfSeveralTraces(t *testing.T) {
+func TestCommitSpanLinksAllTracesOfBatch(t *testing.T) {
 	spans := tracetest.NewInMemoryExporter()
 	r, s := testRecorder(t, sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans)))
 	for i := range 3 {
@@ -87,7 +87,7 @@ func TestBatchesOfSeveralTraces(t *testing.T) {
 		r.Finished(s)
 	}
 	failure := errors.New("fenced")
-	r.settle(r.take(), time.Now(), time.Now(), failure)
+	r.finish(r.take(), time.Now(), time.Now(), failure)
 	var commit tracetest.SpanStub
 	traces := map[trace.TraceID]int{}
 	for _, span := range spans.GetSpans() {
@@ -103,7 +103,7 @@ func TestBatchesOfSeveralTraces(t *testing.T) {
 	}
 }
 
-func TestProcessorTellsOfSteps(t *testing.T) {
+func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 	r := newRig(t, 4)
 	spans, reader := tracetest.NewInMemoryExporter(), sdkmetric.NewManualReader()
 	provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans))

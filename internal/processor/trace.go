@@ -22,9 +22,9 @@ type tracedStep struct {
 	parent         trace.SpanContext // of the request
 	span           trace.SpanContext // once it is made
 	id             txn.ID
-	at             record.TopicPartition
+	partition      record.TopicPartition
 	offset         int64
-	parked         bool
+	waited         bool
 	attempt, visit uint32
 	index          uint32
 	config         uint64
@@ -35,7 +35,7 @@ func traceStep(s engine.Execution) *tracedStep {
 	h := s.Visit.GetTxn().GetHeaders()
 	t := &tracedStep{
 		parent: txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]), id: txn.ID(s.Visit.GetTxn().GetId()),
-		at: s.Partition, offset: s.Offset, parked: s.Waited,
+		partition: s.Partition, offset: s.Offset, waited: s.Waited,
 		attempt: s.Visit.GetAttempt(), visit: s.Visit.GetVisit(), index: s.Index, config: s.ConfigVersion,
 	}
 	if s.Err != nil {
@@ -78,16 +78,16 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 	}
 	attributes := []attribute.KeyValue{
 		attribute.String("txn.id", of.id.String()),
-		attribute.String("rkcy.concern", s.of.concern), attribute.String("rkcy.command", s.of.command),
+		attribute.String("rkcy.concern", s.command.concern), attribute.String("rkcy.command", s.command.command),
 		attribute.Int64("rkcy.step", int64(of.index)), attribute.Int64("rkcy.visit", int64(of.visit)), attribute.Int64("rkcy.attempt", int64(of.attempt)),
-		attribute.Int64("rkcy.config_version", int64(of.config)), attribute.Bool("rkcy.lock.waiters", of.parked),
+		attribute.Int64("rkcy.config_version", int64(of.config)), attribute.Bool("rkcy.lock.waiters", of.waited),
 		attribute.Float64("rkcy.queue_ms", millis(s.began.Sub(start))),
 		attribute.Float64("rkcy.execution_ms", millis(s.ended.Sub(s.began))),
 		attribute.Float64("rkcy.commit_ms", millis(ended.Sub(s.ended))),
 		attribute.String("messaging.system", "kafka"), attribute.String("messaging.operation.name", "process"),
 		attribute.String("messaging.operation.type", "process"), attribute.String("messaging.consumer.group.name", t.group),
-		attribute.String("messaging.destination.name", of.at.Topic),
-		attribute.Int("messaging.destination.partition.id", int(of.at.Partition)),
+		attribute.String("messaging.destination.name", of.partition.Topic),
+		attribute.Int("messaging.destination.partition.id", int(of.partition.Partition)),
 	}
 	if !s.queued.IsZero() && of.offset >= 0 { // else it came without the log
 		attributes = append(attributes, attribute.Int64("messaging.kafka.offset", of.offset))
@@ -95,14 +95,14 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 	if of.err != nil {
 		attributes = append(attributes, attribute.String("rkcy.code", errcode.Name(of.err.Code)))
 	}
-	_, span := t.tracer.Start(parent, s.of.concern+"."+s.of.command, trace.WithTimestamp(start), trace.WithSpanKind(trace.SpanKindConsumer),
+	_, span := t.tracer.Start(parent, s.command.concern+"."+s.command.command, trace.WithTimestamp(start), trace.WithSpanKind(trace.SpanKindConsumer),
 		trace.WithLinks(trace.Link{SpanContext: commit}), trace.WithAttributes(attributes...))
 	span.AddEvent("execution begins", trace.WithTimestamp(s.began))
 	span.AddEvent("execution ends", trace.WithTimestamp(s.ended))
 	switch {
 	case failure != nil:
 		span.SetStatus(codes.Error, "the commit was lost; the step is executed again unless it counts: "+failure.Error())
-	case of.err != nil && isFault(of.err.Code):
+	case of.err != nil && isPlatformError(of.err.Code):
 		span.SetStatus(codes.Error, of.err.Message)
 	}
 	span.End(trace.WithTimestamp(ended))
@@ -110,8 +110,8 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 	return of.span
 }
 
-// isFault tells faults of the platform from refusals, which are results.
-func isFault(code errcode.Code) bool {
+// isPlatformError tells faults of the platform from refusals, which are results.
+func isPlatformError(code errcode.Code) bool {
 	return code == errcode.Internal || code == errcode.DataLoss || code == errcode.Unavailable || code == errcode.Unimplemented
 }
 

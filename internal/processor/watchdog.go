@@ -20,8 +20,8 @@ const slowHandlerAfter = 10 * time.Second
 type runningHandler struct {
 	ctx     concern.Context
 	command string
-	// number counts the calls; 0: none runs.
-	number uint64
+	// sequence counts the calls; 0: none runs.
+	sequence uint64
 }
 
 // watchdog reports handlers that are slow, and abandons those that time out. The worker's goroutine
@@ -44,7 +44,7 @@ type watchdog struct {
 func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.late, d.lateSince, d.late.number != 0 && d.late.number == d.running.number
+	return d.late, d.lateSince, d.late.sequence != 0 && d.late.sequence == d.running.sequence
 }
 
 // Begin is called before a handler runs. Its result is passed to End.
@@ -58,21 +58,21 @@ func (d *watchdog) Begin(ctx concern.Context, command string) uint64 {
 
 // End is called when a handler has returned. If the handler was abandoned, end terminates the calling
 // goroutine, because another goroutine now runs the worker.
-func (d *watchdog) End(number uint64) {
+func (d *watchdog) End(sequence uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.running.number != number {
+	if d.running.sequence != sequence {
 		d.abandoned.Add(-1)
 		runtime.Goexit()
 	}
-	d.running.number = 0
+	d.running.sequence = 0
 }
 
 // watch logs a handler that has run for patience. After timeout it abandons the handler and sends it to
 // timedOut, which must have room for one. It counts its own ticks, so the time for which the process was
 // frozen or starved does not count. It returns when ctx ends.
-func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience, timeout time.Duration, timedOut chan<- runningHandler) {
-	interval := patience / 10
+func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, timeout time.Duration, timedOut chan<- runningHandler) {
+	interval := slowAfter / 10
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	var seen runningHandler
@@ -87,14 +87,14 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience, tim
 		}
 		d.mu.Lock()
 		at := d.running
-		if ran += interval; at.number != seen.number || at.number == 0 {
+		if ran += interval; at.sequence != seen.sequence || at.sequence == 0 {
 			ran = 0
 		}
-		if ran >= patience {
+		if ran >= slowAfter {
 			d.late, d.lateSince = at, since
 		}
 		if ran >= timeout {
-			d.running.number = 0
+			d.running.sequence = 0
 			d.abandoned.Add(1)
 			timedOut <- at // before the handler's goroutine can end
 		}
@@ -107,7 +107,7 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience, tim
 				logger.Warn("a handler has come back", append(seen.describe(), "took_at_least", now.Sub(since).Round(time.Millisecond))...)
 			}
 			seen, since = at, now
-		case ran >= patience && !d.blocked.Swap(true):
+		case ran >= slowAfter && !d.blocked.Swap(true):
 			logger.Error("a handler does not come back; its worker's partitions stand still until it does or times out",
 				append(at.describe(), "for", now.Sub(since).Round(time.Millisecond))...)
 		}

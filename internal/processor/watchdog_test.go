@@ -30,7 +30,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-func TestWatchdogReportsHandlers(t *testing.T) {
+func TestWatchdogLogsSlowHandler(t *testing.T) {
 	d, log := &watchdog{}, &lockedBuffer{}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup

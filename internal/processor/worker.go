@@ -68,7 +68,7 @@ type worker struct {
 }
 
 func newWorker(p *Processor) *worker {
-	m := &member{p: p, cfg: p.cfg, assigned: make(chan struct{}, 1)}
+	m := &member{p: p, cfg: p.cfg, renewNow: make(chan struct{}, 1)}
 	w := &worker{
 		p: p, cfg: p.cfg, member: m,
 		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},
@@ -93,7 +93,7 @@ func (w *worker) newEngine() *engine.Engine {
 	n := int64(w.cfg.Workers)
 	return engine.New(engine.Config{
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, Router: w.cfg.Router, Database: w.database,
-		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.OverlayBytes/n, 1), StateRecords: w.cfg.StateRecords,
+		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.UnflushedBytes/n, 1), StateRecords: w.cfg.StateRecords,
 		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes,
 		SaveCheckpoint: w.saveCheckpoint, Exclusive: &w.p.attempts, Watchdog: &w.watchdog, Observer: w.recorder.observer(), Logger: w.cfg.Logger,
 	})
@@ -117,15 +117,15 @@ func (w *worker) run(ctx context.Context) (err error) {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.admin.Close()
-	log := w.cfg.Stream
-	log = log.WithDefaults()
-	log.SendTimeout, log.MaxMessageBytes = min(log.SendTimeout, sendTimeout), engine.MaxBatchBytes
-	if w.member.fast, err = kafka.NewProducer(log); err != nil {
+	stream := w.cfg.Stream
+	stream = stream.WithDefaults()
+	stream.SendTimeout, stream.MaxMessageBytes = min(stream.SendTimeout, sendTimeout), engine.MaxBatchBytes
+	if w.member.fast, err = kafka.NewProducer(stream); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.fast.Close()
-	log.Linger = bulkLinger
-	if w.member.bulk, err = kafka.NewProducer(log); err != nil {
+	stream.Linger = bulkLinger
+	if w.member.bulk, err = kafka.NewProducer(stream); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.bulk.Close()
@@ -139,7 +139,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.poller.group = w.member.group
 	w.member.wg.Go(func() { w.poller.run(ctx) })
 	defer func() {
-		w.poller.end()
+		w.poller.close()
 		// This revokes the partitions, for which the other clients are needed.
 		err = errors.Join(err, w.member.group.Close())
 		w.calls.close()
@@ -152,10 +152,10 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.member.wg.Add(1)
 	go func() {
 		defer w.member.wg.Done()
-		w.database.followWatermarks(base)
+		w.database.pollAppliedOffsets(base)
 	}()
 	w.member.wg.Go(func() { w.member.keepLease(base) })
-	w.member.wg.Go(func() { w.database.follow(base) })
+	w.member.wg.Go(func() { w.database.pollChanges(base) })
 	if err := w.supervise(ctx); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
@@ -166,8 +166,8 @@ func (w *worker) run(ctx context.Context) (err error) {
 // batch is in flight. Then the next one grows until that is in the journal.
 func (w *worker) turn(tick <-chan time.Time) error {
 	w.applyPauses()
-	w.takeArrived()
-	if w.pipeline.flight == nil && !w.poller.busy {
+	w.takeDelivered()
+	if w.pipeline.inFlight == nil && !w.poller.busy {
 		w.adopt()
 	}
 	// Restored partitions are taken in when nothing is read or in flight. While there is always
@@ -175,14 +175,14 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	room, pending := w.engine.Room(), w.engine.Pending()
 	full := room == 0 || len(w.restorer.results) > 0 && w.pipeline.committer.Load() != nil
 	if !full && !w.poller.busy && !w.engine.Backlogged() {
-		w.poller.ask(room)
+		w.poller.request(room)
 	}
 	if !full && pending { // the last batch was full
 		w.process(nil, nil)
 	} else if err := w.await(tick, full); err != nil {
 		return err
 	}
-	if w.pipeline.flight == nil {
+	if w.pipeline.inFlight == nil {
 		w.engine.Tick() // not in settle: handlers must not run inside a rebalance, where they could not be abandoned
 		w.startCommit(w.checkpointer.due())
 		w.publish()
@@ -192,35 +192,35 @@ func (w *worker) turn(tick <-chan time.Time) error {
 
 // await waits until something comes, and works on it.
 func (w *worker) await(tick <-chan time.Time, full bool) error {
-	submissions, called := w.submissions, w.calls.results
+	submissions, callResults := w.submissions, w.calls.results
 	if full {
-		submissions, called = nil, nil
+		submissions, callResults = nil, nil
 	}
-	if w.poller.behind { // transactions that are under way go before new ones
+	if w.poller.lagging { // transactions that are under way go before new ones
 		submissions = nil
 	}
 	select {
 	case first := <-submissions:
-		w.process(nil, w.moreSubmitted(first))
-	case r := <-called:
+		w.process(nil, w.gatherSubmissions(first))
+	case r := <-callResults:
 		w.calls.collect(r)
 		w.process(nil, nil)
-	case got := <-w.poller.given:
+	case got := <-w.poller.results:
 		records, err := w.poller.take(got)
 		if err != nil {
 			return err
 		}
 		if err := w.checkFetched(records); err != nil {
-			w.startAgain(err)
+			w.restartAfterFailure(err)
 		} else if len(records) > 0 {
 			w.process(records, nil)
 		}
-	case f := <-w.poller.calls:
+	case f := <-w.poller.callbacks:
 		f()
-	case r := <-w.pipeline.flight:
-		w.committed(r)
+	case r := <-w.pipeline.inFlight:
+		w.finishCommit(r)
 	case <-tick:
-		if w.pipeline.flight == nil {
+		if w.pipeline.inFlight == nil {
 			w.process(nil, nil)
 		}
 	}
@@ -262,11 +262,11 @@ func (w *worker) startCommit(checkpoint bool) {
 	w.pipeline.start(c, b)
 }
 
-// committed takes note of what became of the batch in flight.
-func (w *worker) committed(r commitResult) {
-	w.pipeline.flight = nil
+// finishCommit takes note of what became of the batch in flight.
+func (w *worker) finishCommit(r commitResult) {
+	w.pipeline.inFlight = nil
 	if r.err != nil {
-		w.startAgain(r.err)
+		w.restartAfterFailure(r.err)
 		return
 	}
 	w.status.counts.Commits++
@@ -274,31 +274,31 @@ func (w *worker) committed(r commitResult) {
 	w.calls.start(w.engine.Committed())
 }
 
-// settle brings what was built into the journal, and waits until all that follows from it has
+// drain brings what was built into the journal, and waits until all that follows from it has
 // arrived. It reports whether that is so: then a new owner needs no journal.
-func (w *worker) settle() bool {
-	if w.pipeline.flight != nil {
-		w.committed(<-w.pipeline.flight)
+func (w *worker) drain() bool {
+	if w.pipeline.inFlight != nil {
+		w.finishCommit(<-w.pipeline.inFlight)
 	}
 	c := w.pipeline.committer.Load()
 	if c == nil {
 		return true // nothing was taken over yet
 	}
 	w.startCommit(true)
-	if w.pipeline.flight != nil {
-		w.committed(<-w.pipeline.flight)
+	if w.pipeline.inFlight != nil {
+		w.finishCommit(<-w.pipeline.inFlight)
 	}
 	for w.pipeline.committer.Load() == c {
-		left := w.takeArrived()
+		undelivered := w.takeDelivered()
 		if w.pipeline.committer.Load() != c {
 			return false // it failed, and has no more news
 		}
-		if left == 0 {
+		if undelivered == 0 {
 			w.checkpointer.wait(w.engine)
 			return true
 		}
 		select {
-		case <-c.news:
+		case <-c.wake:
 		case <-w.member.base.Done():
 			return false
 		}
@@ -306,21 +306,21 @@ func (w *worker) settle() bool {
 	return false
 }
 
-// takeArrived notes which batches have arrived, and returns how many have not.
-func (w *worker) takeArrived() (left int) {
+// takeDelivered notes which batches have arrived, and returns how many have not.
+func (w *worker) takeDelivered() (undelivered int) {
 	c := w.pipeline.committer.Load()
-	if c == nil || w.pipeline.flight != nil && c.failure() != nil {
+	if c == nil || w.pipeline.inFlight != nil && c.failure() != nil {
 		return 0 // what is in flight fails, too
 	}
 	if err := c.failure(); err != nil {
-		w.startAgain(err)
+		w.restartAfterFailure(err)
 		return 0
 	}
-	arrived, left := c.take()
-	for _, s := range arrived {
+	delivered, undelivered := c.take()
+	for _, s := range delivered {
 		w.checkpointer.truncate(s.batch.Obsolete)
 		maps.Copy(w.checkpointer.pending, w.engine.Delivered(s.batch, s.last, engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: s.from}))
 	}
 	w.checkpointer.startWrite(w.engine)
-	return left
+	return undelivered
 }

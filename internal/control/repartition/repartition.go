@@ -329,7 +329,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 	}
 	r.progress(fmt.Sprintf("processors stopped after %v", r.since()))
 	failpoint.Hit(failpoint.RepartitionOwned)
-	settled, err := processor.Settle(ctx, r.log, r.admin, r.group, r.topics, r.all, r.announcement)
+	settled, err := processor.Recover(ctx, r.log, r.admin, r.group, r.topics, r.all, r.announcement)
 	if txn.CodeOf(err) == errcode.DataLoss {
 		return nil, txn.Errorf(errcode.DataLoss, "nothing was changed: %w", err)
 	} else if err != nil {

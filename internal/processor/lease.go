@@ -15,23 +15,23 @@ import (
 // no earlier than the question was sent.
 type lease struct {
 	mu sync.Mutex
-	// epoch counts the assignments that ended; what was asked under an earlier
+	// assignment counts the assignments that ended; what was asked under an earlier
 	// one says nothing.
-	epoch uint64
-	until time.Time // has a monotonic reading
+	assignment uint64
+	until      time.Time // has a monotonic reading
 }
 
-func (l *lease) now() uint64 {
+func (l *lease) currentAssignment() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.epoch
+	return l.assignment
 }
 
 // renew extends the lease, unless the assignment of epoch has ended.
-func (l *lease) renew(epoch uint64, until time.Time) {
+func (l *lease) renew(assignment uint64, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.epoch == epoch && until.After(l.until) {
+	if l.assignment == assignment && until.After(l.until) {
 		l.until = until
 	}
 }
@@ -40,7 +40,7 @@ func (l *lease) renew(epoch uint64, until time.Time) {
 func (l *lease) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.epoch++
+	l.assignment++
 	l.until = time.Time{}
 }
 
@@ -51,17 +51,17 @@ func (l *lease) valid() bool {
 	return time.Now().Before(l.until)
 }
 
-// askForLease makes keepLease renew the lease at once.
-func (m *member) askForLease() {
+// requestLease makes keepLease renew the lease at once.
+func (m *member) requestLease() {
 	select {
-	case m.assigned <- struct{}{}:
+	case m.renewNow <- struct{}{}:
 	default:
 	}
 }
 
-// leaseOf returns the partition of a state topic by which the lease for process
+// leasePartition returns the partition of a state topic by which the lease for process
 // partitions is renewed. Those of former generations need no lease.
-func (p *Processor) leaseOf(owned []record.TopicPartition) (record.TopicPartition, bool) {
+func (p *Processor) leasePartition(owned []record.TopicPartition) (record.TopicPartition, bool) {
 	for _, tp := range owned {
 		if c := p.served[tp.Topic]; c.Retired == nil {
 			return record.TopicPartition{Topic: c.Topics.State, Partition: tp.Partition}, true
@@ -75,11 +75,11 @@ func (m *member) keepLease(ctx context.Context) {
 	tick := time.NewTicker(max(m.cfg.SessionTimeout/6, 50*time.Millisecond))
 	defer tick.Stop()
 	for {
-		if _, owned := m.p.leaseOf(m.ownedPartitions()); owned {
-			epoch, asked := m.lease.now(), time.Now()
-			if err := m.prove(); err == nil {
+		if _, owned := m.p.leasePartition(m.ownedPartitions()); owned {
+			assignment, sent := m.lease.currentAssignment(), time.Now()
+			if err := m.confirmMembership(); err == nil {
 				// A tenth less, for clocks that do not run alike.
-				m.lease.renew(epoch, asked.Add(m.cfg.SessionTimeout-m.cfg.SessionTimeout/10))
+				m.lease.renew(assignment, sent.Add(m.cfg.SessionTimeout-m.cfg.SessionTimeout/10))
 			} else if ctx.Err() == nil {
 				m.cfg.Logger.Debug("the lease for direct reads could not be renewed", "error", err)
 			}
@@ -88,7 +88,7 @@ func (m *member) keepLease(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-		case <-m.assigned:
+		case <-m.renewNow:
 		}
 	}
 }

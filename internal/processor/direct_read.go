@@ -43,40 +43,40 @@ type Found struct {
 	Err      error
 }
 
-// mirrors are the partitions that a processor serves direct reads of.
-type mirrors struct {
-	mu sync.RWMutex
-	of map[record.TopicPartition]*served
+// viewSet are the partitions that a processor serves direct reads of.
+type viewSet struct {
+	mu          sync.RWMutex
+	byPartition map[record.TopicPartition]*servedView
 }
 
-// served is a partition whose mirror is complete.
-type served struct {
-	mirror *cache.View
+// servedView is a partition whose mirror is complete.
+type servedView struct {
+	view   *cache.View
 	worker *worker
 }
 
-func (m *mirrors) get(tp record.TopicPartition) *served {
+func (m *viewSet) get(tp record.TopicPartition) *servedView {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.of[tp]
+	return m.byPartition[tp]
 }
 
-func (m *mirrors) open(tp record.TopicPartition, s *served) {
+func (m *viewSet) open(tp record.TopicPartition, s *servedView) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.of == nil {
-		m.of = map[record.TopicPartition]*served{}
+	if m.byPartition == nil {
+		m.byPartition = map[record.TopicPartition]*servedView{}
 	}
-	m.of[tp] = s
+	m.byPartition[tp] = s
 }
 
-func (m *mirrors) close(tps ...record.TopicPartition) {
+func (m *viewSet) close(tps ...record.TopicPartition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, tp := range tps {
-		if s := m.of[tp]; s != nil {
-			s.mirror.Close()
-			delete(m.of, tp)
+		if s := m.byPartition[tp]; s != nil {
+			s.view.Close()
+			delete(m.byPartition, tp)
 		}
 	}
 }
@@ -105,19 +105,19 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		if err != nil {
 			return nil, err
 		}
-		at := p.mirrors.get(record.TopicPartition{Topic: topic, Partition: partition})
+		at := p.views.get(record.TopicPartition{Topic: topic, Partition: partition})
 		if at == nil {
 			found[i].Err = errNotOwner(r.Concern, key)
 			continue
 		}
-		look, err := at.await(ctx, key, r)
+		lookup, err := at.await(ctx, key, r)
 		switch {
 		case err != nil:
 			found[i].Err = err
-		case look.Value != nil:
-			found[i] = at.answer(r.Concern, key, look.Value)
+		case lookup.Value != nil:
+			found[i] = at.result(r.Concern, key, lookup.Value)
 		default:
-			misses = append(misses, miss{i: i, key: key, at: at, removed: look.Version})
+			misses = append(misses, miss{index: i, key: key, source: at, version: lookup.Version})
 		}
 	}
 	if len(misses) > 0 {
@@ -129,9 +129,9 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 // ReadsDirectly returns the process partitions that Read answers from now. It may
 // have changed when the caller looks at it.
 func (p *Processor) ReadsDirectly() []record.TopicPartition {
-	p.mirrors.mu.RLock()
-	defer p.mirrors.mu.RUnlock()
-	return slices.Collect(maps.Keys(p.mirrors.of))
+	p.views.mu.RLock()
+	defer p.views.mu.RUnlock()
+	return slices.Collect(maps.Keys(p.views.byPartition))
 }
 
 // Serves reports whether the processor serves a Concern, be it its owner or not.
@@ -140,54 +140,54 @@ func (p *Processor) Serves(concern string) bool {
 }
 
 // await looks at an instance until all that the reader must see is there.
-func (s *served) await(ctx context.Context, key string, r Read) (cache.Result, error) {
+func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Result, error) {
 	for {
-		look := s.mirror.Lookup(key, r.Session, r.After)
-		if look.Closed {
-			return look, errNotOwner(r.Concern, key)
+		lookup := s.view.Lookup(key, r.Session, r.After)
+		if lookup.Closed {
+			return lookup, errNotOwner(r.Concern, key)
 		}
-		if look.Uncertain {
-			return look, txn.Errorf(errcode.Unavailable, "%s %q is about to change, maybe by what this session cannot name; read it through the log", r.Concern, key).
+		if lookup.Uncertain {
+			return lookup, txn.Errorf(errcode.Unavailable, "%s %q is about to change, maybe by what this session cannot name; read it through the log", r.Concern, key).
 				With(errdetail.NotOwner, "true")
 		}
-		if look.Wait == nil {
-			return look, nil
+		if lookup.Wait == nil {
+			return lookup, nil
 		}
 		select {
-		case <-look.Wait:
+		case <-lookup.Wait:
 		case <-ctx.Done():
 			code := errcode.DeadlineExceeded
 			if errors.Is(ctx.Err(), context.Canceled) {
 				code = errcode.Cancelled
 			}
-			return look, txn.Errorf(code, "%s %q: what this session wrote was not applied in time; read again", r.Concern, key)
+			return lookup, txn.Errorf(code, "%s %q: what this session wrote was not applied in time; read again", r.Concern, key)
 		}
 	}
 }
 
-// answer gives a value out, if it is certain that it was current when it was
+// result gives a value out, if it is certain that it was current when it was
 // taken: the lease may be one of a later assignment, which begins after the mirrors
 // of the one before were closed.
-func (s *served) answer(concern, key string, value *rkcyv1.Instance) Found {
-	if !s.worker.member.lease.valid() || s.mirror.Closed() {
+func (s *servedView) result(concern, key string, value *rkcyv1.Instance) Found {
+	if !s.worker.member.lease.valid() || s.view.Closed() {
 		return Found{Err: errNotOwner(concern, key)}
 	}
 	return Found{Instance: value}
 }
 
-// unread returns what callers are told where the database could not be read, and logs the
+// loadError returns what callers are told where the database could not be read, and logs the
 // rest under the id that they get.
-func unread(logger *slog.Logger, concern string, instances int, err error) error {
+func loadError(logger *slog.Logger, concern string, instances int, err error) error {
 	if _, ok := errors.AsType[*txn.Error](err); !ok {
 		err = txn.Errorf(errcode.Unavailable, "the database is away: %w", err)
 	}
-	told, id := txn.Redact(err)
+	redacted, id := txn.Redact(err)
 	if id == "" { // the reason for not asking is in a line before
 		id = txn.NewID().String()
-		told = told.With(errdetail.ErrorID, id)
+		redacted = redacted.With(errdetail.ErrorID, id)
 	}
 	logger.Warn("instances could not be read", "concern", concern, "instances", instances, errdetail.ErrorID, id, "error", err)
-	return told
+	return redacted
 }
 
 // load reads instances with the Loader. It logs errors, and replaces them with errors for clients.
@@ -198,11 +198,11 @@ func (p *Processor) load(ctx context.Context, concern string, keys []string) eng
 	}
 	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a list at the top counts
 	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), func(err error) bool { return keyOf(err) == "" }) {
-		return engine.Rows{Err: unread(p.cfg.Logger, concern, len(keys), err)}
+		return engine.Rows{Err: loadError(p.cfg.Logger, concern, len(keys), err)}
 	}
 	rows := engine.Rows{Instances: found, KeyErrs: map[string]error{}}
 	for _, err := range joined.Unwrap() {
-		rows.KeyErrs[keyOf(err)] = unread(p.cfg.Logger, concern, 1, err)
+		rows.KeyErrs[keyOf(err)] = loadError(p.cfg.Logger, concern, 1, err)
 	}
 	return rows
 }
@@ -210,10 +210,10 @@ func (p *Processor) load(ctx context.Context, concern string, keys []string) eng
 func keyOf(err error) string { return txn.AsError(err).Details[errdetail.Key] }
 
 type miss struct {
-	i       int
+	index   int
 	key     string
-	at      *served
-	removed uint64
+	source  *servedView
+	version uint64
 }
 
 // loadMisses reads what no cache has from the database, which has all of it: what
@@ -230,15 +230,15 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	rows := p.load(ctx, concern, slices.Compact(keys))
 	for _, m := range misses {
 		if err := rows.ErrOf(m.key); err != nil {
-			found[m.i].Err = err
+			found[m.index].Err = err
 			continue
 		}
 		value := rows.Instances[m.key]
 		if value == nil {
 			value = &rkcyv1.Instance{}
 		}
-		if found[m.i] = m.at.answer(concern, m.key, value); found[m.i].Err == nil && value.GetVersion() > 0 {
-			m.at.worker.database.offer(engine.Offer{View: m.at.mirror, Key: m.key, Instance: value, Version: m.removed})
+		if found[m.index] = m.source.result(concern, m.key, value); found[m.index].Err == nil && value.GetVersion() > 0 {
+			m.source.worker.database.offer(engine.Offer{View: m.source.view, Key: m.key, Instance: value, Version: m.version})
 		}
 	}
 }
@@ -250,7 +250,7 @@ func errNotOwner(concern, key string) *txn.Error {
 // serveDirect lets direct reads see a partition that was restored.
 func (w *worker) serveDirect(tp record.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
-		w.p.mirrors.open(tp, &served{mirror: view, worker: w})
-		w.member.askForLease()
+		w.p.views.open(tp, &servedView{view: view, worker: w})
+		w.member.requestLease()
 	}
 }

@@ -60,9 +60,9 @@ func (w *worker) loop(ctx context.Context) error {
 func (w *worker) abandon(h runningHandler) {
 	w.cfg.Logger.Error("a handler has timed out and is abandoned; the worker restores its partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
 	w.engine.AbandonAttempt()
-	if w.pipeline.flight != nil {
-		<-w.pipeline.flight // the restore finds out whether it counts
-		w.pipeline.flight = nil
+	if w.pipeline.inFlight != nil {
+		<-w.pipeline.inFlight // the restore finds out whether it counts
+		w.pipeline.inFlight = nil
 	}
 	w.restart()
 }

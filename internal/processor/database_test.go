@@ -61,11 +61,11 @@ func TestUnreadableRowFailsOnlyItsKey(t *testing.T) {
 			t.Errorf("%s: %v", key, err)
 		}
 	}
-	for round := 0; !mixed.Load() && !t.Failed(); round++ {
+	for attempt := 0; !mixed.Load() && !t.Failed(); attempt++ {
 		var wg sync.WaitGroup
 		for i := range 20 {
 			wg.Go(func() {
-				key := fmt.Sprint([]string{"bad", "good"}[i%2], round, ".", i)
+				key := fmt.Sprint([]string{"bad", "good"}[i%2], attempt, ".", i)
 				_, err := txn.Do(ctx, r.client, listStep(txn.CommandRead, key))
 				check(key, err)
 			})

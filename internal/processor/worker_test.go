@@ -18,23 +18,23 @@ func TestDuplicatesDoNotStayInBatch(t *testing.T) {
 		t.Fatal("the batch is not full")
 	}
 	w.startCommit(false)
-	if w.pipeline.flight != nil || w.engine.Room() == 0 || !w.checkpointer.dirty {
-		t.Errorf("in flight: %v, full: %v, a checkpoint will note their offsets: %v", w.pipeline.flight != nil, w.engine.Room() == 0, w.checkpointer.dirty)
+	if w.pipeline.inFlight != nil || w.engine.Room() == 0 || !w.checkpointer.dirty {
+		t.Errorf("in flight: %v, full: %v, a checkpoint will note their offsets: %v", w.pipeline.inFlight != nil, w.engine.Room() == 0, w.checkpointer.dirty)
 	}
 }
 
 // Edges cannot keep a worker from its log, where markers and further visits wait.
-func TestLogGoesBeforeSubmissions(t *testing.T) {
+func TestLogBacklogTakesPriorityOverSubmissions(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	const waiting = 5
 	for range waiting {
-		w.submissions <- []*engine.Submission{{Record: record.Record{Value: make([]byte, submittedBytes/2)}, Tag: &submission{done: make(chan submitted, 1)}}}
+		w.submissions <- []*engine.Submission{{Record: record.Record{Value: make([]byte, maxSubmissionBytes/2)}, Tag: &submission{done: make(chan submissionResult, 1)}}}
 	}
-	if _, err := w.poller.take(polled{more: true}); err != nil {
+	if _, err := w.poller.take(pollResult{more: true}); err != nil {
 		t.Fatal(err)
 	}
 	for left := 20; left >= 0; left-- {
-		w.poller.given <- polled{more: left > 0}
+		w.poller.results <- pollResult{more: left > 0}
 		if err := w.await(nil, false); err != nil || len(w.submissions) != waiting {
 			t.Fatalf("%d submissions wait: %v", len(w.submissions), err)
 		}

@@ -104,7 +104,7 @@ func TestDirectReadsSeeOwnWrites(t *testing.T) {
 	}
 }
 
-func TestDirectReadRefusals(t *testing.T) {
+func TestDirectReadErrors(t *testing.T) {
 	r := newRig(t, 1)
 	p, stop := r.start(3 * time.Second)
 	defer stop()
@@ -137,7 +137,7 @@ func TestDirectReadRefusals(t *testing.T) {
 	// the caller.
 	tp := record.TopicPartition{Topic: r.prefix + ".list.process"}
 	locked := cache.NewTable(tp)
-	p.mirrors.open(tp, &served{mirror: locked.View(), worker: p.mirrors.get(tp).worker})
+	p.views.open(tp, &servedView{view: locked.View(), worker: p.views.get(tp).worker})
 	id := txn.NewID()
 	locked.AddIntent("nobody", id)
 	gone, leave := context.WithCancel(ctx)
@@ -147,9 +147,9 @@ func TestDirectReadRefusals(t *testing.T) {
 		t.Errorf("a hold: %v, %v", found, err)
 	}
 	// One that names as many as it can may have been told of others: the log has to say.
-	for n, refused := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
+	for n, rejected := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
 		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
-		if err != nil || found[1].Err != nil || (found[0].Err != nil) != refused || refused && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
+		if err != nil || found[1].Err != nil || (found[0].Err != nil) != rejected || rejected && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
 			t.Errorf("a hold of another, with %d names: %v, %v", n, found, err)
 		}
 	}
@@ -165,46 +165,46 @@ func TestDirectReadRefusals(t *testing.T) {
 func TestDirectReadNeedsALease(t *testing.T) {
 	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
 	w := &worker{member: &member{}}
-	s := &served{mirror: cache.NewTable(record.TopicPartition{}).View(), worker: w}
-	refused := func() bool {
-		f := s.answer("list", "k", value)
+	s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: w}
+	rejected := func() bool {
+		f := s.result("list", "k", value)
 		return f.Instance == nil && txn.AsError(f.Err).Details[errdetail.NotOwner] == "true"
 	}
-	if !refused() {
+	if !rejected() {
 		t.Error("no lease")
 	}
-	w.member.lease.renew(w.member.lease.now(), time.Now().Add(time.Hour))
-	if refused() {
+	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Hour))
+	if rejected() {
 		t.Error("refused with a lease")
 	}
-	epoch := w.member.lease.now()
+	epoch := w.member.lease.currentAssignment()
 	w.member.lease.end()
 	w.member.lease.renew(epoch, time.Now().Add(time.Hour)) // was asked before
-	if !refused() {
+	if !rejected() {
 		t.Error("the assignment has ended")
 	}
-	w.member.lease.renew(w.member.lease.now(), time.Now().Add(-time.Millisecond))
-	if !refused() {
+	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(-time.Millisecond))
+	if !rejected() {
 		t.Error("the lease has passed")
 	}
 	// The value was looked up before, by a reader that was frozen meanwhile.
-	w.member.lease.renew(w.member.lease.now(), time.Now().Add(time.Hour))
-	s.mirror.Close()
-	if !refused() {
+	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Hour))
+	s.view.Close()
+	if !rejected() {
 		t.Error("the lease is of a later assignment")
 	}
 }
 
 // After a change of partitions a worker may also own previous process topics.
-func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
+func TestLeaseIgnoresRetiredPartitions(t *testing.T) {
 	p := &Processor{served: map[string]*engine.Concern{
 		"process.1": {Retired: &engine.Retirement{}}, "process.2": {Topics: engine.Topics{State: "state.2"}},
 	}}
 	before, now := record.TopicPartition{Topic: "process.1", Partition: 1}, record.TopicPartition{Topic: "process.2", Partition: 2}
-	if at, owned := p.leaseOf([]record.TopicPartition{before, now}); !owned || at != (record.TopicPartition{Topic: "state.2", Partition: 2}) {
+	if at, owned := p.leasePartition([]record.TopicPartition{before, now}); !owned || at != (record.TopicPartition{Topic: "state.2", Partition: 2}) {
 		t.Errorf("%v, %v", at, owned)
 	}
-	if at, owned := p.leaseOf([]record.TopicPartition{before}); owned {
+	if at, owned := p.leasePartition([]record.TopicPartition{before}); owned {
 		t.Errorf("%v for a partition that nobody reads from", at)
 	}
 }
@@ -238,7 +238,7 @@ func (d *sharedDatabase) Load(_ context.Context, _ string, keys []string) (map[s
 
 // That an instance does not exist holds until another program inserts its row, also
 // where it was asked for before, in the log or past it.
-func TestRowsThatOthersInsertAreSeen(t *testing.T) {
+func TestRowsInsertedByOtherProgramsAreVisible(t *testing.T) {
 	r := newRig(t, 1)
 	db := &sharedDatabase{rows: map[string]*rkcyv1.Instance{}}
 	p, stop := r.startWith(func(c *Config) { c.Loader = db })
@@ -251,7 +251,7 @@ func TestRowsThatOthersInsertAreSeen(t *testing.T) {
 			t.Errorf("%s of %q: %v, want %v", command, key, err, want)
 		}
 	}
-	look := func(key string, want uint64) {
+	lookup := func(key string, want uint64) {
 		t.Helper()
 		if _, version, err := readAny(ctx, []*Processor{p}, Read{Concern: "list", Keys: []string{key}}); err != nil || version != want {
 			t.Errorf("direct read of %q: version %d, %v; want version %d", key, version, err, want)
@@ -259,13 +259,13 @@ func TestRowsThatOthersInsertAreSeen(t *testing.T) {
 	}
 	for _, key := range []string{"a", "b", "c"} {
 		run(txn.CommandRead, key, errcode.NotFound)
-		look(key, 0)
-		look(key, 0)
+		lookup(key, 0)
+		lookup(key, 0)
 		if err := db.insert(key, &list{Value: []byte(key)}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	run(txn.CommandCreate, "a", errcode.AlreadyExists)
 	run(txn.CommandRead, "b", 0)
-	look("c", 1)
+	lookup("c", 1)
 }

@@ -13,12 +13,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// startAgain throws away all that is in memory, after a commit whose outcome is not
+// restartAfterFailure throws away all that is in memory, after a commit whose outcome is not
 // known or effects that may not have arrived, and takes the partitions over from itself.
-func (w *worker) startAgain(why error) {
+func (w *worker) restartAfterFailure(reason error) {
 	w.status.counts.Lost++
-	w.failures.add(why, time.Now())
-	w.cfg.Logger.Warn("a commit failed; what is in memory is dropped and the partitions restored", "error", why)
+	w.failures.add(reason, time.Now())
+	w.cfg.Logger.Warn("a commit failed; what is in memory is dropped and the partitions restored", "error", reason)
 	w.restart()
 }
 
@@ -39,14 +39,14 @@ func (w *worker) stopPartition(err error) {
 // restart drops the engine and restores all partitions.
 func (w *worker) restart() {
 	decline(w.engine.Discard())
-	w.giveUp()
+	w.releaseJournal()
 	tps := w.member.ownedPartitions()
 	if err := w.member.group.Pause(tps...); err != nil {
 		// Records of a partition that is not in the engine are dropped, so
 		// this costs time only.
 		w.cfg.Logger.Warn("partitions could not be paused", "error", err)
 	}
-	w.status.past = w.status.past.Add(w.engine.Status().Stats)
+	w.status.pastStats = w.status.pastStats.Add(w.engine.Status().Stats)
 	w.recorder.drop()
 	w.poller.stale = true
 	w.engine = w.newEngine()
@@ -55,15 +55,15 @@ func (w *worker) restart() {
 	}
 }
 
-// giveUp ends the journal.
-func (w *worker) giveUp() {
+// releaseJournal ends the journal.
+func (w *worker) releaseJournal() {
 	w.checkpointer.wait(w.engine)
 	clear(w.checkpointer.pending)
 	w.pipeline.release()
 }
 
-// gain takes in partitions that the group has assigned. They are paused.
-func (w *worker) gain(tps []record.TopicPartition) {
+// onAssigned takes in partitions that the group has assigned. They are paused.
+func (w *worker) onAssigned(tps []record.TopicPartition) {
 	w.cfg.Logger.Info("partitions assigned", "partitions", len(tps))
 	w.member.add(tps)
 	for _, tp := range tps {
@@ -71,19 +71,19 @@ func (w *worker) gain(tps []record.TopicPartition) {
 	}
 	w.publish() // before others may see it as joined
 	w.status.joined.Store(true)
-	w.member.askForLease() // of what it kept
+	w.member.requestLease() // of what it kept
 }
 
-// lose gives up partitions that the group takes away. What was taken in is committed, as far as
+// onRevoked gives up partitions that the group takes away. What was taken in is committed, as far as
 // the group still lets this member.
-func (w *worker) lose(tps []record.TopicPartition, lost bool) {
+func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	w.cfg.Logger.Info("partitions revoked", "partitions", len(tps), "lost", lost)
 	w.member.lease.end()
-	w.p.mirrors.close(tps...)
+	w.p.views.close(tps...)
 	for _, tp := range tps {
 		w.restorer.cancel(tp)
 	}
-	left := w.member.remove(tps)
+	remaining := w.member.remove(tps)
 	w.release(tps)
 	for _, tp := range tps {
 		delete(w.stopped, tp)
@@ -91,8 +91,8 @@ func (w *worker) lose(tps []record.TopicPartition, lost bool) {
 	}
 	switch c := w.pipeline.committer.Load(); {
 	case c == nil:
-	case left == 0:
-		w.giveUp()
+	case remaining == 0:
+		w.releaseJournal()
 	case slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
 		w.changeJournal()
 	}
@@ -101,19 +101,19 @@ func (w *worker) lose(tps []record.TopicPartition, lost bool) {
 // changeJournal moves the worker to the journal of a partition that it still owns. Each of its
 // partitions begins a new epoch.
 func (w *worker) changeJournal() {
-	if !w.settle() {
+	if !w.drain() {
 		return
 	}
-	w.giveUp()
-	if err := w.pipeline.claim(w.member.base); err != nil {
-		w.startAgain(err)
+	w.releaseJournal()
+	if err := w.pipeline.acquire(w.member.base); err != nil {
+		w.restartAfterFailure(err)
 		return
 	}
 	bids := w.engine.JournalBids(w.pipeline.committer.Load().position())
 	placeBids(w.member.base, w.cfg.Stream, w.member.fast, bids)
 	for _, b := range bids {
 		if b.Err != nil {
-			w.startAgain(b.Err)
+			w.restartAfterFailure(b.Err)
 			return
 		}
 		w.checkpointer.pending[b.Partition] = w.engine.SwitchJournal(b) // for the group offset
@@ -126,7 +126,7 @@ func (w *worker) release(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		w.calls.stop(tp)
 	}
-	if w.settle() {
+	if w.drain() {
 		w.checkpointer.write(w.engine.FinalCheckpoints(tps))
 	}
 	for _, tp := range tps {
@@ -138,7 +138,7 @@ func (w *worker) release(tps []record.TopicPartition) {
 // restore starts to take a partition over, which stays paused until adopt takes
 // it in. It is called on the worker's goroutine.
 func (w *worker) restore(tp record.TopicPartition) {
-	w.p.mirrors.close(tp)
+	w.p.views.close(tp)
 	w.calls.reset(tp)
 	w.restorer.cancel(tp)
 	if w.isPaused(tp) || w.stopped[tp] {
@@ -214,8 +214,8 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 // others may have extended the journal and maintenance may have trimmed it, so the worker acquires it again.
 func (w *worker) retainedPosition() (engine.JournalPosition, error) {
 	if w.engine.Status().Partitions == 0 {
-		w.giveUp()
-		if err := w.pipeline.claim(w.member.base); err != nil {
+		w.releaseJournal()
+		if err := w.pipeline.acquire(w.member.base); err != nil {
 			return engine.JournalPosition{}, err
 		}
 	}

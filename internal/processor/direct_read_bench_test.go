@@ -25,7 +25,7 @@ func BenchmarkDirectRead(b *testing.B) {
 		b.Fatal(err)
 	}
 	w := newWorker(p)
-	w.member.lease.renew(w.member.lease.now(), time.Now().Add(time.Hour))
+	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Hour))
 	topic, n, err := router.Route("list", "k")
 	if err != nil {
 		b.Fatal(err)
@@ -36,7 +36,7 @@ func BenchmarkDirectRead(b *testing.B) {
 		keys[i] = fmt.Sprint("key-", i)
 		m.Load(keys[i], &rkcyv1.Instance{Value: make([]byte, 200), Version: 1})
 	}
-	p.mirrors.open(record.TopicPartition{Topic: topic, Partition: n}, &served{mirror: m.View(), worker: w})
+	p.views.open(record.TopicPartition{Topic: topic, Partition: n}, &servedView{view: m.View(), worker: w})
 	for _, size := range []int{1, 100} {
 		for _, session := range []bool{false, true} {
 			b.Run(fmt.Sprintf("keys=%d/session=%t", size, session), func(b *testing.B) {

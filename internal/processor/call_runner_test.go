@@ -18,8 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// outside returns a command that calls another service.
-func outside(name string, o concern.External, call func(concern.Call) error) concern.Command {
+// externalCommand returns a command that calls another service.
+func externalCommand(name string, o concern.External, call func(concern.Call) error) concern.Command {
 	o.Call = func(ctx concern.Call, _, _ proto.Message) (proto.Message, error) {
 		return &list{Paths: []string{ctx.IdempotencyKey()}}, call(ctx)
 	}
@@ -29,24 +29,24 @@ func outside(name string, o concern.External, call func(concern.Call) error) con
 // pay runs a saga that calls another service, and stores what it said.
 func (r *rig) pay(ctx context.Context, command, key string) (*list, error) {
 	b := txn.Saga()
-	answer := txn.Add(b, listStep(command, key).WithoutCompensation().External(time.Minute))
+	response := txn.Add(b, listStep(command, key).WithoutCompensation().External(time.Minute))
 	stored := txn.Add(b, listStep("Append", key).WithoutCompensation())
-	txn.Bind(b, answer, "", stored, "")
+	txn.Bind(b, response, "", stored, "")
 	result, err := r.client.Run(ctx, b)
 	if err != nil {
 		return nil, err
 	}
-	return answer.Result(result)
+	return response.Result(result)
 }
 
 // Workers make calls beside their other work, so many at a time, and again if they fail in whatever way. A
 // call whose processor stops is made by the next one, with the same key.
-func TestProcessorCallsExternal(t *testing.T) {
+func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 	r := newRig(t, 4)
 	var running, most, tries atomic.Int32
 	hung, release := make(chan string, 2), make(chan struct{})
-	r.outside = []concern.Command{
-		outside("Ask", concern.External{Parallel: 2}, func(ctx concern.Call) error {
+	r.external = []concern.Command{
+		externalCommand("Ask", concern.External{Parallel: 2}, func(ctx concern.Call) error {
 			most.Store(max(most.Load(), running.Add(1)))
 			defer running.Add(-1)
 			if _, err := txn.Do(ctx, r.client, listStep("Append", ctx.Key())); err != nil {
@@ -54,7 +54,7 @@ func TestProcessorCallsExternal(t *testing.T) {
 			}
 			return nil
 		}),
-		outside("Fail", concern.External{Timeout: 100 * time.Millisecond}, func(ctx concern.Call) error {
+		externalCommand("Fail", concern.External{Timeout: 100 * time.Millisecond}, func(ctx concern.Call) error {
 			switch tries.Add(1) {
 			case 1:
 				panic("on purpose")
@@ -70,7 +70,7 @@ func TestProcessorCallsExternal(t *testing.T) {
 			}
 			return nil
 		}),
-		outside("Hang", concern.External{}, func(ctx concern.Call) error {
+		externalCommand("Hang", concern.External{}, func(ctx concern.Call) error {
 			hung <- ctx.IdempotencyKey()
 			if len(hung) == 1 {
 				<-ctx.Done()
@@ -106,9 +106,9 @@ func TestProcessorCallsExternal(t *testing.T) {
 		t.Errorf("refused by gRPC: %v", err)
 	}
 	wg.Go(func() {
-		answer, err := r.pay(ctx, "Hang", "1")
-		if key := <-hung; err != nil || answer.GetPaths()[0] != key || key != <-hung {
-			t.Errorf("%v %v, first with %s", answer, err, key)
+		response, err := r.pay(ctx, "Hang", "1")
+		if key := <-hung; err != nil || response.GetPaths()[0] != key || key != <-hung {
+			t.Errorf("%v %v, first with %s", response, err, key)
 		}
 	})
 	for len(hung) == 0 && ctx.Err() == nil {

@@ -27,7 +27,7 @@ func TestHungHandlerIsDeadLettered(t *testing.T) {
 	hang := make(chan struct{})
 	release := sync.OnceFunc(func() { close(hang) })
 	defer release()
-	r.outside = []concern.Command{{
+	r.external = []concern.Command{{
 		Name: "Hang", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			n := runs.Add(1)

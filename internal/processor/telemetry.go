@@ -86,7 +86,7 @@ type stepBatch struct {
 
 // stepTimes are the times of one execution of a step.
 type stepTimes struct {
-	of *commandTelemetry
+	command *commandTelemetry
 	// queued is zero where the step did not come through the log.
 	queued, began, ended time.Time
 	traced               *tracedStep // nil: nobody traces it
@@ -116,7 +116,7 @@ func (r *stepRecorder) Finished(s engine.Execution) {
 	if of == nil {
 		return
 	}
-	times := stepTimes{of: of, queued: s.Time, began: r.began, ended: time.Now()}
+	times := stepTimes{command: of, queued: s.Time, began: r.began, ended: time.Now()}
 	if r.t.tracer != nil {
 		if h := s.Visit.GetTxn().GetHeaders(); len(h) > 0 && txnctx.Sampled(h[txnctx.HeaderTraceparent]) {
 			times.traced = traceStep(s)
@@ -154,9 +154,9 @@ func (b *stepBatch) reset() {
 	b.steps, b.traced = b.steps[:0], 0
 }
 
-// settle records a batch whose commit began and ended. It may be
+// finish records a batch whose commit began and ended. It may be
 // called on another goroutine than the other methods.
-func (r *stepRecorder) settle(b *stepBatch, began, ended time.Time, err error) {
+func (r *stepRecorder) finish(b *stepBatch, began, ended time.Time, err error) {
 	if r == nil {
 		return
 	}
@@ -191,9 +191,9 @@ func (t *processorTelemetry) measure(s *stepTimes, committed time.Time) {
 		if s.queued.Before(start) {
 			start = s.queued
 		}
-		t.queue.Record(ctx, s.began.Sub(start).Seconds(), s.of.byConcern...)
+		t.queue.Record(ctx, s.began.Sub(start).Seconds(), s.command.byConcern...)
 	}
-	t.execution.Record(ctx, s.ended.Sub(s.began).Seconds(), s.of.byCommand...)
-	t.commit.Record(ctx, committed.Sub(s.ended).Seconds(), s.of.byConcern...)
-	t.total.Record(ctx, committed.Sub(start).Seconds(), s.of.byCommand...)
+	t.execution.Record(ctx, s.ended.Sub(s.began).Seconds(), s.command.byCommand...)
+	t.commit.Record(ctx, committed.Sub(s.ended).Seconds(), s.command.byConcern...)
+	t.total.Record(ctx, committed.Sub(start).Seconds(), s.command.byCommand...)
 }
