@@ -134,15 +134,15 @@ func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
 		timeout = min(timeout, time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now()))
 	}
 	if timeout <= 0 {
-		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.ResourceExhausted, "%d other calls were under way all the time, the limit", c.Command.External.Parallel)})
+		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.ResourceExhausted, "the deadline passed while the call was queued; the command allows %d concurrent calls", c.Command.External.Parallel)})
 		return
 	}
 	attrs := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
 	defer time.AfterFunc(timeout+callGracePeriod, func() {
 		if ctx.Err() == nil {
-			cr.member.cfg.Logger.Error("a handler that calls another service does not end with its context; it is called again while it still runs", attrs...)
+			cr.member.cfg.Logger.Error("an external call ignores the cancellation of its context; it may be retried while it is still running", attrs...)
 		}
-		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.DeadlineExceeded, "the handler has not come back after %v", timeout)})
+		report(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.DeadlineExceeded, "the external call did not return within %v", timeout)})
 	}).Stop()
 	ctxCall, done := cr.member.p.telemetry.call(ctx, c)
 	r := c.Run(ctxCall, timeout)
@@ -166,6 +166,6 @@ func (cr *callRunner) close() {
 	select {
 	case <-done:
 	case <-time.After(5 * callGracePeriod):
-		cr.member.cfg.Logger.Error("handlers that call other services do not end with their context; the processor does not wait for them")
+		cr.member.cfg.Logger.Error("external calls ignore the cancellation of their context; stopping without waiting for them")
 	}
 }

@@ -97,18 +97,18 @@ func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 	}
 	wg.Wait()
 	if most.Load() != 2 {
-		t.Errorf("%d calls at a time, not 2", most.Load())
+		t.Errorf("%d concurrent calls, want 2", most.Load())
 	}
 	if _, err := r.pay(ctx, "Fail", "0"); err != nil || tries.Load() != 4 {
 		t.Errorf("%d tries: %v", tries.Load(), err)
 	}
 	if _, err := r.pay(ctx, "Fail", "0"); txn.CodeOf(err) != errcode.FailedPrecondition {
-		t.Errorf("refused by gRPC: %v", err)
+		t.Errorf("call rejected with a gRPC status: got %v, want FAILED_PRECONDITION", err)
 	}
 	wg.Go(func() {
 		response, err := r.pay(ctx, "Hang", "1")
 		if key := <-hung; err != nil || response.GetPaths()[0] != key || key != <-hung {
-			t.Errorf("%v %v, first with %s", response, err, key)
+			t.Errorf("got %v, %v; want both attempts to use the key %s", response, err, key)
 		}
 	})
 	for len(hung) == 0 && ctx.Err() == nil {

@@ -100,7 +100,7 @@ func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Check
 	defer cancel()
 	offsets, err := cp.member.bulk.Deliver(ctx, records).Wait(ctx)
 	if err != nil && cp.member.base.Err() == nil {
-		cp.member.cfg.Logger.Warn("checkpoints could not be written", "error", err)
+		cp.member.cfg.Logger.Warn("cannot write checkpoints", "error", err)
 	}
 	positions := map[record.TopicPartition]kafka.Position{}
 	for tp, c := range checkpoints {
@@ -109,7 +109,7 @@ func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Check
 		}
 	}
 	if err := cp.member.group.Commit(positions); err != nil {
-		cp.member.cfg.Logger.Debug("group offsets could not be committed", "error", err)
+		cp.member.cfg.Logger.Debug("cannot commit group offsets", "error", err)
 		return offsets, true
 	}
 	return offsets, len(positions) < len(checkpoints)
@@ -148,7 +148,7 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 	offsets, err := cp.member.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
 	if err != nil {
 		cp.lastSaveFailure = time.Now()
-		cp.member.cfg.Logger.Warn("the attempt of a handler could not be recorded", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+		cp.member.cfg.Logger.Warn("cannot record a handler attempt in a checkpoint", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 		return 0, false
 	}
 	return offsets[state], true
@@ -165,7 +165,7 @@ func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
 		defer cancel()
 		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil && cp.member.base.Err() == nil {
 			// The next snapshot tries again, with a later offset.
-			cp.member.cfg.Logger.Warn("state records could not be deleted", "error", err)
+			cp.member.cfg.Logger.Warn("cannot delete obsolete state records", "error", err)
 		}
 	})
 }

@@ -98,7 +98,7 @@ func (pl *commitPipeline) acquire(ctx context.Context) error {
 	}
 	owned := pl.member.ownedPartitions()
 	if len(owned) == 0 {
-		return errors.New("no partition is left")
+		return errors.New("cannot acquire a journal: the worker owns no partitions")
 	}
 	first := owned[0]
 	if i := slices.IndexFunc(owned, func(tp record.TopicPartition) bool { return pl.member.p.served[tp.Topic].Retired == nil }); i >= 0 {

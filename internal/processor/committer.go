@@ -295,7 +295,7 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 }
 
 func (c *committer) fail(err error) {
-	c.stop(fmt.Errorf("effects of a batch may not have arrived: %w", err))
+	c.stop(fmt.Errorf("the effects of a committed batch may not have been delivered: %w", err))
 	c.notify()
 }
 

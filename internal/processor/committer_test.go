@@ -55,16 +55,16 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 	w, c := newCommittingWorker(t)
 	c.undelivered = 1
-	c.stop(errors.New("a send has failed, and the news of it were taken"))
+	c.stop(errors.New("a send failed and its notification was consumed"))
 	done := make(chan bool, 1)
 	go func() { done <- w.drain() }()
 	select {
 	case drained := <-done:
 		if drained || w.pipeline.committer.Load() != nil {
-			t.Errorf("settled: %v", drained)
+			t.Errorf("drain returned %v; want false and no committer", drained)
 		}
 	case <-time.After(time.Minute):
-		t.Fatal("it waits for news of a committer that is gone")
+		t.Fatal("drain still waits for a committer that has failed")
 	}
 }
 
@@ -82,7 +82,7 @@ func TestDrainSavesStateChangedByTimers(t *testing.T) {
 		w.engine.Tick()
 		w.checkpointer.dirty = false // the last batch was a checkpoint
 		if !w.drain() {
-			t.Fatal("not settled")
+			t.Fatal("drain failed")
 		}
 		now = now.Add(time.Second) // the cancel expires
 	}
@@ -111,7 +111,7 @@ func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
 			c.flushQueue <- s
 		}
 		if batches := c.gather(time.Now().Add(time.Hour)); len(batches) != 2 {
-			t.Errorf("a round of %d batches", len(batches))
+			t.Errorf("the flush has %d batches, want 2", len(batches))
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestFlushesPreserveOrder(t *testing.T) {
 	}
 	delivered, _ := c.take()
 	if len(delivered) != batches {
-		t.Fatalf("%d batches have arrived: %v", len(delivered), c.failure())
+		t.Fatalf("only %d batches were delivered: %v", len(delivered), c.failure())
 	}
 	for i := 0; i < batches; i += checkpoints {
 		if at, ok := delivered[i].last[record.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
@@ -163,7 +163,7 @@ func TestFlushesPreserveOrder(t *testing.T) {
 		next := 0
 		_, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: topic}, 0, func(r record.Record) error {
 			if string(r.Value) != strconv.Itoa(next) || r.Time.After(committed) {
-				t.Fatalf("%s has %q of %v in place of %d", topic, r.Value, r.Time, next)
+				t.Fatalf("%s has value %q with timestamp %v, want %d with the time of its commit", topic, r.Value, r.Time, next)
 			}
 			next++
 			return nil

@@ -155,7 +155,7 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 			positions, err := d.member.admin.GroupPositions(ctx, group, tps)
 			if err != nil {
 				if ctx.Err() == nil {
-					d.member.cfg.Logger.Debug("watermarks could not be read", "group", group, "error", err)
+					d.member.cfg.Logger.Debug("cannot read applied offsets", "group", group, "error", err)
 				}
 				continue
 			}
@@ -214,7 +214,7 @@ func (d *database) pollChanges(ctx context.Context) {
 			d.allStale = d.allStale || keys == nil
 			d.mu.Unlock()
 		} else if ctx.Err() == nil {
-			d.member.cfg.Logger.Debug("what other programs have changed could not be read", "error", err)
+			d.member.cfg.Logger.Debug("cannot read the changes made by other programs", "error", err)
 		}
 		select {
 		case <-ctx.Done():

@@ -88,11 +88,11 @@ func (m *viewSet) close(tps ...record.TopicPartition) {
 func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	switch {
 	case len(r.Keys) == 0 || len(r.Keys) > MaxReadKeys:
-		return nil, txn.Errorf(errcode.InvalidArgument, "a read of %d keys; it is 1 to %d", len(r.Keys), MaxReadKeys)
+		return nil, txn.Errorf(errcode.InvalidArgument, "the read has %d keys; it must have 1 to %d", len(r.Keys), MaxReadKeys)
 	case len(r.After) > cache.MaxSession:
-		return nil, txn.Errorf(errcode.InvalidArgument, "a session of %d transactions; at most %d are allowed", len(r.After), cache.MaxSession)
+		return nil, txn.Errorf(errcode.InvalidArgument, "the read lists %d transactions to wait for; at most %d are allowed", len(r.After), cache.MaxSession)
 	case !p.Serves(r.Concern):
-		return nil, txn.Errorf(errcode.Unimplemented, "no Concern %q is served here", r.Concern)
+		return nil, txn.Errorf(errcode.Unimplemented, "this processor does not serve Concern %q", r.Concern)
 	}
 	found := make([]Found, len(r.Keys))
 	var misses []miss
@@ -147,7 +147,7 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 			return lookup, errNotOwner(r.Concern, key)
 		}
 		if lookup.Uncertain {
-			return lookup, txn.Errorf(errcode.Unavailable, "%s %q is about to change, maybe by what this session cannot name; read it through the log", r.Concern, key).
+			return lookup, txn.Errorf(errcode.Unavailable, "%s %q is locked by a transaction that may belong to this session; read it through the log", r.Concern, key).
 				With(errdetail.NotOwner, "true")
 		}
 		if lookup.Wait == nil {
@@ -160,7 +160,7 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 			if errors.Is(ctx.Err(), context.Canceled) {
 				code = errcode.Cancelled
 			}
-			return lookup, txn.Errorf(code, "%s %q: what this session wrote was not applied in time; read again", r.Concern, key)
+			return lookup, txn.Errorf(code, "%s %q: a write of this session was not applied in time; retry the read", r.Concern, key)
 		}
 	}
 }
@@ -179,14 +179,14 @@ func (s *servedView) result(concern, key string, value *rkcyv1.Instance) Found {
 // rest under the id that they get.
 func loadError(logger *slog.Logger, concern string, instances int, err error) error {
 	if _, ok := errors.AsType[*txn.Error](err); !ok {
-		err = txn.Errorf(errcode.Unavailable, "the database is away: %w", err)
+		err = txn.Errorf(errcode.Unavailable, "the database is unavailable: %w", err)
 	}
 	redacted, id := txn.Redact(err)
 	if id == "" { // the reason for not asking is in a line before
 		id = txn.NewID().String()
 		redacted = redacted.With(errdetail.ErrorID, id)
 	}
-	logger.Warn("instances could not be read", "concern", concern, "instances", instances, errdetail.ErrorID, id, "error", err)
+	logger.Warn("cannot read instances from the database", "concern", concern, "instances", instances, errdetail.ErrorID, id, "error", err)
 	return redacted
 }
 
@@ -244,7 +244,7 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 }
 
 func errNotOwner(concern, key string) *txn.Error {
-	return txn.Errorf(errcode.Unavailable, "%s %q is not served by this processor now; ask its owner", concern, key).With(errdetail.NotOwner, "true")
+	return txn.Errorf(errcode.Unavailable, "this processor does not currently own %s %q; send the read to its owner", concern, key).With(errdetail.NotOwner, "true")
 }
 
 // serveDirect lets direct reads see a partition that was restored.

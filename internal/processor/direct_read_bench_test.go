@@ -45,7 +45,7 @@ func BenchmarkDirectRead(b *testing.B) {
 					for pb.Next() {
 						found, err := p.Read(b.Context(), Read{Concern: "list", Keys: keys[:size], Session: session})
 						if err != nil || found[0].Err != nil {
-							b.Error("refused")
+							b.Error("the read failed")
 							return
 						}
 					}

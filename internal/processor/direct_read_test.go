@@ -144,13 +144,13 @@ func TestDirectReadErrors(t *testing.T) {
 	leave()
 	found, err = p.Read(gone, Read{Concern: "list", Keys: []string{"nobody"}, Session: true, After: []txn.ID{id}})
 	if err != nil || txn.CodeOf(found[0].Err) != errcode.Cancelled {
-		t.Errorf("a hold: %v, %v", found, err)
+		t.Errorf("read of a locked instance: %v, %v", found, err)
 	}
 	// One that names as many as it can may have been told of others: the log has to say.
 	for n, rejected := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
 		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
 		if err != nil || found[1].Err != nil || (found[0].Err != nil) != rejected || rejected && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
-			t.Errorf("a hold of another, with %d names: %v, %v", n, found, err)
+			t.Errorf("instance locked by another transaction, session of %d: %v, %v", n, found, err)
 		}
 	}
 	locked.RemoveIntent("nobody", id)
@@ -171,27 +171,27 @@ func TestDirectReadNeedsALease(t *testing.T) {
 		return f.Instance == nil && txn.AsError(f.Err).Details[errdetail.NotOwner] == "true"
 	}
 	if !rejected() {
-		t.Error("no lease")
+		t.Error("read succeeded without a lease")
 	}
 	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Hour))
 	if rejected() {
-		t.Error("refused with a lease")
+		t.Error("read was rejected despite a valid lease")
 	}
 	epoch := w.member.lease.currentAssignment()
 	w.member.lease.end()
 	w.member.lease.renew(epoch, time.Now().Add(time.Hour)) // was asked before
 	if !rejected() {
-		t.Error("the assignment has ended")
+		t.Error("read succeeded after the assignment ended")
 	}
 	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(-time.Millisecond))
 	if !rejected() {
-		t.Error("the lease has passed")
+		t.Error("read succeeded after the lease expired")
 	}
 	// The value was looked up before, by a reader that was frozen meanwhile.
 	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Hour))
 	s.view.Close()
 	if !rejected() {
-		t.Error("the lease is of a later assignment")
+		t.Error("read of a closed view succeeded under the lease of a later assignment")
 	}
 }
 
@@ -205,7 +205,7 @@ func TestLeaseIgnoresRetiredPartitions(t *testing.T) {
 		t.Errorf("%v, %v", at, owned)
 	}
 	if at, owned := p.leasePartition([]record.TopicPartition{before}); owned {
-		t.Errorf("%v for a partition that nobody reads from", at)
+		t.Errorf("got lease partition %v for a retired partition, want none", at)
 	}
 }
 

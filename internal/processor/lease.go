@@ -81,7 +81,7 @@ func (m *member) keepLease(ctx context.Context) {
 				// A tenth less, for clocks that do not run alike.
 				m.lease.renew(assignment, sent.Add(m.cfg.SessionTimeout-m.cfg.SessionTimeout/10))
 			} else if ctx.Err() == nil {
-				m.cfg.Logger.Debug("the lease for direct reads could not be renewed", "error", err)
+				m.cfg.Logger.Debug("cannot renew the lease for direct reads", "error", err)
 			}
 		}
 		select {

@@ -18,7 +18,7 @@ import (
 func (w *worker) restartAfterFailure(reason error) {
 	w.status.counts.Lost++
 	w.failures.add(reason, time.Now())
-	w.cfg.Logger.Warn("a commit failed; what is in memory is dropped and the partitions restored", "error", reason)
+	w.cfg.Logger.Warn("a commit failed; discarding in-memory state and restoring the partitions", "error", reason)
 	w.restart()
 }
 
@@ -44,7 +44,7 @@ func (w *worker) restart() {
 	if err := w.member.group.Pause(tps...); err != nil {
 		// Records of a partition that is not in the engine are dropped, so
 		// this costs time only.
-		w.cfg.Logger.Warn("partitions could not be paused", "error", err)
+		w.cfg.Logger.Warn("cannot pause partitions", "error", err)
 	}
 	w.status.pastStats = w.status.pastStats.Add(w.engine.Status().Stats)
 	w.recorder.drop()
@@ -169,7 +169,7 @@ func (w *worker) adopt() {
 			err = w.member.group.Start(tp, b.First.Next)
 		}
 		if err != nil {
-			w.cfg.Logger.Warn("partition could not be started; it is restored again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+			w.cfg.Logger.Warn("cannot start partition; restoring it again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			decline(w.engine.Drop(tp))
 			w.restore(tp)
 			continue

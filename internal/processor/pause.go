@@ -81,14 +81,14 @@ func (w *worker) applyPauses() {
 		case is && !was:
 			if err := w.member.group.Pause(tp); err != nil {
 				// Its records are dropped, since the engine does not have it.
-				w.cfg.Logger.Warn("a partition could not be paused", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+				w.cfg.Logger.Warn("cannot pause partition", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			}
 			w.restorer.cancel(tp)
 			w.release([]record.TopicPartition{tp})
 			w.cfg.Logger.Info("partition paused", "topic", tp.Topic, "partition", tp.Partition)
 		case was && !is:
 			w.restore(tp)
-			w.cfg.Logger.Info("partition goes on", "topic", tp.Topic, "partition", tp.Partition)
+			w.cfg.Logger.Info("partition resumed", "topic", tp.Topic, "partition", tp.Partition)
 		}
 	}
 }

@@ -167,27 +167,27 @@ func (c Config) WithDefaults() Config {
 func (c Config) Validate() error {
 	var errs []error
 	if c.Group == "" || c.ResponseTopic == "" {
-		errs = append(errs, errors.New("group and response topic are needed"))
+		errs = append(errs, errors.New("both Config.Group and Config.ResponseTopic are required"))
 	}
 	if c.Router == nil || c.Loader == nil {
-		errs = append(errs, errors.New("router and loader are needed"))
+		errs = append(errs, errors.New("both Config.Router and Config.Loader are required"))
 	}
 	if len(c.Concerns) == 0 {
-		errs = append(errs, errors.New("no Concern to serve"))
+		errs = append(errs, errors.New("at least one Concern is required in Config.Concerns"))
 	}
 	if c.Workers < 0 || c.HandlerTimeout < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.UnflushedBytes < 0 || c.StateRecords < 0 ||
 		c.IdempotencyFilterBytes < 0 || c.IdempotencyBytes < 0 {
-		errs = append(errs, errors.New("a limit is negative"))
+		errs = append(errs, errors.New("the worker count, handler timeout and size limits must not be negative"))
 	}
 	seen := map[string]bool{}
 	for _, s := range c.Concerns {
 		errs = append(errs, s.Definition.Validate())
 		if seen[s.Definition.Name] {
-			errs = append(errs, fmt.Errorf("concern %q is there twice", s.Definition.Name))
+			errs = append(errs, fmt.Errorf("concern %q is listed more than once", s.Definition.Name))
 		}
 		seen[s.Definition.Name] = true
 		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.DeadLetter, t.Journal, s.StorageGroup}, "") {
-			errs = append(errs, fmt.Errorf("concern %q: topics and storage group are needed", s.Definition.Name))
+			errs = append(errs, fmt.Errorf("concern %q: all topics and the storage group are required", s.Definition.Name))
 		}
 	}
 	return errors.Join(errs...)
@@ -288,7 +288,7 @@ func (p *Processor) addRetired(s Served, set *engine.CommandSet) error {
 	}
 	counter, ok := p.cfg.Router.(interface{ Partitions(concern string) int32 })
 	if !ok {
-		return fmt.Errorf("processor: %T cannot tell how many partitions %s has", p.cfg.Router, s.Definition.Name)
+		return fmt.Errorf("processor: router %T needs a Partitions method, because %s has retired topics", p.cfg.Router, s.Definition.Name)
 	}
 	for _, r := range s.Retired {
 		p.served[r.Process] = &engine.Concern{

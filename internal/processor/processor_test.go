@@ -53,7 +53,7 @@ func (r *rig) submit(ctx context.Context, record record.Record) error {
 			continue
 		}
 		if n%4 == 1 {
-			return errors.New("the answer was lost")
+			return errors.New("the response was lost")
 		}
 		for _, a := range responses {
 			err = errors.Join(err, r.client.Deliver(a))
@@ -282,7 +282,7 @@ func TestProcessorRedactsDatabaseErrors(t *testing.T) {
 				return
 			}
 		}
-		t.Errorf("%s: the log has nothing for %q:\n%s", what, id, log.String())
+		t.Errorf("%s: the log has no entry for error ID %q:\n%s", what, id, log.String())
 	}
 	_, err = txn.Do(ctx, r.client, listStep(txn.CommandRead, "somebody"))
 	check("through the log", `list "somebody" is not in memory, and the database is away; try again later`, err)

@@ -72,7 +72,7 @@ func (rs *restorer) start(tp record.TopicPartition) {
 				return
 			}
 			rs.stalls.set(restoreCondition(tp, err), time.Now())
-			rs.member.cfg.Logger.Warn("restore failed; it starts again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+			rs.member.cfg.Logger.Warn("restore failed; retrying", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			select {
 			case <-time.After(min(time.Duration(100<<min(attempt, 6))*time.Millisecond, 5*time.Second)):
 			case <-ctx.Done():
@@ -107,7 +107,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 		return err
 	}
 	if err := readState(); err != nil {
-		return nil, engine.Checkpoint{}, fmt.Errorf("state: %w", err)
+		return nil, engine.Checkpoint{}, fmt.Errorf("read the state partition: %w", err)
 	}
 	c := r.Checkpoint()
 	if err := rs.checkGenerations(ctx, c); err != nil {
@@ -123,7 +123,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 		}
 		c = c.Follow(tp, storage, recovered.tail, recovered.last)
 		if err := readState(); err != nil {
-			return nil, c, fmt.Errorf("state: %w", err)
+			return nil, c, fmt.Errorf("read the state partition: %w", err)
 		}
 	}
 	if r.Checkpoint().Epoch != c.Epoch {
@@ -179,7 +179,7 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 	var applied record.AppliedOffset
 	if end > 0 {
 		if applied, err = rs.appliedOffset(ctx, rs.member.p.storage[tp.Topic], storage); err != nil {
-			return fmt.Errorf("applied offset: %w", err)
+			return fmt.Errorf("read the applied offset: %w", err)
 		}
 	}
 	r.SetApplied(applied.Number)
@@ -194,7 +194,7 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 		return r.AddChange(rec)
 	}
 	if _, err := reader.ReadUntil(ctx, storage, applied.Next, end, change); err != nil {
-		return fmt.Errorf("storage: %w", err)
+		return fmt.Errorf("read the storage partition: %w", err)
 	}
 	return r.CheckChanges(c.Changes)
 }

@@ -91,13 +91,13 @@ func onlyIdempotencyKeys(r *record.Record) bool {
 }
 
 func (s *submission) wait(ctx context.Context) submissionResult {
-	reason := "does not answer"
+	reason := "did not respond in time"
 	select {
 	case out := <-s.done:
 		return out
 	case <-ctx.Done():
 	case <-s.worker.member.base.Done():
-		reason = "ends"
+		reason = "is shutting down"
 	}
 	return submissionResult{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.Record.Topic, s.Record.Partition, reason)}
 }

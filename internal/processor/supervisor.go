@@ -58,7 +58,7 @@ func (w *worker) loop(ctx context.Context) error {
 
 // abandon counts the attempt of a handler that has timed out, and restores the worker's partitions.
 func (w *worker) abandon(h runningHandler) {
-	w.cfg.Logger.Error("a handler has timed out and is abandoned; the worker restores its partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
+	w.cfg.Logger.Error("abandoning a handler that timed out; restoring the worker's partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
 	w.engine.AbandonAttempt()
 	if w.pipeline.inFlight != nil {
 		<-w.pipeline.inFlight // the restore finds out whether it counts

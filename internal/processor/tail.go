@@ -67,7 +67,7 @@ func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[rec
 		return nil, err
 	}
 	last, err := replayJournal(rs.member.base, t, rs.member.cfg.Stream, rs.member.fast, c)
-	rs.member.cfg.Logger.Info("the effects of another owner were sent again", "journal", c.Journal.Topic, "partition", c.Journal.Partition,
+	rs.member.cfg.Logger.Info("replayed the journal of the previous owner", "journal", c.Journal.Topic, "partition", c.Journal.Partition,
 		"changes", len(t.Changes), "messages", len(t.Messages), "responses", len(t.Responses))
 	return last, err
 }

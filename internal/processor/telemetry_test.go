@@ -95,7 +95,7 @@ func TestCommitSpanLinksAllTracesOfBatch(t *testing.T) {
 			commit = span
 		}
 		if span.Status.Code != codes.Error {
-			t.Errorf("%s: the failure of the commit is not told", span.Name)
+			t.Errorf("%s: the span does not report the failed commit", span.Name)
 		}
 	}
 	if len(traces) != 3 || len(commit.Links) != 3 {
@@ -156,7 +156,7 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 			}
 		case "request":
 			if has["txn.id"] != result.ID.String() {
-				t.Errorf("the request does not know its transaction: %v", has)
+				t.Errorf("the request span lacks the transaction ID: %v", has)
 			}
 		default:
 			t.Errorf("a span %q", s.Name)

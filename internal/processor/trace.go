@@ -101,7 +101,7 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 	span.AddEvent("execution ends", trace.WithTimestamp(s.ended))
 	switch {
 	case failure != nil:
-		span.SetStatus(codes.Error, "the commit was lost; the step is executed again unless it counts: "+failure.Error())
+		span.SetStatus(codes.Error, "the outcome of the commit is unknown; the step runs again unless it was committed: "+failure.Error())
 	case of.err != nil && isPlatformError(of.err.Code):
 		span.SetStatus(codes.Error, of.err.Message)
 	}

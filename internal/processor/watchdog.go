@@ -104,11 +104,11 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 			d.blocked.Store(false)
 		case ran == 0:
 			if d.blocked.Swap(false) {
-				logger.Warn("a handler has come back", append(seen.describe(), "took_at_least", now.Sub(since).Round(time.Millisecond))...)
+				logger.Warn("a slow handler has returned", append(seen.describe(), "took_at_least", now.Sub(since).Round(time.Millisecond))...)
 			}
 			seen, since = at, now
 		case ran >= slowAfter && !d.blocked.Swap(true):
-			logger.Error("a handler does not come back; its worker's partitions stand still until it does or times out",
+			logger.Error("a handler is blocked; its worker's partitions are stalled until it returns or times out",
 				append(at.describe(), "for", now.Sub(since).Round(time.Millisecond))...)
 		}
 	}

@@ -41,16 +41,16 @@ func TestWatchdogLogsSlowHandler(t *testing.T) {
 		t.Helper()
 		for end := time.Now().Add(time.Minute); !is(); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("never: %s\n%s", what, log)
+				t.Fatalf("timed out waiting until %s\n%s", what, log)
 			}
 		}
 	}
 	call := d.Begin(concern.NewContext([16]byte{}, "c", "slow", time.Time{}), "Sleep")
-	until("reported", d.blocked.Load)
+	until("the handler is reported", d.blocked.Load)
 	d.End(call)
-	until("over", func() bool { return !d.blocked.Load() })
-	until("said", func() bool { return strings.Contains(log.String(), "has come back") })
-	if !strings.Contains(log.String(), "does not come back") || !strings.Contains(log.String(), "key=slow command=Sleep") {
+	until("the report is cleared", func() bool { return !d.blocked.Load() })
+	until("the return is logged", func() bool { return strings.Contains(log.String(), "has returned") })
+	if !strings.Contains(log.String(), "is blocked") || !strings.Contains(log.String(), "key=slow command=Sleep") {
 		t.Errorf("the log is %s", log)
 	}
 }

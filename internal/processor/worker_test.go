@@ -19,7 +19,7 @@ func TestDuplicatesDoNotStayInBatch(t *testing.T) {
 	}
 	w.startCommit(false)
 	if w.pipeline.inFlight != nil || w.engine.Room() == 0 || !w.checkpointer.dirty {
-		t.Errorf("in flight: %v, full: %v, a checkpoint will note their offsets: %v", w.pipeline.inFlight != nil, w.engine.Room() == 0, w.checkpointer.dirty)
+		t.Errorf("in flight: %v, full: %v, checkpoint scheduled: %v", w.pipeline.inFlight != nil, w.engine.Room() == 0, w.checkpointer.dirty)
 	}
 }
 
