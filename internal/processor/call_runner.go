@@ -28,13 +28,15 @@ type callRunner struct {
 	scopes map[record.TopicPartition]callScope
 }
 
-// callQueue makes the calls of one command, so many at a time. The others wait in order.
+// callQueue limits the concurrent calls of one external command across all workers. Calls beyond
+// the limit wait in FIFO order. It is safe for concurrent use.
 type callQueue struct {
 	mu      sync.Mutex
 	running int
 	waiting []func()
 }
 
+// do queues f, and starts a goroutine to serve the queue if fewer than parallel are running.
 func (q *callQueue) do(parallel int, f func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -59,13 +61,14 @@ func (q *callQueue) do(parallel int, f func()) {
 	}()
 }
 
-// callScope ends the calls of a partition when its worker gives it up.
+// callScope is the context of a partition's calls. It is canceled when the worker releases or
+// restores the partition.
 type callScope struct {
-	ctx    context.Context //nolint:containedctx // a lifetime
+	ctx    context.Context //nolint:containedctx // outlives the function that starts a call
 	cancel context.CancelFunc
 }
 
-// start starts what a batch asked for, which is in the journal now.
+// start queues the calls of a batch. The batch must be committed.
 func (cr *callRunner) start(calls []*engine.Call) {
 	for _, c := range calls {
 		ctx := cr.scopeOf(c.Partition).ctx
@@ -77,8 +80,8 @@ func (cr *callRunner) start(calls []*engine.Call) {
 	}
 }
 
-// stop ends the calls of a partition, also those that are not made yet. Their outcomes do not
-// count.
+// stop cancels the calls of a partition, including queued ones and any that are started before
+// reset. The next owner of the partition repeats them.
 func (cr *callRunner) stop(tp record.TopicPartition) {
 	cr.scopeOf(tp).cancel()
 }
@@ -112,10 +115,11 @@ func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
 	return scope
 }
 
-// callGracePeriod is how long a handler may go on after its context has ended. Then it counts as failed,
-// although it still has its place among those that run.
+// callGracePeriod is how long a call may run after its timeout. The call is then reported as
+// failed, but counts against the concurrency limit until its handler returns.
 const callGracePeriod = time.Second
 
+// run makes one call and sends at most one result to the worker.
 func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
 	if ctx.Err() != nil {
 		return
@@ -153,7 +157,7 @@ func (cr *callRunner) run(ctx context.Context, c *engine.Call) {
 	report(r)
 }
 
-// close gives handlers whose context has ended some time to come back.
+// close cancels all calls and waits a limited time for their handlers to return.
 func (cr *callRunner) close() {
 	for tp := range cr.scopes {
 		cr.stop(tp)

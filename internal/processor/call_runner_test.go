@@ -26,7 +26,7 @@ func externalCommand(name string, o concern.External, call func(concern.Call) er
 	return concern.Command{Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList, External: &o}
 }
 
-// pay runs a saga that calls another service, and stores what it said.
+// pay runs a saga that makes an external call and stores its result.
 func (r *rig) pay(ctx context.Context, command, key string) (*list, error) {
 	b := txn.Saga()
 	response := txn.Add(b, listStep(command, key).WithoutCompensation().External(time.Minute))
@@ -39,8 +39,9 @@ func (r *rig) pay(ctx context.Context, command, key string) (*list, error) {
 	return response.Result(result)
 }
 
-// Workers make calls beside their other work, so many at a time, and again if they fail in whatever way. A
-// call whose processor stops is made by the next one, with the same key.
+// External calls run concurrently with other work, up to their limit, and are retried after a panic
+// or a timeout. If the processor stops during a call, the next one repeats it with the same
+// idempotency key.
 func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 	r := newRig(t, 4)
 	var running, most, tries atomic.Int32
@@ -62,7 +63,7 @@ func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 				<-ctx.Done()
 				return ctx.Err()
 			case 3:
-				<-release // it does not heed its context
+				<-release // ignores its context
 			case 4:
 				close(release)
 			case 5:

@@ -65,7 +65,7 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 	current, read := map[record.TopicPartition]engine.Checkpoint{}, map[record.TopicPartition]int64{}
 	for _, tp := range states {
 		current[tp], read[tp] = c.current[tp], c.read[tp]
-		if ends[tp] < read[tp] { // the topic was recreated, or a former leader has answered
+		if ends[tp] < read[tp] { // the topic was recreated, or a former leader has responded
 			c.current, c.read = nil, nil
 			return fmt.Errorf("%s[%d] ends at offset %d, but had reached %d", tp.Topic, tp.Partition, ends[tp], read[tp])
 		}
@@ -85,7 +85,8 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 	if err = cmp.Or(err, ctx.Err()); err != nil { // Live returns nil when its context ends
 		return err
 	}
-	// A truncation has overtaken the read. The checkpoint that it left is after the end.
+	// The partition was truncated during the read, so its remaining checkpoint lies beyond the end
+	// offset read above.
 	if i := slices.IndexFunc(states, func(tp record.TopicPartition) bool { return read[tp] < ends[tp] }); i >= 0 {
 		return fmt.Errorf("%s[%d] was truncated before its checkpoint could be read", states[i].Topic, states[i].Partition)
 	}
@@ -104,8 +105,8 @@ func (c *Checkpoints) JournalStarts() map[record.TopicPartition]int64 {
 	return starts
 }
 
-// groupPosition returns the group offset that mirrors a checkpoint. It shows the lag and bounds the
-// retention of the process partition; no owner reads it.
+// groupPosition returns the group offset that corresponds to a checkpoint. The offset serves lag
+// monitoring and limits the retention of the process partition; owners never read it.
 func groupPosition(c engine.Checkpoint) kafka.Position {
 	return kafka.Position{Offset: c.Next, Metadata: fmt.Sprint("epoch ", c.Epoch)}
 }

@@ -206,7 +206,7 @@ func TestTakeoverIgnoresGroupOffsets(t *testing.T) {
 	}
 }
 
-// A partition that has lost records which its checkpoint needs is refused.
+// A partition is not served if records that its checkpoint needs were deleted.
 func TestTakeoverFailsOnDeletedRecords(t *testing.T) {
 	t.Parallel()
 	for kind, want := range map[string]string{

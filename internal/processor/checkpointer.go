@@ -36,7 +36,7 @@ type checkpointer struct {
 	lastSaveFailure time.Time
 }
 
-// running is a set of checkpoints, by process partition, that is being written.
+// checkpointWrite is a set of checkpoints, by process partition, that is being written.
 type checkpointWrite struct {
 	checkpoints map[record.TopicPartition]engine.Checkpoint
 	// offsets has the acknowledged offsets by state partition. It is set before done is closed.
@@ -46,6 +46,7 @@ type checkpointWrite struct {
 	done   chan struct{}
 }
 
+// stateOf returns the state partition that belongs to a process partition.
 func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
 	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.State, Partition: tp.Partition}
 }
@@ -53,8 +54,9 @@ func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
 // due reports whether checkpointInterval has passed since the last checkpoint batch.
 func (cp *checkpointer) due() bool { return time.Since(cp.lastBatch) >= checkpointInterval }
 
-// begin decides whether the batch that is about to be closed becomes a checkpoint batch: only if
-// one is wanted and there is progress to record. changed reports whether the batch itself has any.
+// begin reports whether the batch that is about to be closed becomes a checkpoint batch. It does if
+// a checkpoint is wanted and there is progress to record. changed is set if the batch itself has
+// made progress.
 func (cp *checkpointer) begin(wanted, changed bool) bool {
 	cp.dirty = cp.dirty || changed
 	return wanted && cp.dirty
@@ -89,8 +91,9 @@ func (cp *checkpointer) startWrite(e *engine.Engine) {
 	})
 }
 
-// write appends checkpoints to their state partitions, commits the group offsets of those that
-// were acknowledged, and returns their offsets. A failure is harmless: the previous checkpoint stays valid.
+// write appends checkpoints to their state partitions, commits a group offset for each acknowledged
+// checkpoint, and returns their offsets. It may run on any goroutine. A failure is harmless, because
+// the previous checkpoint stays valid.
 func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Checkpoint) (offsets map[record.TopicPartition]int64, failed bool) {
 	records := make([]record.Record, 0, len(checkpoints))
 	for tp, c := range checkpoints {
@@ -115,8 +118,8 @@ func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Check
 	return offsets, len(positions) < len(checkpoints)
 }
 
-// wait waits for the write in progress, so that its group offsets cannot overwrite those
-// of the next owner.
+// wait waits for the write in progress and reports its outcome to e. A worker must call it before
+// it releases a partition, so that its group offsets cannot overwrite those of the next owner.
 func (cp *checkpointer) wait(e *engine.Engine) {
 	write := cp.running
 	if write == nil {
@@ -136,8 +139,9 @@ func (cp *checkpointer) wait(e *engine.Engine) {
 	cp.running = nil
 }
 
-// save writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
-// while: handlers run without a record of their attempts rather than wait for a timeout each.
+// save synchronously writes a checkpoint that records handler attempts, and returns its offset. For
+// sendTimeout after a failure it does nothing, so that handlers run with unrecorded attempts
+// instead of each waiting for a timeout.
 func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (offset int64, ok bool) {
 	if time.Since(cp.lastSaveFailure) < sendTimeout {
 		return 0, false
@@ -154,7 +158,8 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 	return offsets[state], true
 }
 
-// truncate deletes state records that a snapshot has replaced.
+// truncate deletes, in the background, the state records that a snapshot has replaced. before has
+// the first offset to keep in each state partition.
 func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
 	maps.DeleteFunc(before, func(_ record.TopicPartition, offset int64) bool { return offset <= 0 })
 	if len(before) == 0 {

@@ -22,13 +22,13 @@ import (
 //  2. Commit (one goroutine per batch; committer.commit). The batch is appended to the journal as one
 //     record. A successful append is the commit point. The batch's messages are then sent, and the
 //     worker learns the result, publishes the changes to direct reads and starts external calls.
-//  3. Respond (committer.answer). Once the brokers have acknowledged the messages, the responses are
-//     released. If no message is outstanding, stage 2 does this itself.
-//  4. Flush (committer.collect). Changes, state records and copies of submissions have no waiting
+//  3. Respond (committer.respondLoop). Once the brokers have acknowledged the messages, the
+//     responses are released. If no message is outstanding, stage 2 does this itself.
+//  4. Flush (committer.flushLoop). Changes, state records and copies of submissions have no waiting
 //     caller, so those of several batches are sent together. When the brokers have acknowledged all
 //     effects of a batch, it is delivered.
-//  5. Checkpoint (worker goroutine). worker.takeArrived reports delivered batches to the engine and
-//     passes the resulting checkpoints to the checkpointer.
+//  5. Checkpoint (worker goroutine). worker.takeDelivered reports delivered batches to the engine
+//     and passes the resulting checkpoints to the checkpointer.
 //
 // The pipeline maintains these invariants:
 //
@@ -39,10 +39,10 @@ import (
 //     the log. A request that the client sends next is therefore ordered after those messages.
 //   - A checkpoint covers only delivered batches. All later commits are still in the journal, from
 //     which the next owner sends their effects again. Receivers drop duplicates by sequence number.
-//   - The pipeline never retries. After a failed append the outcome is unknown, and after a failed
-//     send the log may have a gap. In both cases the worker discards the committer and the engine,
-//     and takes its partitions over from the log, as it would after another worker's crash.
-//   - The committed but undelivered batches are bounded by sendingMax and sendingBytes. At either
+//   - A failed write is never repeated. After a failed append the outcome is unknown, and after a
+//     failed send the log may have a gap. In both cases the worker discards the committer and the
+//     engine, and takes its partitions over from the log, as it would after another worker's crash.
+//   - Undelivered batches are bounded by maxUndeliveredBatches and maxUndeliveredBytes. At either
 //     limit stage 2 blocks, the open batch fills up, and the worker stops taking input.
 //
 // The pipeline lasts as long as its worker. Stages 2 to 4 are implemented by a committer, which lasts
@@ -66,13 +66,14 @@ type commitPipeline struct {
 	ownWriters map[uint64]bool
 }
 
-// commitResult is what became of a batch.
+// commitResult is the outcome of a commit.
 type commitResult struct {
-	records int // input records in it
+	records int // number of input records in the batch
 	err     error
 }
 
-// start commits b with c in the background. The result arrives on pl.flight, which must be nil.
+// start commits b with c in the background. No other commit may be in flight. The result arrives on
+// pl.inFlight.
 func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	done := make(chan commitResult, 1)
 	r := commitResult{records: b.Inputs}
@@ -88,8 +89,9 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	})
 }
 
-// acquire makes sure that the worker has a journal: that of the first of its partitions. So no two
-// workers want the same one, except for a moment while partitions move.
+// acquire acquires a journal unless the worker already has one. It uses the journal of the worker's
+// first partition, preferring the current generation, so two workers compete for a journal only
+// while partitions move. It is safe for concurrent use.
 func (pl *commitPipeline) acquire(ctx context.Context) error {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()

@@ -17,18 +17,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// How many batches may be on their way at once, and how large they may be together.
+// Limits on committed batches whose effects are not delivered yet: the capacity of each queue of a
+// committer, and the total size of their journal records.
 const (
 	maxUndeliveredBatches = 1024
 	maxUndeliveredBytes   = 2 * engine.MaxBatchBytes
 )
 
-// A request to a broker costs as much as dozens of records, and is for one partition only. So under steady load, what no
-// caller waits for is sent in rounds: one per roundTime, plus roundTimeEach for each partition in it, up to roundTimeMax.
-// A worker that was idle saves up to roundCredit of that time, and sends at once while it lasts.
+// A produce request covers one partition and costs as much as dozens of records. Under steady load,
+// effects that no caller waits for are therefore collected and flushed together. The pause between
+// flushes is flushInterval plus flushIntervalPerPartition for each partition of the previous flush,
+// up to maxFlushInterval. An idle worker accumulates up to maxFlushCredit of unused time, and
+// flushes immediately until that credit is spent.
 //
-// Large batches mean that callers queue up. Then the CPU is better spent on them: the pause is as long again for
-// every busyBatch answers in a batch. A checkpoint, or roundBytes, ends any pause.
+// Large batches mean that callers are queueing, so the CPU is better spent on them. The pause grows
+// by its base length for every busyBatchResponses responses in the average batch, up to
+// checkpointInterval. A checkpoint batch, or flushBytes of collected batches, ends the pause at
+// once.
 const (
 	flushInterval             = 20 * time.Millisecond
 	flushIntervalPerPartition = time.Millisecond
@@ -38,52 +43,70 @@ const (
 	busyBatchResponses        = 24
 )
 
-// committer writes the batches of a worker to its journal, one after another, and sends what
-// follows from them. It is given up as a whole once something does not arrive: whoever takes its
-// partitions over, mostly the same worker, sends that again.
+// committer appends batches to one journal and sends their effects; see commitPipeline for the
+// stages and invariants. The first failed send stops it permanently. The next owner of its
+// partitions, usually the same worker, sends the effects again from the journal.
 type committer struct {
 	journal *journal.Journal
-	buffer  []byte // of the last commit, for the next
-	// fast has what somebody waits for: the journal, messages and answers. bulk has the rest.
+	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
+	buffer []byte
+	// fast and bulk are the producers of the member.
 	fast, bulk *kafka.Producer
 
-	//nolint:containedctx // the lifetime of what is on its way
-	ctx  context.Context
+	// ctx ends when the committer is closed or fails. Its cause is the failure.
+	ctx  context.Context //nolint:containedctx // the lifetime of all sends
 	stop context.CancelCauseFunc
-	wg   sync.WaitGroup
+	// wg tracks respondLoop and flushLoop.
+	wg sync.WaitGroup
 
-	// Batches go through both, in order.
-	respondQueue, flushQueue chan *committedBatch
-	// unacknowledged counts batches whose messages may not have arrived.
+	// respondQueue carries every batch from commit to respondLoop, in journal order.
+	respondQueue chan *committedBatch
+	// flushQueue carries every batch from respondLoop to flushLoop, in journal order.
+	flushQueue chan *committedBatch
+	// unacknowledged counts the batches whose responses respondLoop has yet to release.
 	unacknowledged atomic.Int64
 
 	responses responseQueue
-	capacity  *semaphore.Weighted // of sendingBytes
+	// capacity enforces maxUndeliveredBytes. commit acquires it and flushLoop releases it.
+	capacity *semaphore.Weighted
 
-	mu          sync.Mutex
-	undelivered int // batches that have not arrived
-	delivered   []*committedBatch
-	wake        chan struct{} // has an element when arrived has, or when something failed
+	// mu guards undelivered and delivered.
+	mu sync.Mutex
+	// undelivered counts the committed batches whose effects are not all acknowledged.
+	undelivered int
+	// delivered has the delivered batches that the worker has not taken yet.
+	delivered []*committedBatch
+	// wake is signaled after a flush or a failure.
+	wake chan struct{}
 }
 
-// committedBatch is a batch whose effects are on their way.
+// committedBatch is a batch that is in the journal and whose effects are being sent. It belongs to
+// one stage of the pipeline at a time.
 type committedBatch struct {
 	batch *engine.Batch
-	// from is the offset of the journal behind the batch.
-	from      int64
-	bytes     int64
-	copies    []record.Record
-	messages  *kafka.Delivery
+	// from is the journal offset after the batch.
+	from int64
+	// bytes is the batch's share of committer.capacity.
+	bytes int64
+	// copies are the batch's submissions, addressed to their process partitions.
+	copies []record.Record
+	// messages tracks the delivery of the batch's messages.
+	messages *kafka.Delivery
+	// responded is set once the responses have been released.
 	responded bool
-	// last has the last offsets of a round, for its last batch.
+	// last has the offset of the last record that the flush wrote to each partition. It is set only
+	// for the final batch of a flush.
 	last map[record.TopicPartition]int64
 }
 
-// responseQueue keeps answers in order on their way to the response topic.
+// responseQueue keeps responses in order on their way to the response topic, whether they are sent
+// immediately or with the next flush.
 type responseQueue struct {
-	mu     sync.Mutex
+	mu sync.Mutex
+	// unsent has the responses that wait for the next send.
 	unsent []record.Record
-	sent   []*kafka.Delivery
+	// sent has the deliveries that the next flush must wait for.
+	sent []*kafka.Delivery
 }
 
 func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer) *committer {
@@ -97,7 +120,8 @@ func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kaf
 	return c
 }
 
-// close gives up what is on its way. It may arrive all the same.
+// close stops the committer without waiting for undelivered effects. Records that were already
+// passed to a producer may still reach the log.
 func (c *committer) close() {
 	c.stop(nil)
 	c.wg.Wait()
@@ -106,8 +130,8 @@ func (c *committer) close() {
 	}
 }
 
-// commit writes a batch to the journal. Once it returns nil, the batch is committed, and its effects
-// are on their way. One goroutine commits at a time.
+// commit appends b to the journal and starts to send its effects. If it returns nil, b is
+// committed; after an error the outcome is unknown. Calls must not overlap.
 func (c *committer) commit(b *engine.Batch) error {
 	s := &committedBatch{batch: b, copies: b.Copies()}
 	if !b.IsEmpty() {
@@ -145,8 +169,9 @@ func (c *committer) commit(b *engine.Batch) error {
 	}
 }
 
-// respondLoop sends the answers that wait for messages: whoever has one may send a request at once, and
-// must find it behind them.
+// respondLoop releases the responses of each batch once its messages are acknowledged, and passes
+// the batch to flushLoop. A client may send its next request as soon as it has a response, and that
+// request must be ordered after the messages.
 func (c *committer) respondLoop() {
 	for {
 		select {
@@ -171,8 +196,8 @@ func (c *committer) respondLoop() {
 	}
 }
 
-// respond gives out the answers of a batch. If their edges get all of them directly, the log can wait
-// for the next round.
+// respond releases the responses of a batch. If all of them reach their edges directly, their
+// copies in the response topic wait for the next flush.
 func (c *committer) respond(s *committedBatch) {
 	s.responded = true
 	setTimestamps(s.batch.Responses)
@@ -185,7 +210,8 @@ func (c *committer) respond(s *committedBatch) {
 	}
 }
 
-// setTimestamps keeps the wait for a round out of timelines, and out of the durations in the history.
+// setTimestamps stamps records with the current time, so that the wait for a flush does not appear
+// in timelines or in the durations of the transaction history.
 func setTimestamps(lists ...[]record.Record) {
 	now := time.Now()
 	for _, list := range lists {
@@ -195,14 +221,14 @@ func setTimestamps(lists ...[]record.Record) {
 	}
 }
 
-// sendResponses needs the lock of the queue.
+// sendResponses passes the unsent responses to the producer. The caller must hold c.responses.mu.
 func (c *committer) sendResponses() {
 	q := &c.responses
 	q.sent, q.unsent = append(q.sent, c.fast.Deliver(c.ctx, q.unsent)), nil
 }
 
-// gather returns the batches of the next round: all that are answered until a time, and at least one.
-// It returns nil if the committer ends.
+// gather returns the batches of the next flush. It waits for the first batch, and then collects
+// more until the given time. It returns nil if the committer has stopped.
 func (c *committer) gather(until time.Time) (batches []*committedBatch) {
 	var due <-chan time.Time
 	var bytes int64
@@ -210,7 +236,8 @@ func (c *committer) gather(until time.Time) (batches []*committedBatch) {
 		select {
 		case s := <-c.flushQueue:
 			batches, bytes = append(batches, s), bytes+s.bytes
-			// A checkpoint ends its round: it names the offsets that its own records got.
+			// A checkpoint batch must be the last of its flush, because its checkpoints use the
+			// offsets that the flush returns.
 			if s.batch.Checkpoint || bytes >= flushBytes {
 				return batches
 			}
@@ -226,7 +253,7 @@ func (c *committer) gather(until time.Time) (batches []*committedBatch) {
 	return batches
 }
 
-// flushPause returns how long the next round waits after one that went to a number of partitions.
+// flushPause returns the pause after a flush that wrote batches to the given number of partitions.
 func flushPause(batches []*committedBatch, partitions int) time.Duration {
 	responses := 0
 	for _, s := range batches {
@@ -236,9 +263,10 @@ func flushPause(batches []*committedBatch, partitions int) time.Duration {
 	return min(pause+pause*time.Duration(responses)/time.Duration(len(batches)*busyBatchResponses), checkpointInterval)
 }
 
-// flushLoop sends the remaining effects in rounds, and notes what has arrived.
+// flushLoop flushes the remaining effects of batches, and reports the delivered batches to the
+// worker.
 func (c *committer) flushLoop() {
-	var next time.Time // of the next round
+	var next time.Time // when the next flush is due
 	for {
 		batches := c.gather(next)
 		if batches == nil {
@@ -265,8 +293,9 @@ func (c *committer) flushLoop() {
 	}
 }
 
-// flush returns once all effects of some answered batches have arrived, with the last offset in each
-// state and storage partition.
+// flush sends the remaining effects of batches and waits until they and all released responses are
+// acknowledged. It returns the last offset written to each partition, apart from those of
+// responses.
 func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]int64, error) {
 	c.responses.mu.Lock()
 	c.sendResponses()
@@ -281,7 +310,8 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 	for _, s := range batches {
 		lists = append(lists, s.batch.StateRecords)
 	}
-	// One topic after the other: a consumer fetches all its partitions again for as long as records trickle in.
+	// Send one topic after the other, because a consumer refetches all its partitions for as long
+	// as records keep trickling in.
 	for _, s := range batches {
 		lists = append(lists, s.copies)
 	}
@@ -294,6 +324,7 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 	return rest.Wait(c.ctx)
 }
 
+// fail stops the committer and wakes the worker.
 func (c *committer) fail(err error) {
 	c.stop(fmt.Errorf("the effects of a committed batch may not have been delivered: %w", err))
 	c.notify()
@@ -306,7 +337,7 @@ func (c *committer) notify() {
 	}
 }
 
-// take returns the batches that have arrived since it was called last, and how many have not.
+// take returns the batches delivered since the last call, and the number still undelivered.
 func (c *committer) take() (delivered []*committedBatch, left int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -314,7 +345,7 @@ func (c *committer) take() (delivered []*committedBatch, left int) {
 	return delivered, c.undelivered
 }
 
-// backlog returns how many batches are on their way.
+// backlog returns the number of undelivered batches, or 0 if the committer has stopped.
 func (c *committer) backlog() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -324,10 +355,11 @@ func (c *committer) backlog() int {
 	return c.undelivered
 }
 
-// failure returns why the committer is of no use any more, nil while it is.
+// failure returns the reason why the committer has stopped, or nil if it is running.
 func (c *committer) failure() error { return context.Cause(c.ctx) }
 
-// position returns where the next commit goes. It is exact only while no commit is in flight.
+// position returns the journal position of the next commit. It is exact only while no commit is in
+// flight.
 func (c *committer) position() engine.JournalPosition {
 	return engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: c.journal.Next()}
 }

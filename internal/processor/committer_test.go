@@ -51,7 +51,7 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 	return w, c
 }
 
-// Whoever gives partitions up does not wait for news of a committer that has failed.
+// drain must not wait for a signal from a committer that has already failed.
 func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 	w, c := newCommittingWorker(t)
 	c.undelivered = 1
@@ -68,8 +68,8 @@ func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 	}
 }
 
-// The next owner of a partition that was given up reads its state topic only. So that has to have
-// the changes of state that no input record caused.
+// After an orderly release, the next owner reads only the state topic. That topic must therefore
+// also have the state changes that no input record caused.
 func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	tp, id, now := adoptEmpty(w), txn.NewID(), time.Now()
@@ -103,7 +103,7 @@ func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	}
 }
 
-// A checkpoint does not wait for the pause between rounds, nor do batches that are large together.
+// A checkpoint batch, or batches that reach flushBytes together, end the pause between flushes.
 func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
 	for _, last := range []*committedBatch{{batch: &engine.Batch{Checkpoint: true}}, {batch: &engine.Batch{}, bytes: flushBytes}} {
 		c := &committer{ctx: t.Context(), flushQueue: make(chan *committedBatch, 3)}
@@ -116,15 +116,15 @@ func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
 	}
 }
 
-// Batches share rounds. All the same each partition gets its records in order, also answers of which some can
-// wait and others cannot, and each checkpoint learns the offset of its own state records.
+// Although batches share flushes, each partition receives its records in order, even when immediate
+// and deferred responses alternate. Each checkpoint gets the offset of its own state records.
 func TestFlushesPreserveOrder(t *testing.T) {
 	w, c := newCommittingWorker(t)
 	var topics engine.Topics
 	for _, served := range w.p.served {
 		topics = served.Topics
 	}
-	responses := topics.DeadLetter // a client reads the response topic, and these are no responses
+	responses := topics.DeadLetter // the rig's client reads the real response topic and cannot parse these values
 	const batches, checkpoints = 600, 50
 	for i := range batches {
 		to := func(topic string) []record.Record {

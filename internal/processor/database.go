@@ -15,8 +15,8 @@ type KeyLoader interface {
 	// LoadKeys returns the records of keys that were written within the window,
 	// and the start of the window by the database's clock. Errors are as for Load.
 	LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
-	// ScanKeys calls add with the index terms of at least all rows that have hash terms
-	// and belong to the partition or to another generation.
+	// ScanKeys calls add with the index terms of each row that has hash terms and belongs either to
+	// the partition or to another generation. It may include other rows as well.
 	ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error
 }
 
@@ -63,12 +63,14 @@ func (d *database) fill(in *engine.Input) {
 	}
 }
 
+// Load implements engine.Database.
 func (d *database) Load(concern string, keys []string) engine.Rows {
 	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
 	defer cancel()
 	return d.member.p.load(ctx, concern, keys)
 }
 
+// LoadKeys implements engine.Database.
 func (d *database) LoadKeys(keys []string, window time.Duration) engine.KeyLookup {
 	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
 	defer cancel()
@@ -123,8 +125,8 @@ func (d *database) startKeyScan(e *engine.Engine) {
 	})
 }
 
-// offer gives the worker an instance to cache. It does not wait: the next read
-// loads again what was not taken.
+// offer passes a loaded instance to the engine for caching. It never blocks: if the queue is full,
+// the offer is dropped and the next read loads the instance again.
 func (d *database) offer(l engine.Offer) {
 	select {
 	case d.offers <- l:
@@ -132,7 +134,8 @@ func (d *database) offer(l engine.Offer) {
 	}
 }
 
-// pollAppliedOffsets reads how far the primary target has come.
+// pollAppliedOffsets periodically reads the primary target's applied offsets for the owned
+// partitions from its consumer group, until ctx ends.
 func (d *database) pollAppliedOffsets(ctx context.Context) {
 	tick := time.NewTicker(d.member.cfg.AppliedOffsetInterval)
 	defer tick.Stop()
@@ -175,17 +178,20 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 	}
 }
 
-// Follower is a Loader whose rows other programs change, too (Definition.Keep).
+// Follower is implemented by a Loader whose tables other programs also write to; see
+// concern.Definition.Keep.
 type Follower interface {
-	// Changed returns the keys of the rows that they have changed since a mark, by Concern, and the
-	// mark of now. A nil map says that any may have changed: the mark is "", or of another database.
+	// Changed returns, by Concern, the keys of the rows that other programs have changed after the
+	// position since, and the position to pass to the next call. A nil map means that any row may
+	// have changed, because since is empty or comes from another database.
 	Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error)
 }
 
-// changePollInterval is how often the database is asked what other programs have changed.
+// changePollInterval is how often a worker polls the database for changes made by other programs.
 const changePollInterval = 100 * time.Millisecond
 
-// pollChanges asks what other programs have changed, for the next Step of the engine.
+// pollChanges collects the keys of rows that other programs have changed, until ctx ends. It
+// returns at once if no Concern shares its table or the Loader is not a Follower.
 func (d *database) pollChanges(ctx context.Context) {
 	follower, ok := d.member.cfg.Loader.(Follower)
 	shared := false

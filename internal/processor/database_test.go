@@ -17,7 +17,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// damagedDatabase has no rows but the unreadable ones whose keys begin with "bad".
+// damagedDatabase is empty except for unreadable rows, whose keys begin with "bad".
 type damagedDatabase struct {
 	emptyDatabase
 	// mixed is set once a Load has asked for both kinds of keys.

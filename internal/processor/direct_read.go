@@ -18,38 +18,41 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Read asks for committed instances without a step through the log.
+// Read is a request for committed instances that bypasses the log.
 type Read struct {
+	// Concern is the name of the Concern to read from.
 	Concern string
-	Keys    []string
-	// Session makes the answer reflect every transaction of a single visit whose
-	// end anybody has seen, and those of After. Without it the answer may lack the
-	// batch in flight.
+	// Keys lists 1 to MaxReadKeys instance keys.
+	Keys []string
+	// Session makes the result reflect every single-visit transaction whose outcome any client has
+	// seen, and the transactions in After. Without it, the result may lack the batch in flight.
 	Session bool
-	// After are the ids of transactions whose effects have to be seen: those that
-	// the caller was told of. At most cache.MaxSession, the last ones: of so many there may
-	// have been more, so an instance that yet another transaction holds is refused as if
-	// it were not owned, and the log has to be asked.
+	// After lists the latest transactions, at most cache.MaxSession, whose outcome the caller has
+	// seen and whose effects the read must reflect. A full list may be incomplete. The read of an
+	// instance that an unlisted transaction is about to change can then fail with
+	// errdetail.NotOwner, and the caller must read through the log.
 	After []txn.ID
 }
 
-// MaxReadKeys is the number of keys that a Read may have.
+// MaxReadKeys is the maximum number of keys in a Read.
 const MaxReadKeys = 1000
 
-// Found is the answer for one key: an instance, of version 0 if there is none,
-// or an error.
+// Found is the result of a Read for one key.
 type Found struct {
+	// Instance has version 0 if the instance does not exist. It is nil if Err is set.
 	Instance *rkcyv1.Instance
-	Err      error
+	// Err is the reason why this key could not be read.
+	Err error
 }
 
-// viewSet are the partitions that a processor serves direct reads of.
+// viewSet holds the committed views of the partitions that serve direct reads and accept
+// submissions. It is safe for concurrent use.
 type viewSet struct {
 	mu          sync.RWMutex
 	byPartition map[record.TopicPartition]*servedView
 }
 
-// servedView is a partition whose mirror is complete.
+// servedView is the committed view of a running partition, with the worker that owns it.
 type servedView struct {
 	view   *cache.View
 	worker *worker
@@ -81,10 +84,11 @@ func (m *viewSet) close(tps ...record.TopicPartition) {
 	}
 }
 
-// Read returns committed instances, in the order of the keys. The error is of the
-// request; one of a key is in its Found. A processor that does not own the
-// partition of a key refuses it with errcode.Unavailable and errdetail.NotOwner. Waiting
-// ends with ctx. Safe for concurrent use; no worker waits for it.
+// Read returns committed instances in the order of r.Keys. The returned error concerns the whole
+// request; an error for a single key is in its Found. A key in a partition that the processor does
+// not own fails with errcode.Unavailable and errdetail.NotOwner. ctx bounds any wait.
+//
+// Read is safe for concurrent use and does not run on a worker's goroutine.
 func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	switch {
 	case len(r.Keys) == 0 || len(r.Keys) > MaxReadKeys:
@@ -126,20 +130,21 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	return found, nil
 }
 
-// ReadsDirectly returns the process partitions that Read answers from now. It may
-// have changed when the caller looks at it.
+// ReadsDirectly returns the process partitions that currently serve direct reads. The set can
+// change at any time.
 func (p *Processor) ReadsDirectly() []record.TopicPartition {
 	p.views.mu.RLock()
 	defer p.views.mu.RUnlock()
 	return slices.Collect(maps.Keys(p.views.byPartition))
 }
 
-// Serves reports whether the processor serves a Concern, be it its owner or not.
+// Serves reports whether the processor is configured for a Concern, whether or not it owns any of
+// its partitions.
 func (p *Processor) Serves(concern string) bool {
 	return slices.ContainsFunc(p.cfg.Concerns, func(s Served) bool { return s.Definition.Name == concern })
 }
 
-// await looks at an instance until all that the reader must see is there.
+// await looks up key, and waits until the view has all writes that r must see.
 func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Result, error) {
 	for {
 		lookup := s.view.Lookup(key, r.Session, r.After)
@@ -165,9 +170,9 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 	}
 }
 
-// result gives a value out, if it is certain that it was current when it was
-// taken: the lease may be one of a later assignment, which begins after the mirrors
-// of the one before were closed.
+// result returns value if the worker certainly owned the partition when value was read. The lease
+// alone does not prove that, since it may belong to a later assignment. The views of an assignment
+// are closed before the next one begins, so result checks the view after the lease.
 func (s *servedView) result(concern, key string, value *rkcyv1.Instance) Found {
 	if !s.worker.member.lease.valid() || s.view.Closed() {
 		return Found{Err: errNotOwner(concern, key)}
@@ -175,14 +180,14 @@ func (s *servedView) result(concern, key string, value *rkcyv1.Instance) Found {
 	return Found{Instance: value}
 }
 
-// loadError returns what callers are told where the database could not be read, and logs the
-// rest under the id that they get.
+// loadError logs a failed database read under an error ID, and returns a redacted error with that
+// ID for clients.
 func loadError(logger *slog.Logger, concern string, instances int, err error) error {
 	if _, ok := errors.AsType[*txn.Error](err); !ok {
 		err = txn.Errorf(errcode.Unavailable, "the database is unavailable: %w", err)
 	}
 	redacted, id := txn.Redact(err)
-	if id == "" { // the reason for not asking is in a line before
+	if id == "" { // nothing was redacted, so there is no ID yet
 		id = txn.NewID().String()
 		redacted = redacted.With(errdetail.ErrorID, id)
 	}
@@ -196,7 +201,7 @@ func (p *Processor) load(ctx context.Context, concern string, keys []string) eng
 	if err == nil {
 		return engine.Rows{Instances: found}
 	}
-	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a list at the top counts
+	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a top-level errors.Join has per-row errors
 	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), func(err error) bool { return keyOf(err) == "" }) {
 		return engine.Rows{Err: loadError(p.cfg.Logger, concern, len(keys), err)}
 	}
@@ -207,18 +212,22 @@ func (p *Processor) load(ctx context.Context, concern string, keys []string) eng
 	return rows
 }
 
+// keyOf returns the instance key that err refers to, or "".
 func keyOf(err error) string { return txn.AsError(err).Details[errdetail.Key] }
 
+// miss is a key of a Read that is not in the committed view.
 type miss struct {
-	index   int
-	key     string
-	source  *servedView
+	// index is the position of key in Read.Keys.
+	index  int
+	key    string
+	source *servedView
+	// version is the version of the view at the lookup; see engine.Offer.
 	version uint64
 }
 
-// loadMisses reads what no cache has from the database, which has all of it: what
-// it does not have yet cannot leave the cache. The workers are given what was
-// found, for those who read it next.
+// loadMisses reads uncached instances from the database and stores the results in found. The
+// database is current for them, because an instance stays in the cache until its changes have been
+// applied. Loaded instances are offered to their workers for caching.
 func (p *Processor) loadMisses(ctx context.Context, concern string, misses []miss, found []Found) {
 	keys := make([]string, len(misses))
 	for i, m := range misses {
@@ -247,7 +256,7 @@ func errNotOwner(concern, key string) *txn.Error {
 	return txn.Errorf(errcode.Unavailable, "this processor does not currently own %s %q; send the read to its owner", concern, key).With(errdetail.NotOwner, "true")
 }
 
-// serveDirect lets direct reads see a partition that was restored.
+// serveDirect opens an adopted partition to direct reads and submissions.
 func (w *worker) serveDirect(tp record.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.views.open(tp, &servedView{view: view, worker: w})

@@ -12,8 +12,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// BenchmarkDirectRead reads from a mirror of 1,000 instances, by as many goroutines
-// as there are cores.
+// BenchmarkDirectRead reads in parallel from a committed view of 1,000 instances.
 func BenchmarkDirectRead(b *testing.B) {
 	router := &rig{partitions: 1}
 	cfg := Config{

@@ -44,9 +44,8 @@ func readAny(ctx context.Context, ps []*Processor, r Read) (*list, uint64, error
 	}
 }
 
-// Two processors; every runner writes two instances in one transaction and, once
-// it has the answer, reads both from whoever owns them. A processor goes away in
-// the middle.
+// Each client writes two instances in one transaction and then reads both directly from their
+// owners. One of the two processors stops halfway through.
 func TestDirectReadsSeeOwnWrites(t *testing.T) {
 	r := newRig(t, 4)
 	one, stopOne := r.start(3 * time.Second)
@@ -111,7 +110,7 @@ func TestDirectReadErrors(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	ps := []*Processor{p}
-	// What nobody has made has version 0, also the second time.
+	// A missing instance has version 0, on a repeated read too.
 	for range 2 {
 		if _, version, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil || version != 0 {
 			t.Fatalf("version %d, %v", version, err)
@@ -133,8 +132,8 @@ func TestDirectReadErrors(t *testing.T) {
 	if err != nil || found[0].Err != nil || txn.CodeOf(found[1].Err) != errcode.InvalidArgument {
 		t.Errorf("%v, %v", found, err)
 	}
-	// A session waits for a transaction that holds the instance, and no longer than
-	// the caller.
+	// A session read waits for a transaction that has locked the instance, until the caller's
+	// context ends.
 	tp := record.TopicPartition{Topic: r.prefix + ".list.process"}
 	locked := cache.NewTable(tp)
 	p.views.open(tp, &servedView{view: locked.View(), worker: p.views.get(tp).worker})
@@ -146,7 +145,7 @@ func TestDirectReadErrors(t *testing.T) {
 	if err != nil || txn.CodeOf(found[0].Err) != errcode.Cancelled {
 		t.Errorf("read of a locked instance: %v, %v", found, err)
 	}
-	// One that names as many as it can may have been told of others: the log has to say.
+	// A full session may omit transactions, so a locked instance must be read through the log.
 	for n, rejected := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
 		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
 		if err != nil || found[1].Err != nil || (found[0].Err != nil) != rejected || rejected && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
@@ -160,8 +159,8 @@ func TestDirectReadErrors(t *testing.T) {
 	}
 }
 
-// A lease is worth nothing once its time has passed, which is how an owner that
-// was stopped and goes on finds out, nor once its assignment has ended.
+// Direct reads fail once the lease has expired, which protects against an owner that was frozen,
+// and once its assignment has ended.
 func TestDirectReadNeedsALease(t *testing.T) {
 	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
 	w := &worker{member: &member{}}
@@ -179,7 +178,7 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	}
 	epoch := w.member.lease.currentAssignment()
 	w.member.lease.end()
-	w.member.lease.renew(epoch, time.Now().Add(time.Hour)) // was asked before
+	w.member.lease.renew(epoch, time.Now().Add(time.Hour)) // requested before the assignment ended
 	if !rejected() {
 		t.Error("read succeeded after the assignment ended")
 	}
@@ -187,7 +186,7 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	if !rejected() {
 		t.Error("read succeeded after the lease expired")
 	}
-	// The value was looked up before, by a reader that was frozen meanwhile.
+	// The reader looked the value up, and was then frozen until a later assignment.
 	w.member.lease.renew(w.member.lease.currentAssignment(), time.Now().Add(time.Hour))
 	s.view.Close()
 	if !rejected() {
@@ -195,7 +194,7 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	}
 }
 
-// After a change of partitions a worker may also own previous process topics.
+// After a repartitioning, a worker may also own partitions of retired process topics.
 func TestLeaseIgnoresRetiredPartitions(t *testing.T) {
 	p := &Processor{served: map[string]*engine.Concern{
 		"process.1": {Retired: &engine.Retirement{}}, "process.2": {Topics: engine.Topics{State: "state.2"}},
@@ -209,7 +208,7 @@ func TestLeaseIgnoresRetiredPartitions(t *testing.T) {
 	}
 }
 
-// sharedDatabase is one that another program writes to.
+// sharedDatabase is a database that another program writes to.
 type sharedDatabase struct {
 	emptyDatabase
 	mu   sync.Mutex
@@ -236,8 +235,8 @@ func (d *sharedDatabase) Load(_ context.Context, _ string, keys []string) (map[s
 	return found, nil
 }
 
-// That an instance does not exist holds until another program inserts its row, also
-// where it was asked for before, in the log or past it.
+// A row that another program inserts becomes visible, even if a transaction or a direct read has
+// found it missing before.
 func TestRowsInsertedByOtherProgramsAreVisible(t *testing.T) {
 	r := newRig(t, 1)
 	db := &sharedDatabase{rows: map[string]*rkcyv1.Instance{}}

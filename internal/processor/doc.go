@@ -1,17 +1,28 @@
-// Package processor owns partitions and runs the handlers of Concerns on their instances.
+// Package processor connects the engine to Kafka and the database. It owns process partitions,
+// commits their transactions, and takes partitions over after a rebalance or a crash.
 //
-// A Processor runs workers. Each worker is a member of the consumer group, has
-// one journal, and one engine, which holds all that is known of the partitions
-// that the worker owns:
+// A Processor runs one or more workers. Each worker is a member of the consumer group, with one
+// journal and one engine. Package engine has the transaction logic and all in-memory state of the
+// worker's partitions. The worker's poll loop drives it:
 //
-//	poll ► decode ► load misses ► engine (pure) ► ONE record in the journal ► effects are sent
+//	poll ► engine ► one record in the journal ► send the effects ► checkpoint
 //
-// Package engine has the transaction logic. A partition passes through these states:
+// The rest of a worker is divided by the state that each part owns:
+//
+//   - member has the Kafka clients, the assigned partitions, and the lease for direct reads.
+//   - poller fetches process records and forwards rebalance callbacks.
+//   - commitPipeline appends batches to the journal and sends their effects. Its comment states the
+//     invariants on which durability depends.
+//   - checkpointer writes checkpoints to the state topics.
+//   - restorer rebuilds partitions from the log and replays the journals of previous owners.
+//   - callRunner runs external calls.
+//   - database loads instances and tracks the applied offsets of the primary target.
+//
+// A partition passes through these states:
 //
 //	assigned (paused) ─► restoring ─► running ─► revoked
 //	                        ▲            │
-//	                        └────────────┘ a commit was lost
+//	                        └────────────┘ a commit failed
 //
-// It must not know the edge, the
-// platform file, or which database is behind a Loader.
+// The package must not depend on the edge, the platform file, or the database behind a Loader.
 package processor

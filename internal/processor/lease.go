@@ -8,17 +8,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// lease says until when a worker knows that nobody else owns its partitions: the
-// session time-out after it asked the group's coordinator for something that is
-// refused to those who are not members, and was not refused. Membership cannot
-// end sooner without the worker being told, since the coordinator began to count
-// no earlier than the question was sent.
+// lease is the period during which a worker is certain that no other member owns its partitions. It
+// is renewed by a request that the group coordinator accepts only from members, and lasts for
+// slightly less than the session timeout from the moment that request was sent. The coordinator's
+// timer starts no earlier, so the membership cannot end within the lease unless the worker is
+// notified. It is safe for concurrent use.
 type lease struct {
 	mu sync.Mutex
-	// assignment counts the assignments that ended; what was asked under an earlier
-	// one says nothing.
+	// assignment counts the assignments that have ended. A renewal that was requested during an
+	// earlier assignment is ignored.
 	assignment uint64
-	until      time.Time // has a monotonic reading
+	until      time.Time // expiry, with a monotonic clock reading
 }
 
 func (l *lease) currentAssignment() uint64 {
@@ -27,7 +27,7 @@ func (l *lease) currentAssignment() uint64 {
 	return l.assignment
 }
 
-// renew extends the lease, unless the assignment of epoch has ended.
+// renew extends the lease to until, unless the given assignment has ended.
 func (l *lease) renew(assignment uint64, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -36,7 +36,7 @@ func (l *lease) renew(assignment uint64, until time.Time) {
 	}
 }
 
-// end ends the lease, and the assignment it was for.
+// end invalidates the lease and all renewals in progress.
 func (l *lease) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -44,7 +44,8 @@ func (l *lease) end() {
 	l.until = time.Time{}
 }
 
-// valid is asked after a value was read: what holds then held before.
+// valid reports whether the lease is in force. Call it after reading a value: the result then also
+// covers the time of the read.
 func (l *lease) valid() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,8 +60,9 @@ func (m *member) requestLease() {
 	}
 }
 
-// leasePartition returns the partition of a state topic by which the lease for process
-// partitions is renewed. Those of former generations need no lease.
+// leasePartition returns the state partition on which confirmMembership commits an offset. It
+// returns false if owned has no partition of the current generation; retired partitions need no
+// lease.
 func (p *Processor) leasePartition(owned []record.TopicPartition) (record.TopicPartition, bool) {
 	for _, tp := range owned {
 		if c := p.served[tp.Topic]; c.Retired == nil {
@@ -78,7 +80,7 @@ func (m *member) keepLease(ctx context.Context) {
 		if _, owned := m.p.leasePartition(m.ownedPartitions()); owned {
 			assignment, sent := m.lease.currentAssignment(), time.Now()
 			if err := m.confirmMembership(); err == nil {
-				// A tenth less, for clocks that do not run alike.
+				// Subtract a tenth to allow for clock drift.
 				m.lease.renew(assignment, sent.Add(m.cfg.SessionTimeout-m.cfg.SessionTimeout/10))
 			} else if ctx.Err() == nil {
 				m.cfg.Logger.Debug("cannot renew the lease for direct reads", "error", err)

@@ -55,16 +55,18 @@ func (m *member) remove(tps []record.TopicPartition) int {
 	return len(m.owned)
 }
 
+// ownedPartitions returns a copy of the assigned partitions.
 func (m *member) ownedPartitions() []record.TopicPartition {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.owned)
 }
 
-// confirmMembership returns an error unless the worker is a member of its group, so that one that was frozen does
-// not get in the way of those who have its partitions now. The question is a commit of an offset that
-// means nothing, of a partition of a state topic, which the group never reads: the coordinator
-// compares member and generation.
+// confirmMembership returns an error if the worker is no longer a member of its group. This keeps a
+// worker that was frozen from fencing the new owners of its partitions. It commits a dummy offset
+// for a state partition, which the group never consumes; the coordinator accepts the commit only if
+// member ID and generation are current. If the worker owns no partition of the current generation,
+// nothing is checked.
 func (m *member) confirmMembership() error {
 	at, owned := m.p.leasePartition(m.ownedPartitions())
 	if !owned {

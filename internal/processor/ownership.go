@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// restartAfterFailure throws away all that is in memory, after a commit whose outcome is not
-// known or effects that may not have arrived, and takes the partitions over from itself.
+// restartAfterFailure counts a failure that leaves memory and log possibly inconsistent, such as a
+// commit with an unknown outcome or a failed send, and restarts the worker.
 func (w *worker) restartAfterFailure(reason error) {
 	w.status.counts.Lost++
 	w.failures.add(reason, time.Now())
@@ -36,14 +36,14 @@ func (w *worker) stopPartition(err error) {
 	w.restart()
 }
 
-// restart drops the engine and restores all partitions.
+// restart discards the engine, releases the journal, and restores all owned partitions from the
+// log.
 func (w *worker) restart() {
 	decline(w.engine.Discard())
 	w.releaseJournal()
 	tps := w.member.ownedPartitions()
 	if err := w.member.group.Pause(tps...); err != nil {
-		// Records of a partition that is not in the engine are dropped, so
-		// this costs time only.
+		// This only wastes work: the engine drops the records of partitions that it does not have.
 		w.cfg.Logger.Warn("cannot pause partitions", "error", err)
 	}
 	w.status.pastStats = w.status.pastStats.Add(w.engine.Status().Stats)
@@ -55,27 +55,29 @@ func (w *worker) restart() {
 	}
 }
 
-// releaseJournal ends the journal.
+// releaseJournal waits for the checkpoint write in progress, drops the pending checkpoints, and
+// closes the committer.
 func (w *worker) releaseJournal() {
 	w.checkpointer.wait(w.engine)
 	clear(w.checkpointer.pending)
 	w.pipeline.release()
 }
 
-// onAssigned takes in partitions that the group has assigned. They are paused.
+// onAssigned starts to restore newly assigned partitions. The consumer keeps them paused until they
+// are adopted.
 func (w *worker) onAssigned(tps []record.TopicPartition) {
 	w.cfg.Logger.Info("partitions assigned", "partitions", len(tps))
 	w.member.add(tps)
 	for _, tp := range tps {
 		w.restore(tp)
 	}
-	w.publish() // before others may see it as joined
+	w.publish() // first, so that Ready sees the restores
 	w.status.joined.Store(true)
-	w.member.requestLease() // of what it kept
+	w.member.requestLease() // for the partitions that the worker has kept
 }
 
-// onRevoked gives up partitions that the group takes away. What was taken in is committed, as far as
-// the group still lets this member.
+// onRevoked releases revoked partitions. It first tries to commit the input that the engine has
+// already processed. lost is set if the group may already have reassigned the partitions.
 func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	w.cfg.Logger.Info("partitions revoked", "partitions", len(tps), "lost", lost)
 	w.member.lease.end()
@@ -120,8 +122,8 @@ func (w *worker) changeJournal() {
 	}
 }
 
-// release gives partitions up. If all that was committed has arrived, their next owner need not look
-// at the journal.
+// release removes partitions from the engine. If the pipeline drains, it writes final checkpoints,
+// so that the next owner need not replay the journal.
 func (w *worker) release(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		w.calls.stop(tp)
@@ -135,8 +137,8 @@ func (w *worker) release(tps []record.TopicPartition) {
 	}
 }
 
-// restore starts to take a partition over, which stays paused until adopt takes
-// it in. It is called on the worker's goroutine.
+// restore stops the direct reads and external calls of a partition and starts to take it over,
+// unless it is paused or stopped. The consumer does not fetch the partition until adopt starts it.
 func (w *worker) restore(tp record.TopicPartition) {
 	w.p.views.close(tp)
 	w.calls.reset(tp)
@@ -152,7 +154,7 @@ func (w *worker) restore(tp record.TopicPartition) {
 func (w *worker) adopt() {
 	var ready []restoredPartition
 	for w.pipeline.committer.Load() != nil && len(w.restorer.results) > 0 {
-		if r := <-w.restorer.results; r.ctx.Err() == nil { // else it was revoked or restored again
+		if r := <-w.restorer.results; r.ctx.Err() == nil { // otherwise it was revoked, or its restore was restarted
 			ready = append(ready, r)
 		}
 	}
@@ -222,8 +224,9 @@ func (w *worker) retainedPosition() (engine.JournalPosition, error) {
 	return w.pipeline.committer.Load().position(), nil
 }
 
-// checkFetched returns an error if the consumer has skipped process records because they were deleted,
-// which the client library does silently. The restore that follows refuses the partition.
+// checkFetched returns an error if the consumer has skipped process records because they were
+// deleted, which the client library does silently. The subsequent restore then reports the data
+// loss.
 func (w *worker) checkFetched(records []record.Record) error {
 	for len(records) > 0 {
 		first, n := &records[0], 1
@@ -231,7 +234,8 @@ func (w *worker) checkFetched(records []record.Record) error {
 			n++
 		}
 		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}
-		// The markers of another program's Kafka transactions leave gaps, too.
+		// A gap alone proves nothing: the control records of another program's Kafka transactions
+		// also leave gaps.
 		if want := w.fetched[tp]; first.Offset > want && w.engine.View(tp) != nil {
 			ctx, cancel := context.WithTimeout(w.member.base, sendTimeout)
 			lows, err := w.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})

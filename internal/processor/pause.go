@@ -6,8 +6,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// PauseSet says which partitions are paused, and which edges are fenced: what those
-// submit is refused. It is immutable; nil is empty.
+// PauseSet is a set of paused partitions and of fenced edges, whose requests are rejected. It is
+// immutable. A nil *PauseSet is empty.
 type PauseSet struct {
 	concerns   map[string]bool
 	partitions map[pausedPartition]bool
@@ -19,7 +19,8 @@ type pausedPartition struct {
 	partition int32
 }
 
-// With returns the set with one more partition of a Concern, all of them for -1.
+// With returns a copy of s in which a partition of a Concern is paused. Partition -1 pauses the
+// whole Concern.
 func (s *PauseSet) With(concern string, partition int32) *PauseSet {
 	out := s.clone()
 	if partition < 0 {
@@ -30,7 +31,7 @@ func (s *PauseSet) With(concern string, partition int32) *PauseSet {
 	return out
 }
 
-// WithFenced returns the set with more edges that are fenced.
+// WithFenced returns a copy of s in which edges are also fenced.
 func (s *PauseSet) WithFenced(edges []uint64) *PauseSet {
 	out := s.clone()
 	for _, e := range edges {
@@ -65,9 +66,9 @@ func (w *worker) isPaused(tp record.TopicPartition) bool {
 	return w.paused.Has(w.p.served[tp.Topic].Name(), tp.Partition)
 }
 
-// applyPauses takes paused partitions out of the engine, as if they were given away,
-// and restores those that go on. Nothing of a paused partition is looked at: visits
-// from other partitions go to its topic, holds and timers stay in the log.
+// applyPauses releases newly paused partitions as if they had been revoked, and restores resumed
+// ones. A paused partition does no work at all: visits from other partitions accumulate in its
+// process topic, and its locks and timers remain in the log.
 func (w *worker) applyPauses() {
 	next := w.cfg.Pauses()
 	if next == w.paused {
@@ -80,7 +81,7 @@ func (w *worker) applyPauses() {
 		switch was, is := before.Has(name, tp.Partition), next.Has(name, tp.Partition); {
 		case is && !was:
 			if err := w.member.group.Pause(tp); err != nil {
-				// Its records are dropped, since the engine does not have it.
+				// The engine drops the records of partitions that it does not have.
 				w.cfg.Logger.Warn("cannot pause partition", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			}
 			w.restorer.cancel(tp)

@@ -7,51 +7,65 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// poller reads the process partitions of a worker on a goroutine of its own, since the client
-// library cannot wait for records and for anything else at once. It reads when it is asked to.
-// What the group tells its member is done on the worker's goroutine.
+// poller fetches the process records of a worker on a separate goroutine, because the client
+// library cannot wait for records and for Go channels at the same time. It polls only on request,
+// and forwards rebalance callbacks to the worker goroutine.
 type poller struct {
-	worker    *worker
-	group     *kafka.Group
-	requests  chan int // at most how many records
-	results   chan pollResult
+	worker *worker
+	group  *kafka.Group
+
+	// requests carries the maximum number of records of each poll to the polling goroutine.
+	requests chan int
+	// results carries the outcome of each poll to the worker goroutine.
+	results chan pollResult
+	// callbacks carries rebalance callbacks to the worker goroutine.
 	callbacks chan func()
-	// Of the worker: busy until it has taken what it has asked for; stale if that is of no use.
-	busy, stale bool
-	closed      bool
-	// behind: the last poll was full, so the log may have more.
+
+	// The remaining fields are written only by the worker goroutine.
+
+	// busy is set from a request until its result is taken.
+	busy bool
+	// stale is set if the engine was replaced during the poll, whose records must then be dropped.
+	stale bool
+	// closed is set once polling has stopped.
+	closed bool
+	// lagging is set if the last poll was full, so the log may have more records.
 	lagging bool
 }
 
+// pollResult is the outcome of one poll.
 type pollResult struct {
 	records []record.Record
-	more    bool
-	err     error
+	// more is set if the poll returned as many records as requested.
+	more bool
+	err  error
 }
 
 func newPoller(w *worker) *poller {
 	return &poller{worker: w, requests: make(chan int, 1), results: make(chan pollResult, 1), callbacks: make(chan func())}
 }
 
+// run serves poll requests until close is called.
 func (p *poller) run(ctx context.Context) {
 	wait := pollWait
 	for maximum := range p.requests {
 		records, err := p.group.Poll(ctx, maximum, wait)
 		more := len(records) >= maximum
 		if wait = pollWait; more {
-			wait = 0 // submissions wait for the next poll
+			wait = 0 // do not block: submissions are held back until the next poll returns
 		}
 		p.results <- pollResult{records, more, err}
 	}
 }
 
-// request asks for records. They come by given, to be passed through take.
+// request starts a poll for at most maximum records. The worker must receive the result from
+// p.results and pass it to take.
 func (p *poller) request(maximum int) {
 	p.busy, p.stale = true, false
 	p.requests <- maximum
 }
 
-// take returns the records that count.
+// take completes a request and returns its records, or none if they are stale.
 func (p *poller) take(got pollResult) ([]record.Record, error) {
 	p.busy, p.lagging = false, got.more
 	if p.stale {
@@ -60,7 +74,7 @@ func (p *poller) take(got pollResult) ([]record.Record, error) {
 	return got.records, got.err
 }
 
-// close returns once nothing is read any more.
+// close stops polling. It waits for the poll in progress and runs its rebalance callbacks.
 func (p *poller) close() {
 	close(p.requests)
 	for p.busy {
@@ -74,7 +88,8 @@ func (p *poller) close() {
 	p.closed = true
 }
 
-// onWorker runs f on the worker's goroutine, which is the caller's once nothing is read any more.
+// onWorker runs f on the worker goroutine and waits for it. After close, callbacks already arrive
+// on that goroutine, so f is called directly.
 func (p *poller) onWorker(f func()) {
 	if p.closed {
 		f()

@@ -22,72 +22,79 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Loader reads committed instances from a database. Safe for concurrent use.
+// Loader reads committed instances from a database. It must be safe for concurrent use.
 type Loader interface {
 	KeyLoader
-	// Load returns the instances that exist. An error refuses the
-	// transactions that need them; it should come within a bounded time and
-	// be a *txn.Error, errcode.Unavailable while the database is away.
-	// If only some rows are unreadable, Load returns the other instances and the
-	// errors.Join of one *txn.Error per row, each with the detail errdetail.Key.
+	// Load returns the instances that exist for keys. It should return within a bounded time. An
+	// error aborts the transactions that need the instances, and should be a *txn.Error, with
+	// errcode.Unavailable if the database cannot be reached.
+	//
+	// If only some rows are unreadable, Load returns the other instances and the errors.Join of one
+	// *txn.Error per row, each with the detail errdetail.Key.
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 }
 
 // Served is a Concern that a processor serves.
 type Served struct {
+	// Definition has the Concern's name and commands.
 	Definition concern.Definition
-	Topics     engine.Topics
+	// Topics are the Concern's current topics.
+	Topics engine.Topics
 	// Generation is the generation of Topics.
 	Generation uint32
-	// StorageGroup is the consumer group of the primary target's storage
-	// worker. Its committed offsets are the watermarks.
+	// StorageGroup is the consumer group of the primary target's storage worker. Its committed
+	// offsets are the applied offsets.
 	StorageGroup string
 	// Applied, if not nil, reads the applied offset of a storage partition from the primary target.
 	// It is called when the offset of StorageGroup has expired or was reset.
 	Applied func(ctx context.Context, partition int32) (record.AppliedOffset, error)
-	// Parent says that instances of other Concerns refer to this one. It is known without
-	// where those are served, too.
+	// Parent is set if instances of other Concerns refer to this one, even if this processor does
+	// not serve those Concerns.
 	Parent bool
-	// Retired are the process topics of former generations.
+	// Retired lists the topics of earlier generations.
 	Retired []Retired
 }
 
 // Config configures a Processor.
 type Config struct {
+	// Stream configures the Kafka clients.
 	Stream kafka.Config
 	// Group is the consumer group that shares the process partitions.
-	Group    string
+	Group string
+	// Concerns lists the Concerns to serve. At least one is required.
 	Concerns []Served
-	// ResponseTopic gets the answers, with History also the transactions that they are to.
+	// ResponseTopic is the topic to which responses are written.
 	ResponseTopic string
-	History       bool
-	Router        txnplan.Router
-	Loader        Loader
+	// History adds the transaction to each response record, for the transaction history.
+	History bool
+	// Router maps instances to process partitions. It is required.
+	Router txnplan.Router
+	// Loader reads instances that are not cached. It is required.
+	Loader Loader
 
 	// Workers is the number of group members in this process. Default 1.
 	Workers int
-	// CacheBytes bounds the instances in memory, of all workers together.
-	// Default 256 MiB.
+	// CacheBytes limits the size of the cached instances of all workers together. Default 256 MiB.
 	CacheBytes int64
-	// UnflushedBytes is how many of them may wait for the database before new
-	// writes are refused. Default: CacheBytes.
+	// UnflushedBytes limits the size of the cached instances whose changes are not yet in the
+	// database. Beyond it, new writes are rejected. Default: CacheBytes.
 	UnflushedBytes int64
-	// BatchMax is the largest number of records that are worked on in one batch.
-	// Default 1,000.
+	// BatchMax is the maximum number of input records in a batch. Default 1,000.
 	BatchMax int
 	// LoadTimeout bounds one read of missing instances. Default 2 s.
 	LoadTimeout time.Duration
 	// HandlerTimeout is how long a command handler may run before it is abandoned. Default 30 s.
 	HandlerTimeout time.Duration
-	// AppliedOffsetInterval is how often the watermarks are read. Default 500 ms.
+	// AppliedOffsetInterval is how often the primary target's applied offsets are read. Default 500
+	// ms.
 	AppliedOffsetInterval time.Duration
 	// SessionTimeout is how long a worker may be silent before others take
 	// over its partitions. Default 6 s.
 	SessionTimeout time.Duration
-	// Cooperative lets a worker keep the partitions that stay with it while workers
-	// come and go; see kafka.GroupConfig.
+	// Cooperative selects cooperative rebalancing, in which a worker gives up only the partitions
+	// that move; see kafka.GroupConfig.
 	Cooperative bool
-	// StateRecords is how many state records a partition may have before a
+	// StateRecords is the number of state records in a partition above which a
 	// snapshot replaces them. Default 20,000.
 	StateRecords int
 	// IdempotencyWindow returns how long idempotency records are kept. Default 24 h.
@@ -98,27 +105,28 @@ type Config struct {
 	// IdempotencyFilterBytes is the size of a partition's filter for keys that
 	// are not UUIDv7s. Default 4 MiB.
 	IdempotencyFilterBytes int64
-	// ConfigSet returns the instances of config Concerns that are current. It is
-	// called before each batch. Default: none.
+	// ConfigSet returns the current instances of config Concerns. It is called before each step of
+	// an engine. Default: none.
 	ConfigSet func() *concern.ConfigSet
-	// Pauses returns the partitions that are not to be worked on. It is called
-	// before each batch. Default: none.
+	// Pauses returns the paused partitions and fenced edges. Each worker calls it on every
+	// iteration of its loop, and compares the pointer to detect a change. Default: none.
 	Pauses func() *PauseSet
 	// Outdated reports whether a repartitioning has replaced the topics of this processor. It is
 	// called before the takeover of a partition that a repartitioning has taken over, with the
 	// offset of its announcement. Before it returns false, it must ensure that no repartitioning
 	// announced up to that offset can still publish its version. Default: never outdated.
 	Outdated func(ctx context.Context, announcement int64) (bool, error)
-	Logger   *slog.Logger
+	// Logger receives the processor's log. Default: discard.
+	Logger *slog.Logger
 	// Now is the clock. Default time.Now.
 	Now func() time.Time
-	// TracerProvider and MeterProvider, where set, are told of steps and Kafka
-	// transactions.
+	// TracerProvider, if set, receives spans for steps, commits and external calls.
 	TracerProvider trace.TracerProvider
-	MeterProvider  metric.MeterProvider
+	// MeterProvider, if set, receives their durations.
+	MeterProvider metric.MeterProvider
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns c with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
 	def := func(v *int, d int) {
 		if *v == 0 {
@@ -163,7 +171,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every problem in c, or nil.
 func (c Config) Validate() error {
 	var errs []error
 	if c.Group == "" || c.ResponseTopic == "" {
@@ -193,22 +201,25 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Processor serves the partitions that the consumer group gives it.
+// Processor serves the partitions that the consumer group assigns to its workers. Its methods are
+// safe for concurrent use.
 type Processor struct {
-	cfg       Config
+	cfg Config
+	// served has the Concern of each process topic, including retired topics.
 	served    map[string]*engine.Concern
 	telemetry *processorTelemetry
 	// storage has the configuration of each current process topic, for its storage group.
 	storage map[string]Served
-	parents map[string]bool // Concerns that others refer to
-	// queues are those of the commands that call other services.
+	parents map[string]bool // names of the Concerns that other Concerns refer to
+	// queues has the call queue of each external command.
 	queues map[*engine.Command]*callQueue
 
+	// mu guards workers.
 	mu      sync.Mutex
 	workers []*worker
 
 	views viewSet
-	// attempts is the engine.Config.exclusive of all workers.
+	// attempts is the engine.Config.Exclusive lock that all workers share.
 	attempts sync.Mutex
 }
 
@@ -245,8 +256,8 @@ func New(cfg Config) (*Processor, error) {
 	return p, nil
 }
 
-// Run works until ctx ends, then finishes the batch in flight, gives up its
-// partitions and returns nil. An error means that a worker could not go on.
+// Run runs the workers until ctx ends. It then finishes the batches in flight, releases the
+// partitions and returns nil. If a worker fails, Run stops the others and returns the error.
 func (p *Processor) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for range p.cfg.Workers {
@@ -259,8 +270,7 @@ func (p *Processor) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// Ready reports whether every worker has joined the group and serves what it
-// was given. Safe for concurrent use.
+// Ready reports whether every worker has joined the group and restored its partitions.
 func (p *Processor) Ready() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -272,16 +282,17 @@ func (p *Processor) Ready() bool {
 	return len(p.workers) == p.cfg.Workers
 }
 
-// Retired is a process topic of a former generation of a Concern that is served.
-// What still comes there is passed on to the current one, and what names it as a
-// place is understood.
+// Retired names the topics of an earlier generation of a Concern. The processor forwards records
+// that still arrive in the retired process topic to the current one, and resolves addresses that
+// refer to it.
 type Retired struct {
 	Process, State, Journal string
-	// Ends are the offsets, by partition, up to which its records are in the current one.
+	// Ends has, by partition, the offset up to which the repartitioning has moved records to the
+	// current topic.
 	Ends []int64
 }
 
-// addRetired makes the topics of former generations known to a processor.
+// addRetired registers the retired topics of s.
 func (p *Processor) addRetired(s Served, set *engine.CommandSet) error {
 	if len(s.Retired) == 0 {
 		return nil
@@ -299,8 +310,7 @@ func (p *Processor) addRetired(s Served, set *engine.CommandSet) error {
 	return nil
 }
 
-// Owned returns the numbers of the partitions that the processor owns, by
-// Concern. Safe for concurrent use.
+// Owned returns the partitions assigned to the processor's workers, by Concern name.
 func (p *Processor) Owned() map[string][]int32 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

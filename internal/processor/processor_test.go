@@ -27,8 +27,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// rig is a platform without a database: one Concern of lists, a processor or
-// several, and a client.
+// rig is a platform without a database. It has one Concern of lists, a client, and any number of
+// processors.
 type rig struct {
 	t          *testing.T
 	cfg        kafka.Config
@@ -36,12 +36,13 @@ type rig struct {
 	partitions int32
 	client     *txnclient.Client
 	pauses     atomic.Pointer[PauseSet]
-	processors sync.Map // *Processor, all that were started
+	processors sync.Map // the keys are all started *Processor values
 	submitted  atomic.Int64
-	external   []concern.Command // besides those of enginetest.ListDefinition
+	external   []concern.Command // commands in addition to those of enginetest.ListDefinition
 }
 
-// submit implements kafka.Owner: some records are given to their owner, which cannot always say so.
+// submit implements kafka.Owner. It declines a quarter of the records, submits the others, and
+// loses a third of their responses.
 func (r *rig) submit(ctx context.Context, record record.Record) error {
 	n, err := r.submitted.Add(1), kafka.ErrNotTaken
 	if n%4 == 0 {
@@ -71,7 +72,7 @@ func (r *rig) Route(concern, key string) (string, int32, error) {
 
 func (r *rig) IdempotencyCoordinator() string { return "list" }
 
-// emptyDatabase has nothing, so all that is created stays in the overlay.
+// emptyDatabase has no rows, so all created instances stay in memory as unflushed changes.
 type emptyDatabase struct{}
 
 func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
@@ -136,7 +137,7 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	return r
 }
 
-// config is that of a processor.
+// config returns the configuration of a processor with the given session timeout.
 func (r *rig) config(session time.Duration) Config {
 	lists := enginetest.ListDefinition("list")
 	lists.Commands = append(lists.Commands, r.external...)
@@ -153,7 +154,7 @@ func (r *rig) config(session time.Duration) Config {
 	}
 }
 
-// start runs a processor and returns what stops it.
+// start runs a processor and returns it with the function that stops it.
 func (r *rig) start(session time.Duration) (p *Processor, stop func()) {
 	p, err := New(r.config(session))
 	if err != nil {
@@ -195,7 +196,7 @@ func TestProcessorRunsTransactions(t *testing.T) {
 		t.Errorf("second create: %v", err)
 	}
 	if _, err := txn.Do(ctx, r.client, listStep("Append", "nobody")); txn.CodeOf(err) != errcode.NotFound {
-		t.Errorf("append to nobody: %v", err)
+		t.Errorf("append to a missing instance: %v", err)
 	}
 	if _, err := txn.Do(ctx, r.client, listStep("Panic", "instance-0")); txn.CodeOf(err) != errcode.Internal {
 		t.Errorf("panic: %v", err)
@@ -241,15 +242,15 @@ func TestProcessorRunsTransactions(t *testing.T) {
 	t.Logf("%+v", p.Status())
 }
 
-// unavailableDatabase fails as PostgreSQL's client does.
+// unavailableDatabase fails like the PostgreSQL client when it cannot connect.
 type unavailableDatabase struct{ emptyDatabase }
 
 func (unavailableDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
-	return nil, txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
+	return nil, txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w", errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
 }
 
-// Whoever needs an instance that cannot be read gets a code, a sentence and an id. The
-// log has the rest under that id.
+// When an instance cannot be read, the client gets only a code, a generic message and an error ID.
+// The log has the details under that ID.
 func TestProcessorRedactsDatabaseErrors(t *testing.T) {
 	r := newRig(t, 1)
 	var log lockedBuffer
@@ -290,11 +291,10 @@ func TestProcessorRedactsDatabaseErrors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check("directly", "the database is away; try again later", found[0].Err)
+	check("directly", "the database is unavailable; try again later", found[0].Err)
 }
 
-// Two processors share the partitions; one goes away in the middle of the work
-// and the other takes over.
+// Two processors share the partitions. One stops under load, and the other takes over.
 func TestProcessorsShareAndTakeOver(t *testing.T) {
 	r := newRig(t, 4)
 	_, stop1 := r.start(0)
@@ -352,7 +352,7 @@ func TestProcessorsShareAndTakeOver(t *testing.T) {
 	t.Logf("%+v", p2.Status())
 }
 
-// A partition that was restored is served, however busy the others are all the time.
+// A restored partition is adopted even if the worker's other partitions are never idle.
 func TestProcessorAdoptsPartitionsUnderLoad(t *testing.T) {
 	r := newRig(t, 2)
 	_, stop := r.start(0)

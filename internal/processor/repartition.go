@@ -61,7 +61,7 @@ func Recover(
 		bids[i], offsets[tp] = &engine.Bid{Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read}, groupPosition(c)
 		bids[i].First.Announcement = max(c.Announcement, announcement)
 	}
-	if err := group.Commit(offsets); err != nil { // proves the membership, as in worker.adopt
+	if err := group.Commit(offsets); err != nil { // confirms the membership, as in worker.bidFor
 		return nil, err
 	}
 	placeBids(ctx, stream, producer, bids)

@@ -31,18 +31,21 @@ type restorer struct {
 	running map[record.TopicPartition]context.CancelFunc
 	// results carries restored partitions to the worker goroutine.
 	results chan restoredPartition
-	// tailCache is shared by the restore goroutines.
+	// tails is shared by the restore goroutines.
 	tails tailCache
 }
 
+// restoredPartition is the result of a successful restore, ready for a bid.
 type restoredPartition struct {
-	ctx       context.Context //nolint:containedctx // tells whether the restore was cancelled
+	ctx       context.Context //nolint:containedctx // shows whether the restore was canceled
 	partition record.TopicPartition
 	restorer  *engine.Restorer
-	// checkpoint is that of the previous owner, advanced to the end of its journal.
+	// checkpoint is the previous owner's checkpoint, advanced to the end of its journal.
 	checkpoint engine.Checkpoint
 }
 
+// cancel stops the restore of tp, if any, and invalidates a result that awaits adoption. It must be
+// called on the worker goroutine.
 func (rs *restorer) cancel(tp record.TopicPartition) {
 	if cancel := rs.running[tp]; cancel != nil {
 		cancel()
@@ -82,8 +85,9 @@ func (rs *restorer) start(tp record.TopicPartition) {
 	}()
 }
 
-// takeOver follows section "Taking over a partition" of docs/design.md up to the bid, which adopt places.
-// It returns the restored partition and the previous owner's checkpoint, advanced to the end of its journal.
+// takeOver performs the steps of "Taking over a partition" in docs/design/checkpoints.md, except
+// for the bid, which worker.adopt places. It returns the restored partition and the previous
+// owner's checkpoint, advanced to the end of its journal.
 func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*engine.Restorer, engine.Checkpoint, error) {
 	began := time.Now()
 	served := rs.member.p.served[tp.Topic]
@@ -141,7 +145,8 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	}
 	if err == nil && served.Retired == nil {
 		r.SetBacklog(ends[tp])
-		// The checkpoint knows the end even if a former leader has answered.
+		// A former leader may have reported an outdated end offset; the checkpoint has a lower
+		// bound.
 		err = rs.readChanges(ctx, reader, r, c, tp, storage, max(ends[storage], c.StorageEnd))
 	}
 	if err != nil {
@@ -153,8 +158,9 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	return r, c, nil
 }
 
-// appliedOffset returns how far the primary target has applied a storage partition that is not empty. The storage
-// group knows a lower bound, unless its offset has expired or was reset; then the database is asked.
+// appliedOffset returns the primary target's applied offset in a non-empty storage partition. The
+// offset of the storage group is a lower bound, which suffices. If that offset has expired or was
+// reset, the database is queried instead.
 func (rs *restorer) appliedOffset(ctx context.Context, served Served, storage record.TopicPartition) (record.AppliedOffset, error) {
 	positions, err := rs.member.admin.GroupPositions(ctx, served.StorageGroup, []record.TopicPartition{storage})
 	if at := positions[storage]; err != nil || at.IsGenuine() || served.Applied == nil {
@@ -174,7 +180,8 @@ func (rs *restorer) appliedOffset(ctx context.Context, served Served, storage re
 		served.StorageGroup, storage.Topic, storage.Partition, dbErr)
 }
 
-// readChanges gives r the changes that the primary target does not have yet, up to the offset end.
+// readChanges passes to r the changes before offset end that the primary target has not applied
+// yet.
 func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint, tp, storage record.TopicPartition, end int64) (err error) {
 	var applied record.AppliedOffset
 	if end > 0 {
@@ -183,13 +190,14 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 		}
 	}
 	r.SetApplied(applied.Number)
-	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
+	// Many changes may affect few instances, so cap the allocation at the partition's share of
+	// Config.UnflushedBytes.
 	siblings := slices.DeleteFunc(rs.member.ownedPartitions(), func(o record.TopicPartition) bool { return o.Topic != tp.Topic })
 	changes := max(end-applied.Next, int64(c.Changes-applied.Number)) //nolint:gosec // negative if the checkpoint is out of date
 	r.Reserve(min(changes, rs.member.cfg.UnflushedBytes/int64(cache.EntryOverhead*rs.member.cfg.Workers*max(len(siblings), 1))))
 	change := func(rec record.Record) error {
 		if rec.Sequence%64 == 0 {
-			runtime.Gosched() // else requests for other partitions would wait 10 ms for each restore, at every step
+			runtime.Gosched() // otherwise each restore delays every step of other requests by a 10 ms time slice
 		}
 		return r.AddChange(rec)
 	}
@@ -199,8 +207,8 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 	return r.CheckChanges(c.Changes)
 }
 
-// checkGenerations returns an error if a repartitioning has replaced the worker's topics, or if
-// the one that c names could still do so.
+// checkGenerations returns an error if a repartitioning has replaced the worker's topics, or if the
+// repartitioning named in c could still do so.
 func (rs *restorer) checkGenerations(ctx context.Context, c engine.Checkpoint) error {
 	if c.Announcement == 0 {
 		return nil

@@ -15,7 +15,7 @@ import (
 )
 
 // Stall reports that a partition, or an instance in it, cannot make progress. The node publishes
-// stalls to the commands status and doctor, and counts them in a metric.
+// stalls for the status and doctor commands, and counts them in a metric.
 type Stall struct {
 	Concern   string
 	Topic     string // the process topic
@@ -69,7 +69,7 @@ type stallKey struct {
 type observedCondition struct {
 	engine.Condition
 	since time.Time
-	// derived is set if the condition came from engine.conditions.
+	// derived is set if the condition came from setDerived.
 	derived bool
 }
 

@@ -7,29 +7,37 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 )
 
-// Status is what a processor tells about itself.
+// Status is a snapshot of a processor's state and counters.
 type Status struct {
+	// Stats has the counters of the engines.
 	Stats engine.Stats
-	// Partitions owned, and how many of them are being restored.
-	Partitions, Restoring int
-	// CacheBytes used, of which PinnedBytes may not be evicted; Instances is
-	// their number.
-	CacheBytes, PinnedBytes int64
-	Instances               int
+	// Partitions is the number of owned partitions.
+	Partitions int
+	// Restoring is the number of owned partitions that are being restored.
+	Restoring int
+	// CacheBytes is the size of the cached instances.
+	CacheBytes int64
+	// PinnedBytes is the part of CacheBytes that cannot be evicted.
+	PinnedBytes int64
+	// Instances is the number of cached instances.
+	Instances int
 	// Blocked is the number of handlers that have been running for 10 s, including abandoned ones.
 	Blocked int
-	// Commits are batches in the journal, Records what came in with them. Lost counts how often
-	// a worker dropped what it had in memory, and restored its partitions.
-	Commits, Records, Lost uint64
+	// Commits counts the committed batches.
+	Commits uint64
+	// Records counts the input records of those batches.
+	Records uint64
+	// Lost counts the failures after which a worker discarded its memory and restored its partitions.
+	Lost uint64
 	// Sending is the number of committed batches whose effects are not all in the log yet.
 	Sending int
-	// Waiting is at most a second old.
+	// Waiting counts the unfinished transactions. It is refreshed about twice a second.
 	Waiting engine.Waiting
 	// Stalls lists the owned partitions that cannot make progress.
 	Stalls []Stall
 }
 
-// Status returns the sum over all workers. Safe for concurrent use.
+// Status returns the sum of the statuses of all workers.
 func (p *Processor) Status() Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -80,6 +88,7 @@ type workerStatus struct {
 	waitingTime time.Time
 }
 
+// publish stores a new snapshot of the worker's status.
 func (w *worker) publish() {
 	s, current := w.status.counts, w.engine.Status()
 	s.Stats = w.status.pastStats.Add(current.Stats)
@@ -93,5 +102,5 @@ func (w *worker) publish() {
 	w.status.snapshot.Store(&s)
 }
 
-// waitingInterval is how often a worker looks what stands in its partitions.
+// waitingInterval is how often a worker counts its unfinished transactions and checks for stalls.
 const waitingInterval = 500 * time.Millisecond

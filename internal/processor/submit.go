@@ -26,14 +26,15 @@ type submission struct {
 
 func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) } //nolint:forcetypeassert // set by Submit
 
-// decline tells edges to append their records to the log.
+// decline finishes submissions with kafka.ErrNotTaken, which makes their edges send the records
+// through the log.
 func decline(submissions []*engine.Submission) {
 	for _, s := range submissions {
 		submissionOf(s).finish(nil, kafka.ErrNotTaken)
 	}
 }
 
-// submissionResult is what became of a submission.
+// submissionResult is the outcome of a submission.
 type submissionResult struct {
 	responses [][]byte
 	err       error
@@ -43,10 +44,13 @@ func (s *submission) finish(responses [][]byte, err error) {
 	s.done <- submissionResult{responses, err}
 }
 
-// Submit takes records of first visits without the log: ones that kafka.Aggregator has numbered. Once
-// it returns nil each record is committed or refused, and answers has what there is to tell the edge by then.
-// A refused record belongs in the log. After an error all do, with their numbers, since
-// they may have been taken. Safe for concurrent use.
+// Submit passes records with first visits directly to the workers that own their partitions,
+// bypassing the log. The records must have sequence numbers from a kafka.Aggregator.
+//
+// If err is nil, each record is either committed or marked in declined, and responses has the
+// responses for the edge that were ready at the commit. The caller must send declined records
+// through the log. After an error it must send all records through the log, with the same sequence
+// numbers, because some may have been committed.
 func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, declined []bool, err error) {
 	all, byWorker := make([]submission, len(records)), map[*worker][]*engine.Submission{}
 	for i, r := range records {
@@ -90,6 +94,7 @@ func onlyIdempotencyKeys(r *record.Record) bool {
 	return !slices.ContainsFunc(r.Split(), func(one record.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
 }
 
+// wait returns the result of s, or an error if ctx ends or the worker stops first.
 func (s *submission) wait(ctx context.Context) submissionResult {
 	reason := "did not respond in time"
 	select {
@@ -102,10 +107,12 @@ func (s *submission) wait(ctx context.Context) submissionResult {
 	return submissionResult{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.Record.Topic, s.Record.Partition, reason)}
 }
 
-// maxSubmissionBytes is how much of what waits is taken in at once: some hundred requests.
+// maxSubmissionBytes is the size at which a worker stops adding submissions to one step. It amounts
+// to a few hundred requests.
 const maxSubmissionBytes = 128 << 10
 
-// gatherSubmissions adds submissions that are waiting.
+// gatherSubmissions appends queued submissions to all until their size reaches maxSubmissionBytes.
+// It does not block.
 func (w *worker) gatherSubmissions(all []*engine.Submission) []*engine.Submission {
 	for i, size := 0, 0; i < len(all); i++ {
 		if size += len(all[i].Record.Value); i == len(all)-1 && size < maxSubmissionBytes && len(w.submissions) > 0 {
@@ -115,8 +122,8 @@ func (w *worker) gatherSubmissions(all []*engine.Submission) []*engine.Submissio
 	return all
 }
 
-// failSubmissions ends the submissions of a batch of which nobody knows whether it counts, or whose messages may
-// not have arrived.
+// failSubmissions finishes the submissions of b with err. It is used when the outcome of the commit
+// is unknown, or the batch's messages may not have been delivered.
 func failSubmissions(b *engine.Batch, err error) {
 	for _, s := range b.Submissions {
 		submissionOf(s).finish(nil, err)
@@ -124,8 +131,9 @@ func failSubmissions(b *engine.Batch, err error) {
 	b.Submissions = nil
 }
 
-// completeSubmissions ends the submissions of a batch that is committed, and whose messages have arrived. Each edge
-// gets what the batch has for it, once. It reports whether that were all answers.
+// completeSubmissions finishes the submissions of a committed batch whose messages are
+// acknowledged. Each edge receives its responses once, with its first submission. The result
+// reports whether all responses of the batch were returned this way.
 func completeSubmissions(b *engine.Batch) bool {
 	if len(b.Submissions) == 0 {
 		return len(b.Replies) == 0

@@ -45,6 +45,7 @@ func (w *worker) supervise(ctx context.Context) error {
 	}
 }
 
+// loop is the poll loop. It runs on the worker goroutine until ctx ends or a poll fails.
 func (w *worker) loop(ctx context.Context) error {
 	tick := time.NewTicker(pollWait)
 	defer tick.Stop()
@@ -61,7 +62,7 @@ func (w *worker) abandon(h runningHandler) {
 	w.cfg.Logger.Error("abandoning a handler that timed out; restoring the worker's partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
 	w.engine.AbandonAttempt()
 	if w.pipeline.inFlight != nil {
-		<-w.pipeline.inFlight // the restore finds out whether it counts
+		<-w.pipeline.inFlight // the restore reads the outcome from the journal
 		w.pipeline.inFlight = nil
 	}
 	w.restart()

@@ -11,28 +11,33 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// tailCache are what former owners have left. Partitions that had the same owner share one.
+// tailCache holds the recovered journal tails of previous owners. A tail is the commits after a
+// checkpoint. Partitions whose checkpoints name the same journal position share one recovery. It is
+// safe for concurrent use.
 type tailCache struct {
 	mu      sync.Mutex
 	byStart map[engine.JournalPosition]*recoveredTail
 }
 
-// forget drops what was read, once no partition needs it.
+// forget empties the cache. The worker calls it when no restore is running.
 func (t *tailCache) forget() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	clear(t.byStart)
 }
 
-// recoveredTail is a tail that was sent again. last has the offsets of its last records.
+// recoveredTail is a journal tail whose effects are being sent again. The other fields may be read
+// once done is closed.
 type recoveredTail struct {
 	tail *engine.Tail
+	// last has the offset of the last resent record in each partition.
 	last map[record.TopicPartition]int64
 	err  error
 	done chan struct{}
 }
 
-// read ends a writer, and returns once all that its journal has from an offset on has arrived.
+// read returns the tail that follows c, once its journal is sealed and its effects are
+// acknowledged. It starts the recovery unless another restore already has.
 func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint) (*recoveredTail, error) {
 	at := c.TailStart()
 	t.mu.Lock()
@@ -47,7 +52,7 @@ func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint)
 			defer close(l.done)
 			if l.last, l.err = rs.recoverJournal(l.tail, c); l.err != nil {
 				t.mu.Lock()
-				delete(t.byStart, at) // whoever asks next tries again
+				delete(t.byStart, at) // the next caller retries
 				t.mu.Unlock()
 			}
 		})
@@ -61,7 +66,7 @@ func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint)
 	}
 }
 
-// recoverJournal reads what a writer has left, and sends it again.
+// recoverJournal confirms the group membership and then replays the journal that c names into t.
 func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
 	if err := rs.member.confirmMembership(); err != nil {
 		return nil, err
@@ -72,15 +77,15 @@ func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[rec
 	return last, err
 }
 
-// replayJournal reads what a writer has left in its journal, which ends it, and sends that again. It
-// returns the offset of the last record in each partition.
+// replayJournal seals the journal that c names, reads the commits after c into t, and sends their
+// effects again. It returns the offset of the last record in each partition.
 func replayJournal(ctx context.Context, t *engine.Tail, stream kafka.Config, p *kafka.Producer, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
 	if err := journal.Read(ctx, stream, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
 		return nil, err
 	}
 	last, err := p.Deliver(ctx, slices.Concat(t.State, t.Changes, t.Messages)).Wait(ctx)
 	if err == nil {
-		for i := range t.Responses { // they are not numbered, and the history wants them once
+		for i := range t.Responses { // responses have no sequence numbers, so mark them as possible duplicates for the history
 			t.Responses[i].Headers = append(t.Responses[i].Headers, record.Header{Key: record.Again})
 		}
 		_, err = p.Deliver(ctx, t.Responses).Wait(ctx)

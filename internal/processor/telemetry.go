@@ -14,10 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
-// processorTelemetry is what the workers of a processor measure with. It does
-// not change.
+// processorTelemetry holds the instruments that all workers of a processor share. It is immutable.
 type processorTelemetry struct {
-	tracer                                 trace.Tracer // nil: nobody traces
+	tracer                                 trace.Tracer // nil if tracing is off
 	group                                  string
 	total, queue, execution, commit, kafka metric.Float64Histogram
 	calls                                  metric.Float64Histogram
@@ -25,16 +24,16 @@ type processorTelemetry struct {
 	done, failed                           []metric.RecordOption
 }
 
-// commandTelemetry has the labels of a command, made once.
+// commandTelemetry holds the precomputed metric labels of a command.
 type commandTelemetry struct {
 	concern, command     string
 	byConcern, byCommand []metric.RecordOption
 }
 
-// newProcessorTelemetry returns nil if nobody measures or traces.
+// newProcessorTelemetry returns nil if cfg enables neither metrics nor tracing.
 func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*processorTelemetry, error) {
 	if cfg.MeterProvider == nil && cfg.TracerProvider == nil {
-		return nil, nil //nolint:nilnil // nobody is told
+		return nil, nil //nolint:nilnil // a nil *processorTelemetry is valid
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	t := &processorTelemetry{
@@ -66,30 +65,32 @@ func recordOption(labels ...attribute.KeyValue) []metric.RecordOption {
 	return []metric.RecordOption{metric.WithAttributeSet(attribute.NewSet(labels...))}
 }
 
-// stepRecorder is the teller of a worker. It keeps the steps of the batch being
-// built; their end is known once the batch is in the journal. nil records
-// nothing.
+// stepRecorder implements engine.Observer. It buffers the steps of the open batch, because their
+// durations are known only after the commit. It belongs to the worker goroutine, except for finish.
+// A nil *stepRecorder records nothing.
 type stepRecorder struct {
 	t        *processorTelemetry
 	began    time.Time
 	building *stepBatch
 
+	// mu guards free, the batches available for reuse.
 	mu   sync.Mutex
 	free []*stepBatch
 }
 
-// stepBatch are the steps of one batch.
+// stepBatch holds the steps of one batch.
 type stepBatch struct {
-	steps  []stepTimes
+	steps []stepTimes
+	// traced is the number of steps that have a sampled trace.
 	traced int
 }
 
-// stepTimes are the times of one execution of a step.
+// stepTimes holds the timestamps of one execution of a step.
 type stepTimes struct {
 	command *commandTelemetry
-	// queued is zero where the step did not come through the log.
+	// queued is zero if the step did not come through the log.
 	queued, began, ended time.Time
-	traced               *tracedStep // nil: nobody traces it
+	traced               *tracedStep // nil unless the trace is sampled
 }
 
 func newStepRecorder(t *processorTelemetry) *stepRecorder {
@@ -99,7 +100,7 @@ func newStepRecorder(t *processorTelemetry) *stepRecorder {
 	return &stepRecorder{t: t, building: &stepBatch{}}
 }
 
-// observer returns the recorder as the engine wants it.
+// observer returns r as an engine.Observer, or a nil interface if r is nil.
 func (r *stepRecorder) observer() engine.Observer {
 	if r == nil {
 		return nil
@@ -107,10 +108,10 @@ func (r *stepRecorder) observer() engine.Observer {
 	return r
 }
 
-// Started implements teller.
+// Started implements engine.Observer.
 func (r *stepRecorder) Started() { r.began = time.Now() }
 
-// Finished implements teller.
+// Finished implements engine.Observer.
 func (r *stepRecorder) Finished(s engine.Execution) {
 	of := r.t.commands[s.Command]
 	if of == nil {
@@ -126,7 +127,8 @@ func (r *stepRecorder) Finished(s engine.Execution) {
 	r.building.steps = append(r.building.steps, times)
 }
 
-// take returns the batch that was built, to be settled, and begins another.
+// take returns the steps of the open batch and begins a new one. The caller passes the result to
+// finish.
 func (r *stepRecorder) take() *stepBatch {
 	if r == nil {
 		return nil
@@ -142,7 +144,7 @@ func (r *stepRecorder) take() *stepBatch {
 	return b
 }
 
-// drop forgets the batch being built.
+// drop discards the steps of the open batch.
 func (r *stepRecorder) drop() {
 	if r != nil {
 		r.building.reset()
@@ -154,8 +156,8 @@ func (b *stepBatch) reset() {
 	b.steps, b.traced = b.steps[:0], 0
 }
 
-// finish records a batch whose commit began and ended. It may be
-// called on another goroutine than the other methods.
+// finish emits the metrics and spans of a batch whose commit ran from began to ended, and recycles
+// b. It may run concurrently with the other methods.
 func (r *stepRecorder) finish(b *stepBatch, began, ended time.Time, err error) {
 	if r == nil {
 		return
@@ -182,12 +184,12 @@ func (r *stepRecorder) finish(b *stepBatch, began, ended time.Time, err error) {
 
 func (t *processorTelemetry) measure(s *stepTimes, committed time.Time) {
 	ctx := context.Background()
-	if s.traced != nil { // an exemplar
+	if s.traced != nil { // attach the span as an exemplar
 		ctx = trace.ContextWithSpanContext(ctx, s.traced.span)
 	}
 	start := s.began
 	if !s.queued.IsZero() {
-		// Clocks of several machines differ.
+		// queued may come from another machine, whose clock can be ahead.
 		if s.queued.Before(start) {
 			start = s.queued
 		}

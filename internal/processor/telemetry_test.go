@@ -45,7 +45,7 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, eng
 	}
 }
 
-// What nobody traces costs no memory, with and without a tracer.
+// Steps that are not sampled cause no allocations, with or without a tracer.
 func TestStepsAreRecordedWithoutAllocation(t *testing.T) {
 	for name, tracer := range map[string]trace.TracerProvider{"no tracer": nil, "not sampled": sdktrace.NewTracerProvider()} {
 		r, s := testRecorder(t, tracer)
@@ -57,9 +57,9 @@ func TestStepsAreRecordedWithoutAllocation(t *testing.T) {
 			}
 			r.finish(r.take(), now, now, nil)
 		}
-		batch() // room for a batch
+		batch() // warm up the buffers
 		batch()
-		if n := testing.AllocsPerRun(20, batch); n > 3 { // of a batch of 100 steps
+		if n := testing.AllocsPerRun(20, batch); n > 3 { // per batch of 100 steps
 			t.Errorf("%s: %v allocations for 100 steps", name, n)
 		}
 	}
@@ -128,7 +128,7 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 		t.Fatal(err)
 	}
 	request.End()
-	stop() // spans are made once a batch has ended
+	stop() // spans are emitted after the commit
 	steps, commits := 0, 0
 	for _, s := range spans.GetSpans() {
 		if s.SpanContext.TraceID() != request.SpanContext().TraceID() {

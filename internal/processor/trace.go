@@ -17,10 +17,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// tracedStep is what a span tells of one execution of a step.
+// tracedStep holds the span attributes of one execution of a step.
 type tracedStep struct {
-	parent         trace.SpanContext // of the request
-	span           trace.SpanContext // once it is made
+	parent         trace.SpanContext // the span of the request
+	span           trace.SpanContext // the span of the step, once it has been created
 	id             txn.ID
 	partition      record.TopicPartition
 	offset         int64
@@ -44,10 +44,9 @@ func traceStep(s engine.Execution) *tracedStep {
 	return t
 }
 
-// trace makes the spans of a batch: one for each traced step, in the trace of
-// its request, and one for the commit, which belongs to all of them.
-// It is in the trace of the first and has links to the others; each step has a
-// link to it.
+// trace emits the spans of a batch: one for each traced step, in the trace of its request, and one
+// for the commit. The commit span belongs to the trace of the first traced step. It links to every
+// step span, and each of those links back to it.
 func (t *processorTelemetry) trace(b *stepBatch, began, ended time.Time, failure error) {
 	var commit trace.Span
 	for i := range b.steps {
@@ -89,7 +88,7 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 		attribute.String("messaging.destination.name", of.partition.Topic),
 		attribute.Int("messaging.destination.partition.id", int(of.partition.Partition)),
 	}
-	if !s.queued.IsZero() && of.offset >= 0 { // else it came without the log
+	if !s.queued.IsZero() && of.offset >= 0 { // otherwise the step bypassed the log
 		attributes = append(attributes, attribute.Int64("messaging.kafka.offset", of.offset))
 	}
 	if of.err != nil {
@@ -110,15 +109,17 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 	return of.span
 }
 
-// isPlatformError tells faults of the platform from refusals, which are results.
+// isPlatformError reports whether code indicates a failure of the platform. Other codes are regular
+// outcomes of a transaction and do not mark its span as failed.
 func isPlatformError(code errcode.Code) bool {
 	return code == errcode.Internal || code == errcode.DataLoss || code == errcode.Unavailable || code == errcode.Unimplemented
 }
 
 func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// call begins a call of another service, and returns what to call at its end. The context has the trace of the
-// request, which clients pass on.
+// call starts to measure an external call, and returns a function to call with its result. The
+// returned context carries the trace of the request, so that the handler's clients can propagate
+// it.
 func (t *processorTelemetry) call(ctx context.Context, c *engine.Call) (context.Context, func(error)) {
 	if t == nil {
 		return ctx, func(error) {}

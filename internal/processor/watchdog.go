@@ -11,21 +11,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 )
 
-// slowHandlerAfter is how long a handler may run before somebody is told. It
-// cannot be ended from outside, and while it runs nothing else of its worker
-// does.
+// slowHandlerAfter is how long a handler may run before it is logged and reported as blocked. A
+// running handler cannot be interrupted, and it blocks all other work of its worker.
 const slowHandlerAfter = 10 * time.Second
 
 // runningHandler is one call of a handler.
 type runningHandler struct {
 	ctx     concern.Context
 	command string
-	// sequence counts the calls; 0: none runs.
+	// sequence identifies the call. It is 0 if no handler is running.
 	sequence uint64
 }
 
-// watchdog reports handlers that are slow, and abandons those that time out. The worker's goroutine
-// calls begin and end, another one watch.
+// watchdog reports slow handlers and abandons those that time out. It implements engine.Watchdog.
+// The worker goroutine calls Begin and End, and a separate goroutine runs watch.
 type watchdog struct {
 	// abandoned counts the abandoned handlers that are still running.
 	abandoned atomic.Int32
@@ -33,14 +32,14 @@ type watchdog struct {
 	mu      sync.Mutex
 	running runningHandler
 	calls   uint64
-	// blocked says that the one that runs is late.
+	// blocked is set while the running handler is slow.
 	blocked atomic.Bool
 	// late is the call for which blocked was last set, and lateSince when it was first seen.
 	late      runningHandler
 	lateSince time.Time
 }
 
-// blockedHandler returns the running handler if it is late.
+// blockedHandler returns the running handler if it is slow.
 func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -56,8 +55,8 @@ func (d *watchdog) Begin(ctx concern.Context, command string) uint64 {
 	return d.calls
 }
 
-// End is called when a handler has returned. If the handler was abandoned, end terminates the calling
-// goroutine, because another goroutine now runs the worker.
+// End is called when a handler has returned. If the handler was abandoned, End terminates the
+// calling goroutine, because another goroutine now runs the worker.
 func (d *watchdog) End(sequence uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -68,9 +67,9 @@ func (d *watchdog) End(sequence uint64) {
 	d.running.sequence = 0
 }
 
-// watch logs a handler that has run for patience. After timeout it abandons the handler and sends it to
-// timedOut, which must have room for one. It counts its own ticks, so the time for which the process was
-// frozen or starved does not count. It returns when ctx ends.
+// watch logs a handler that has run for slowAfter. After timeout it abandons the handler and sends
+// it to timedOut, which must have room for one element. It measures time by counting ticks, so
+// periods in which the process was frozen or starved do not count. It returns when ctx ends.
 func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, timeout time.Duration, timedOut chan<- runningHandler) {
 	interval := slowAfter / 10
 	tick := time.NewTicker(interval)
@@ -114,6 +113,7 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 	}
 }
 
+// describe returns the log attributes of h.
 func (h *runningHandler) describe() []any {
 	return []any{"txn_id", h.ctx.TxnID().String(), "concern", h.ctx.Concern(), "key", h.ctx.Key(), "command", h.command}
 }

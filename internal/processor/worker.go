@@ -13,19 +13,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// pollWait is how long a poll waits for the first record, and how long a worker waits for
-// anything: the resolution of deadlines of parked visits, and how soon a restored partition starts.
+// pollWait is the longest that a poll, or an idle worker, waits. It is therefore the resolution of
+// timers and lock deadlines, and the delay before an idle worker adopts a restored partition.
 const pollWait = 50 * time.Millisecond
 
 const (
-	// sendTimeout is how long a record may take to be acknowledged before a commit counts as lost.
+	// sendTimeout is how long the brokers may take to acknowledge a record before the commit counts
+	// as lost.
 	sendTimeout = 10 * time.Second
-	// bulkLinger is long enough to give the library all that a round has for a partition.
+	// bulkLinger is long enough to pass all records of a flush for one partition to the client
+	// library before it sends a request.
 	bulkLinger = 3 * time.Millisecond
 )
 
-// finishWait is how long a worker that is told to stop works on the batch in
-// flight.
+// finishWait is how long a stopping worker may take to finish its work.
 const finishWait = 15 * time.Second
 
 // worker is one member of the consumer group. Its poll loop passes input to the engine and the
@@ -99,9 +100,10 @@ func (w *worker) newEngine() *engine.Engine {
 	})
 }
 
+// run connects to Kafka, joins the group, and runs the poll loop until ctx ends.
 func (w *worker) run(ctx context.Context) (err error) {
-	// Work that was taken in is finished after ctx has ended, but not for ever:
-	// the brokers may be away.
+	// Accepted work is finished after ctx has ended, but only for finishWait, because the brokers
+	// may be unavailable.
 	base, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	w.member.base = base
@@ -140,7 +142,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.member.wg.Go(func() { w.poller.run(ctx) })
 	defer func() {
 		w.poller.close()
-		// This revokes the partitions, for which the other clients are needed.
+		// Closing the group revokes the partitions, which needs the other clients.
 		err = errors.Join(err, w.member.group.Close())
 		w.calls.close()
 		stop()
@@ -162,16 +164,16 @@ func (w *worker) run(ctx context.Context) (err error) {
 	return nil
 }
 
-// turn is one round of the loop: wait until something comes, take it in, and commit it unless a
-// batch is in flight. Then the next one grows until that is in the journal.
+// turn is one iteration of the poll loop. It waits for an event, passes any input to the engine,
+// and starts a commit. While a commit is in flight, the open batch keeps growing instead.
 func (w *worker) turn(tick <-chan time.Time) error {
 	w.applyPauses()
 	w.takeDelivered()
 	if w.pipeline.inFlight == nil && !w.poller.busy {
 		w.adopt()
 	}
-	// Restored partitions are taken in when nothing is read or in flight. While there is always
-	// something to do that has to be brought about.
+	// Partitions can be adopted only while no poll or commit is in flight. A busy worker never
+	// reaches that state by itself, so it stops taking input while a restored partition waits.
 	room, pending := w.engine.Room(), w.engine.Pending()
 	full := room == 0 || len(w.restorer.results) > 0 && w.pipeline.committer.Load() != nil
 	if !full && !w.poller.busy && !w.engine.Backlogged() {
@@ -183,20 +185,21 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		return err
 	}
 	if w.pipeline.inFlight == nil {
-		w.engine.Tick() // not in settle: handlers must not run inside a rebalance, where they could not be abandoned
+		w.engine.Tick() // not in drain: handlers must not run inside a rebalance, where they could not be abandoned
 		w.startCommit(w.checkpointer.due())
 		w.publish()
 	}
 	return nil
 }
 
-// await waits until something comes, and works on it.
+// await waits for one event and handles it. If full is set, it accepts no submissions or call
+// results.
 func (w *worker) await(tick <-chan time.Time, full bool) error {
 	submissions, callResults := w.submissions, w.calls.results
 	if full {
 		submissions, callResults = nil, nil
 	}
-	if w.poller.lagging { // transactions that are under way go before new ones
+	if w.poller.lagging { // transactions in progress take priority over new ones
 		submissions = nil
 	}
 	select {
@@ -227,7 +230,8 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	return nil
 }
 
-// process passes records, submissions and all other news to the engine.
+// process runs one step of the engine with records, submissions, and the results of background
+// work.
 func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	in := engine.Input{
 		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(),
@@ -238,8 +242,8 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	w.database.startKeyScan(w.engine)
 }
 
-// startCommit ends the batch and brings it into the journal, if there is anything in it.
-// Nothing is in flight.
+// startCommit closes the open batch and passes it to the commit pipeline, unless it is empty and no
+// checkpoint is needed. checkpoint requests a checkpoint batch. No commit may be in flight.
 func (w *worker) startCommit(checkpoint bool) {
 	c := w.pipeline.committer.Load() // nil until a partition is taken over
 	checkpoint = w.checkpointer.begin(checkpoint && c != nil, w.engine.Dirty())
@@ -254,7 +258,7 @@ func (w *worker) startCommit(checkpoint bool) {
 		return
 	}
 	if b.IsEmpty() && !checkpoint {
-		completeSubmissions(b) // they are duplicates of committed ones
+		completeSubmissions(b) // they duplicate submissions that are already committed
 		w.engine.Committed()
 		return
 	}
@@ -262,7 +266,7 @@ func (w *worker) startCommit(checkpoint bool) {
 	w.pipeline.start(c, b)
 }
 
-// finishCommit takes note of what became of the batch in flight.
+// finishCommit handles the result of the commit in flight.
 func (w *worker) finishCommit(r commitResult) {
 	w.pipeline.inFlight = nil
 	if r.err != nil {
@@ -274,15 +278,15 @@ func (w *worker) finishCommit(r commitResult) {
 	w.calls.start(w.engine.Committed())
 }
 
-// drain brings what was built into the journal, and waits until all that follows from it has
-// arrived. It reports whether that is so: then a new owner needs no journal.
+// drain commits the open batch with a checkpoint and waits until all effects are delivered. It
+// reports whether it succeeded, in which case the next owner does not need the journal.
 func (w *worker) drain() bool {
 	if w.pipeline.inFlight != nil {
 		w.finishCommit(<-w.pipeline.inFlight)
 	}
 	c := w.pipeline.committer.Load()
 	if c == nil {
-		return true // nothing was taken over yet
+		return true // no partition has been taken over yet
 	}
 	w.startCommit(true)
 	if w.pipeline.inFlight != nil {
@@ -291,7 +295,7 @@ func (w *worker) drain() bool {
 	for w.pipeline.committer.Load() == c {
 		undelivered := w.takeDelivered()
 		if w.pipeline.committer.Load() != c {
-			return false // it failed, and has no more news
+			return false // the committer has failed and will not signal again
 		}
 		if undelivered == 0 {
 			w.checkpointer.wait(w.engine)
@@ -306,11 +310,12 @@ func (w *worker) drain() bool {
 	return false
 }
 
-// takeDelivered notes which batches have arrived, and returns how many have not.
+// takeDelivered reports delivered batches to the engine, starts to write their checkpoints, and
+// returns the number of undelivered batches. It restarts the worker if the committer has failed.
 func (w *worker) takeDelivered() (undelivered int) {
 	c := w.pipeline.committer.Load()
 	if c == nil || w.pipeline.inFlight != nil && c.failure() != nil {
-		return 0 // what is in flight fails, too
+		return 0 // after a failure, the result of the commit in flight is handled first
 	}
 	if err := c.failure(); err != nil {
 		w.restartAfterFailure(err)

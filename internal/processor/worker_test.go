@@ -9,7 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Duplicates leave nothing to commit. They must not keep the worker from taking in more until the next checkpoint.
+// A batch of duplicates has nothing to commit. It must not block further input until the next
+// checkpoint.
 func TestDuplicatesDoNotStayInBatch(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	stale := record.Record{Topic: adoptEmpty(w).Topic, Offset: -1}
@@ -23,7 +24,7 @@ func TestDuplicatesDoNotStayInBatch(t *testing.T) {
 	}
 }
 
-// Edges cannot keep a worker from its log, where markers and further visits wait.
+// Submissions must not starve the log, where markers and the visits of running transactions wait.
 func TestLogBacklogTakesPriorityOverSubmissions(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	const waiting = 5
