@@ -43,7 +43,7 @@ func TestExternalCall(t *testing.T) {
 	x := newTable(t)
 	failures := 3
 	x.provider.answer = func(c concern.Call) error {
-		if x.paths("alpha/k0", x.txns[c.TxnID()]) != 1 || len(x.part("beta").slots) > 0 {
+		if x.paths("alpha/k0", x.txns[c.TxnID()]) != 1 || x.part("beta").locks.Slots() > 0 {
 			t.Error("the step before has not run, or something is held")
 		}
 		if failures--; failures >= 0 {
@@ -153,7 +153,7 @@ func TestExternalAnswerIsTooLarge(t *testing.T) {
 	c := x.engines["beta"].calls[0]
 	x.engines["beta"].calls = nil
 	x.payment(c.Context, c.Context.IdempotencyKey()).paid = true
-	x.engines["beta"].engine.called(&CallResult{Call: c, value: make([]byte, txnplan.MaxRecordBytes)})
+	x.engines["beta"].engine.executor.calls.finish(&CallResult{Call: c, value: make([]byte, txnplan.MaxRecordBytes)})
 	x.restAll()
 	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaCompensated)
 	x.wantPaid(s, false)
@@ -216,7 +216,7 @@ func TestExternalCallIsNotMade(t *testing.T) {
 	versioned := x.submitAs(request{saga: true, require: &txn.Precondition{Versions: []uint64{77}}}, "beta/k0 Pay")
 	x.restAll()
 	wantSaga(t, versioned, errcode.FailedPrecondition, "")
-	x.engines["beta"].engine.cfg.parkedBytes = -1
+	x.engines["beta"].engine.env.cfg.waitingBytes = -1
 	full := x.submitAs(request{saga: true}, "beta/k0 Pay")
 	x.restAll()
 	wantSaga(t, full, errcode.ResourceExhausted, "")

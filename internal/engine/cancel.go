@@ -1,106 +1,102 @@
 package engine
 
 import (
-	"slices"
+	"math"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const stateCancel = 'c'
-
-func cancelKey(id txn.ID) string { return string(append([]byte{stateCancel}, id[:]...)) }
-
-// cancels remembers which transactions are not to go on in a partition.
-type cancels struct {
-	until map[txn.ID]int64 // Unix ms
-	order []txn.ID         // in order of arrival
-}
-
-func newCancels() cancels { return cancels{until: map[txn.ID]int64{}} }
-
-func (c *cancels) add(id txn.ID, until int64) {
-	if _, known := c.until[id]; !known {
-		c.order = append(c.order, id)
-	}
-	c.until[id] = max(c.until[id], until)
-}
-
-// maxCancels is how many cancels a partition remembers; the oldest makes room.
-// A transaction whose cancel was forgotten runs, as if the cancel had come too
-// late.
+// maxCancels is how many cancels a partition keeps. Beyond that it drops the oldest, whose
+// transaction then runs as if the cancel had come too late.
 const maxCancels = 10_000
 
-// cancel refuses a transaction that waits here, and one that comes here later.
-// One that has passed its commit point is not here any more.
-func (e *Engine) cancel(p *partition, c *rkcyv1.Cancel) {
+// cancelSet holds the transactions that must not continue in a partition.
+type cancelSet struct {
+	log *statelog.Log
+	// expiresMs has the time at which each cancel expires, in Unix ms.
+	expiresMs map[txn.ID]int64
+	// order lists the transactions in order of arrival.
+	order []txn.ID
+}
+
+func cancelKey(id txn.ID) string { return string(append([]byte{statelog.KindCancel}, id[:]...)) }
+
+func (s *cancelSet) add(c *rkcyv1.Cancel) {
+	s.restore(c)
+	s.log.Set(cancelKey(txn.ID(c.GetTxnId())), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Cancel{Cancel: c}})
+}
+
+// restore adds a cancel that is already in the state log.
+func (s *cancelSet) restore(c *rkcyv1.Cancel) {
 	id := txn.ID(c.GetTxnId())
-	for _, s := range p.slots {
-		for _, w := range s.queue.Remove(func(w protocol.Waiting[*parked]) bool {
-			return w.Age.ID == id && !protocol.Undoing(w.Value.visit)
-		}) {
-			p.unpark(w.Value)
-			e.refuse(p, w.Value.visit, errCancelled(w.Value.visit))
-			e.woken = append(e.woken, wake{p, s})
-		}
+	if _, known := s.expiresMs[id]; !known {
+		s.order = append(s.order, id)
 	}
-	for _, w := range p.waiting(id) {
-		if protocol.Undoing(w.visit) || w.underWay { // what is called is undone once it has answered
-			continue
-		}
-		if w.calling != nil {
-			e.refuseCall(p, w, errCancelled(w.visit), nil)
-			continue
-		}
-		p.timers.remove(w)
-		p.touched = true
-		p.state.set(w.stateKey(), nil)
-		e.refuse(p, w.visit, errCancelled(w.visit))
-	}
-	if in := e.current; in != nil && !in.record.Time.IsZero() { // accepted work outlasts an outage, so its cancel must too
-		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(e.nowMs-in.record.Time.UnixMilli(), 0)}
-	}
-	if c.GetExpiresMs() < e.nowMs {
-		return
-	}
-	p.cancels.add(id, c.GetExpiresMs())
-	p.touched = true
-	p.state.set(cancelKey(id), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Cancel{Cancel: c}})
-	e.forgetCancels(p)
+	s.expiresMs[id] = max(s.expiresMs[id], c.GetExpiresMs())
 }
 
-// forgetCancels drops those that cannot matter any more.
-func (e *Engine) forgetCancels(p *partition) {
-	for n := len(p.cancels.order); n > 0 && !e.isFull(); n = len(p.cancels.order) {
-		id := p.cancels.order[0]
-		if (p.cancels.until[id] >= e.nowMs || p.isBehind()) && n <= maxCancels {
-			return
+// dropOldest drops the oldest cancel if it expired before a time or there are too many, and reports
+// whether it did.
+func (s *cancelSet) dropOldest(beforeMs int64) bool {
+	if len(s.order) == 0 || s.expiresMs[s.order[0]] >= beforeMs && len(s.order) <= maxCancels {
+		return false
+	}
+	id := shift(&s.order)
+	delete(s.expiresMs, id)
+	s.log.Set(cancelKey(id), nil)
+	return true
+}
+
+// applies reports whether a visit must be rejected because of a cancel. Accepted work
+// has no last deadline, so for it a cancel counts until it is dropped.
+func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
+	expiresMs, ok := s.expiresMs[txn.ID(v.GetTxn().GetId())]
+	return ok && !protocol.Undoing(v) && (expiresMs >= nowMs || protocol.IsAccepted(v))
+}
+
+// cancel rejects a transaction that waits in a partition or arrives there later. It has no effect on
+// a transaction that has passed its commit point.
+func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
+	id, nowMs := txn.ID(c.GetTxnId()), x.env.nowMs
+	p.locks.Cancel(id, func(w *locktable.Waiter, s *locktable.Slot) {
+		x.reject(p, w.Visit, errCancelled(w.Visit))
+		x.scheduleWake(p, s)
+	})
+	for _, t := range p.timers.Of(id) {
+		switch {
+		case protocol.Undoing(t.Visit), t.Calling: // a call in progress is undone when it returns
+		case t.Call != nil:
+			x.calls.reject(p, t, errCancelled(t.Visit), nil)
+		default:
+			p.timers.Remove(t)
+			x.reject(p, t.Visit, errCancelled(t.Visit))
 		}
-		p.cancels.order = slices.Delete(p.cancels.order, 0, 1)
-		delete(p.cancels.until, id)
-		p.touched = true
-		p.state.set(cancelKey(id), nil)
+	}
+	if m := x.env.current; m != nil && !m.record.Time.IsZero() { // accepted work outlasts an outage, so its cancel must too
+		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(nowMs-m.record.Time.UnixMilli(), 0)}
+	}
+	if c.GetExpiresMs() >= nowMs {
+		p.cancels.add(c)
+		x.expireCancels(p)
 	}
 }
 
-// isCancelled reports whether a visit must be rejected because of a cancel. Accepted work
-// has no last deadline, so for it a cancel counts until it is forgotten.
-func (e *Engine) isCancelled(p *partition, v *rkcyv1.Visit) bool {
-	until, ok := p.cancels.until[txn.ID(v.GetTxn().GetId())]
-	return ok && !protocol.Undoing(v) && (until >= e.nowMs || isAccepted(v))
+// expireCancels drops the cancels that no longer matter, until the batch is full.
+func (x *executor) expireCancels(p *partition) {
+	beforeMs := x.env.nowMs
+	if p.hasBacklog() { // their transactions may be in it
+		beforeMs = math.MinInt64
+	}
+	for more := true; more && !x.out.isFull(); {
+		more = p.cancels.dropOldest(beforeMs)
+	}
 }
 
 func errCancelled(v *rkcyv1.Visit) *txn.Error {
-	return txn.Errorf(errcode.Cancelled, "the transaction was cancelled; %s", whatIsLeft(v))
-}
-
-// whatIsLeft says what remains of a transaction that ends at a visit.
-func whatIsLeft(v *rkcyv1.Visit) string {
-	if txnplan.IsSaga(v.GetTxn()) && v.GetVisit() > 0 {
-		return "what it had done is undone"
-	}
-	return "nothing took effect"
+	return txn.Errorf(errcode.Cancelled, "the transaction was cancelled; %s", describeRollback(v))
 }

@@ -65,7 +65,7 @@ func TestCancel(t *testing.T) {
 			s := x.send(time.Hour, two...) // the younger one
 			x.work("alpha")
 			x.work("beta")
-			if x.engines["beta"].engine.stats.Restarts != 1 {
+			if x.engines["beta"].engine.env.stats.Restarts != 1 {
 				x.t.Fatal("it did not die")
 			}
 			x.cancel(s)
@@ -196,8 +196,8 @@ func TestCancelsAreBounded(t *testing.T) {
 	}
 	x.work("alpha")
 	x.takeOver("alpha")
-	if c := x.part("alpha").cancels; len(c.until) != maxCancels || len(c.order) != maxCancels {
-		t.Errorf("%d cancels, %d in order", len(c.until), len(c.order))
+	if c := x.part("alpha").cancels; len(c.expiresMs) != maxCancels || len(c.order) != maxCancels {
+		t.Errorf("%d cancels, %d in order", len(c.expiresMs), len(c.order))
 	}
 	x.show(hidden) // its cancel was the oldest
 	x.restAll()

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -18,7 +19,7 @@ const CheckpointKey = "checkpoint"
 
 // Checkpoint is the position from which a new owner resumes a process partition. It is stored in
 // the state partition as an rkcyv1.Checkpoint, which documents the fields. The zero value stands for
-// a partition that has never had an owner. See "Checkpoints" in docs/design.md.
+// a partition that has never had an owner. See docs/design/checkpoints.md.
 type Checkpoint struct {
 	Epoch, Sequence uint64
 	Next            int64
@@ -87,7 +88,7 @@ func (c Checkpoint) TailStart() JournalPosition { return JournalPosition{c.Write
 // record that the replay of the tail wrote to each partition.
 func (c Checkpoint) Follow(tp, storage record.TopicPartition, t *Tail, last map[record.TopicPartition]int64) Checkpoint {
 	if p, touched := t.parts[tp]; touched {
-		c.Next, c.Changes = max(c.Next, p.next), max(c.Changes, p.number)
+		c.Next, c.Changes = max(c.Next, p.next), max(c.Changes, p.changes)
 	}
 	if at, ok := last[storage]; ok {
 		c.StorageEnd = max(c.StorageEnd, at+1)
@@ -151,35 +152,46 @@ func (b *Bid) Decide(scan func(from, end int64, fn func(record.Record) error) er
 	return nil
 }
 
-// begin makes the partition that of the owner whose bid has won.
-func (p *partition) begin(b *Bid) {
-	p.epoch, p.storageEnd = b.First.Epoch, b.First.StorageEnd
-	p.checkpoint, p.checkpointOffset, p.suspectsSequence = b.First, b.Offset, 0
-	p.crashes, p.suspects = b.First.Crashes, slices.Clone(b.First.suspects)
-	p.state.records++
+// checkpointState tracks the checkpoints of a partition.
+type checkpointState struct {
+	// last is the last checkpoint that the engine has produced.
+	last Checkpoint
+	// timeMs is when Delivered last produced one, in Unix ms.
+	timeMs int64
+	// failed requests another checkpoint even if the partition is idle.
+	failed bool
+	// offset is the offset of the last acknowledged checkpoint in the state partition.
+	offset int64
+	// suspectsSequence is that of the last checkpoint from the crash tracker, which can overtake earlier ones.
+	suspectsSequence uint64
+	// storageEnd is the offset after the last acknowledged storage record.
+	storageEnd int64
 }
 
-func (p *partition) stateTP() record.TopicPartition {
-	return record.TopicPartition{Topic: p.concern.Topics.State, Partition: p.tp.Partition}
+// beginEpoch begins the epoch of a winning bid.
+func (p *partition) beginEpoch(b *Bid) {
+	p.epoch, p.checkpoints.storageEnd = b.First.Epoch, b.First.StorageEnd
+	p.checkpoints.last, p.checkpoints.offset, p.checkpoints.suspectsSequence = b.First, b.Offset, 0
+	p.suspects.crashes, p.suspects.list = b.First.Crashes, slices.Clone(b.First.suspects)
+	p.state.CountCheckpoint()
 }
 
 // nextCheckpoint returns the next checkpoint of the current epoch. All effects up to at must have arrived.
-func (p *partition) nextCheckpoint(at batchPart, j JournalPosition) Checkpoint {
-	p.checkpoint = Checkpoint{
-		Epoch: p.epoch, Sequence: p.checkpoint.Sequence + 1, Next: at.next, Changes: at.number, StorageEnd: p.storageEnd,
-		Writer: j.Writer, Journal: j.Journal, From: j.From, Crashes: p.crashes, suspects: slices.Clone(p.suspects),
-		Announcement: p.checkpoint.Announcement,
+func (p *partition) nextCheckpoint(at position, j JournalPosition) Checkpoint {
+	p.checkpoints.last = Checkpoint{
+		Epoch: p.epoch, Sequence: p.checkpoints.last.Sequence + 1, Next: at.next, Changes: at.changes, StorageEnd: p.checkpoints.storageEnd,
+		Writer: j.Writer, Journal: j.Journal, From: j.From, Crashes: p.suspects.crashes, suspects: slices.Clone(p.suspects.list),
+		Announcement: p.checkpoints.last.Announcement,
 	}
-	p.state.records++
-	return p.checkpoint
+	p.state.CountCheckpoint()
+	return p.checkpoints.last
 }
 
-// arrived records that all effects of a batch have arrived. last has the offset of the last record in
-// each partition. Batches arrive in order.
-func (e *Engine) arrived(last map[record.TopicPartition]int64) {
-	for _, p := range e.order {
+// recordStorageEnds takes the offset of the last acknowledged record in each storage partition.
+func (e *Engine) recordStorageEnds(last map[record.TopicPartition]int64) {
+	for _, p := range e.env.sorted {
 		if at, ok := last[record.TopicPartition{Topic: p.concern.Topics.Storage, Partition: p.tp.Partition}]; ok {
-			p.storageEnd = at + 1
+			p.checkpoints.storageEnd = at + 1
 		}
 	}
 }
@@ -193,16 +205,19 @@ const idleCheckpointMs = 5000
 func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartition]Checkpoint {
 	out := map[record.TopicPartition]Checkpoint{}
 	for _, at := range b.positions {
-		p := e.parts[at.tp]
+		p := e.env.partitions[at.tp]
 		if p == nil || p.epoch != at.epoch {
 			continue
 		}
-		last := p.checkpoint
-		idle := last.Next == at.next && last.Changes == at.number && !p.checkpointFailed && last.Crashes == p.crashes && slices.Equal(last.suspects, p.suspects)
-		if idle && (last.TailStart() == j || e.nowMs-p.checkpointMs < idleCheckpointMs) {
+		last := p.checkpoints.last
+		if at.next < last.Next || at.changes < last.Changes && p.concern.Retired == nil {
+			invariant.Fail(p.tp, "the checkpoint would move back from offset %d and change %d to offset %d and change %d", last.Next, last.Changes, at.next, at.changes)
+		}
+		idle := last.Next == at.next && last.Changes == at.changes && !p.checkpoints.failed && last.Crashes == p.suspects.crashes && slices.Equal(last.suspects, p.suspects.list)
+		if idle && (last.TailStart() == j || e.env.nowMs-p.checkpoints.timeMs < idleCheckpointMs) {
 			continue
 		}
-		p.checkpointMs, p.checkpointFailed = e.nowMs, false
+		p.checkpoints.timeMs, p.checkpoints.failed = e.env.nowMs, false
 		out[at.tp] = p.nextCheckpoint(at, j)
 	}
 	return out
@@ -213,9 +228,9 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicPartition]Checkpoint {
 	out := map[record.TopicPartition]Checkpoint{}
 	for _, tp := range tps {
-		if p := e.parts[tp]; p != nil && e.violation == nil {
-			p.dropCallAttempts()
-			out[tp] = p.nextCheckpoint(p.place(), JournalPosition{})
+		if p := e.env.partitions[tp]; p != nil && e.violation == nil {
+			p.suspects.dropCalls()
+			out[tp] = p.nextCheckpoint(p.position(), JournalPosition{})
 		}
 	}
 	return out
@@ -227,17 +242,17 @@ func (e *Engine) JournalBids(j JournalPosition) []*Bid {
 	if e.violation != nil {
 		return nil
 	}
-	bids := make([]*Bid, len(e.order))
-	for i, p := range e.order {
-		bids[i] = &Bid{Partition: p.tp, State: p.stateTP(), First: p.nextCheckpoint(p.place(), j).Successor(j), ReadOffset: p.checkpointOffset + 1}
+	bids := make([]*Bid, len(e.env.sorted))
+	for i, p := range e.env.sorted {
+		bids[i] = &Bid{Partition: p.tp, State: p.stateTP(), First: p.nextCheckpoint(p.position(), j).Successor(j), ReadOffset: p.checkpoints.offset + 1}
 	}
 	return bids
 }
 
 // CheckpointWritten records the offset at which a checkpoint of a process partition was acknowledged.
 func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offset int64) {
-	if p := e.parts[tp]; p != nil && p.epoch == c.Epoch && c.Sequence >= p.suspectsSequence {
-		p.checkpointOffset = max(p.checkpointOffset, offset)
+	if p := e.env.partitions[tp]; p != nil && p.epoch == c.Epoch && c.Sequence >= p.checkpoints.suspectsSequence {
+		p.checkpoints.offset = max(p.checkpoints.offset, offset)
 	}
 }
 
@@ -259,14 +274,14 @@ const dataLossRemedy = "records were deleted or the topic was recreated: see the
 
 // CheckpointFailed requests another checkpoint of a process partition, even if it is idle.
 func (e *Engine) CheckpointFailed(tp record.TopicPartition) {
-	if p := e.parts[tp]; p != nil {
-		p.checkpointFailed = true
+	if p := e.env.partitions[tp]; p != nil {
+		p.checkpoints.failed = true
 	}
 }
 
 // SwitchJournal begins the epoch of a winning bid from JournalBids, and returns a checkpoint of that epoch.
 func (e *Engine) SwitchJournal(b *Bid) Checkpoint {
-	p := e.parts[b.Partition]
-	p.begin(b)
-	return p.nextCheckpoint(p.place(), b.First.TailStart())
+	p := e.env.partitions[b.Partition]
+	p.beginEpoch(b)
+	return p.nextCheckpoint(p.position(), b.First.TailStart())
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -224,4 +225,30 @@ func (s *CommandSet) own(own concern.Command) func(concern.Context, proto.Messag
 		result, err := own.Run(ctx, given, in)
 		return instance, result, err
 	}
+}
+
+// writes reports whether a visit may change its instance.
+func (s *CommandSet) writes(v *rkcyv1.Visit) (bool, error) {
+	write := false
+	for _, i := range protocol.StepsOf(v) {
+		step := protocol.StepAt(v, i)
+		c := s.byName[step.GetCommand()]
+		if c == nil {
+			return false, stepError(s.unknown(step.GetCommand()), step)
+		}
+		write = write || !c.readOnly
+	}
+	return write, nil
+}
+
+// external returns the command of a visit that calls another service, and nil for any other visit.
+func (s *CommandSet) external(v *rkcyv1.Visit) *Command {
+	steps := protocol.StepsOf(v)
+	if len(steps) != 1 {
+		return nil
+	}
+	if c := s.byName[protocol.StepAt(v, steps[0]).GetCommand()]; c != nil && c.External != nil {
+		return c
+	}
+	return nil
 }

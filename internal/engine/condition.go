@@ -2,7 +2,6 @@ package engine
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -33,50 +32,32 @@ const databaseGrace = 10 * time.Second
 // Conditions returns the conditions that follow from the engine's current state, at most one for
 // each partition and reason. The worker calls it twice a second.
 func (e *Engine) Conditions() (out []Condition) {
-	for _, p := range e.order {
+	for _, p := range e.env.sorted {
 		if c, ok := e.gapCondition(p); ok {
 			out = append(out, c)
 		}
-		if h, count := p.overdueLock(e.nowMs); h != nil {
+		if l, count := p.locks.Overdue(e.env.nowMs, lockOverdueAfter); l != nil {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonLockOverdue, Grace: time.Second,
-				Cause:  fmt.Sprintf("transaction %s has locked %q for more than %v (overdue locks: %d)", h.id, h.key, lockOverdueAfter, count),
-				Remedy: fmt.Sprintf("fix any other problem and resume paused partitions; if the lock stays, run \"txn resolve %s\"", h.id),
+				Cause:  fmt.Sprintf("transaction %s has locked %q for more than %v (overdue locks: %d)", l.Age.ID, l.Key, lockOverdueAfter, count),
+				Remedy: fmt.Sprintf("fix any other problem and resume paused partitions; if the lock stays, run \"txn resolve %s\"", l.Age.ID),
 			})
 		}
-		if e.cache.PinnedBytes() > e.cfg.UnflushedBytes && p.instances.Unflushed() > 0 {
+		if e.env.cache.PinnedBytes() > e.env.cfg.UnflushedBytes && p.instances.Unflushed() > 0 {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
-				Cause:  fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database", e.cfg.UnflushedBytes>>20),
+				Cause:  fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database", e.env.cfg.UnflushedBytes>>20),
 				Remedy: "start or resume the primary database and its storage workers, or raise processor.cache_bytes",
 			})
-		} else if p.claims.bytes+p.claims.completed.Bytes() > e.cfg.IdempotencyBytes {
+		} else if p.keys.bytes() > e.env.cfg.IdempotencyBytes {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
-				Cause:  fmt.Sprintf("new idempotency keys are rejected because more than %d MiB of records have not reached the primary database", e.cfg.IdempotencyBytes>>20),
+				Cause:  fmt.Sprintf("new idempotency keys are rejected because more than %d MiB of records have not reached the primary database", e.env.cfg.IdempotencyBytes>>20),
 				Remedy: "start or resume the primary database and its storage workers",
 			})
 		}
 	}
 	return out
-}
-
-// overdueLock returns the overdue lock of the oldest transaction, or nil, and the number of overdue locks.
-func (p *partition) overdueLock(nowMs int64) (oldest *hold, count int) {
-	for _, holds := range p.holds {
-		for _, h := range holds {
-			if h.seenMs == 0 {
-				h.seenMs = nowMs
-			}
-			if nowMs-h.seenMs < lockOverdueAfter.Milliseconds() {
-				continue
-			}
-			if count++; oldest == nil || slices.Compare(h.id[:], oldest.id[:]) < 0 {
-				oldest = h
-			}
-		}
-	}
-	return oldest, count
 }
 
 // lockOverdueAfter is twice the default timeout of a transaction. A lock normally lasts milliseconds,
@@ -93,7 +74,7 @@ func (e *Engine) gapCondition(p *partition) (Condition, bool) {
 	if len(gaps) == 0 {
 		return Condition{}, false
 	}
-	source := e.writerName(gaps[0].writer)
+	source := e.env.writerName(gaps[0].writer)
 	return Condition{
 		Partition: p.tp, Reason: ReasonSequenceGap, Grace: gapGrace,
 		Cause:  fmt.Sprintf("%v from %s cannot be processed because the first of them is missing", gaps[0], source),

@@ -5,7 +5,7 @@ import "testing"
 func TestFullIdempotencyMemoryIsACondition(t *testing.T) {
 	x := newTable(t)
 	e := x.engines["alpha"].engine
-	e.cfg.IdempotencyBytes = 1
+	e.env.cfg.IdempotencyBytes = 1
 	if got := e.Conditions(); len(got) != 0 {
 		t.Fatalf("without records: %v", got)
 	}

@@ -98,15 +98,15 @@ type Config struct {
 	// Only tests set the remaining fields.
 
 	limits sizeLimits
-	// parkedBytes bounds the waiters of a partition, and separately its timers.
-	parkedBytes int64
+	// waitingBytes bounds the waiters of a partition, and separately its timers.
+	waitingBytes int64
 	// Each of these disables a mechanism, to show that the simulation notices its absence.
-	holdsOff, overtakingOff, cutsOff, sizesOff      bool
-	keyLookupsOff, keyBoundsOff, evictUnflushedKeys bool
+	locksOff, overtakingOff, readEpochsOff, sizesOff bool
+	keyLookupsOff, keyBoundsOff, evictUnflushedKeys  bool
 }
 
 const (
-	defaultParkedBytes      = 64 << 20
+	defaultWaitingBytes     = 64 << 20
 	defaultIdempotencyBytes = 64 << 20
 	defaultStateRecords     = 20_000
 )
@@ -118,9 +118,9 @@ func (c Config) withDefaults() Config {
 	c.IdempotencyBytes = cmp.Or(c.IdempotencyBytes, defaultIdempotencyBytes)
 	c.IdempotencyFilterBytes = cmp.Or(c.IdempotencyFilterBytes, defaults.IdempotencyFilterBytes)
 	c.limits.record = cmp.Or(c.limits.record, defaultRecordBytes)
-	c.parkedBytes = cmp.Or(c.parkedBytes, defaultParkedBytes)
-	c.holdsOff = c.holdsOff || failpoint.Off(failpoint.Locks)
-	c.cutsOff = c.cutsOff || failpoint.Off(failpoint.ReadEpochs)
+	c.waitingBytes = cmp.Or(c.waitingBytes, defaultWaitingBytes)
+	c.locksOff = c.locksOff || failpoint.Off(failpoint.Locks)
+	c.readEpochsOff = c.readEpochsOff || failpoint.Off(failpoint.ReadEpochs)
 	if c.IdempotencyWindow == nil {
 		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }
 	}

@@ -1,98 +1,93 @@
 package engine
 
 import (
+	"fmt"
+	"strings"
+
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// quarantine keeps a record that cannot be worked on, with what becomes of its
-// transaction, which the caller rejects.
-func (e *Engine) quarantine(in *message, reason string) {
-	fate := rkcyv1.Disposition_DISPOSITION_UNREADABLE
-	switch v := in.visit; {
-	case in.other.GetRelated() != nil:
-		fate = rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED
-	case v != nil && hasEffects(v) && protocol.CheckVisit(v) != nil:
-		fate = rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
-	case v != nil && protocol.Undoing(v):
-		fate = rkcyv1.Disposition_DISPOSITION_COMPENSATING
-	case v != nil && hasEffects(v):
-		fate = rkcyv1.Disposition_DISPOSITION_UNDOING
-	case v != nil:
-		fate = rkcyv1.Disposition_DISPOSITION_ABORTED
+// dispositionOf returns what becomes of a message that is dead-lettered and rejected.
+func dispositionOf(m *message) rkcyv1.Disposition {
+	switch v := m.visit; {
+	case m.other.GetRelated() != nil:
+		return rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED
+	case v == nil:
+		return rkcyv1.Disposition_DISPOSITION_UNREADABLE
+	case hasEffects(v) && protocol.CheckVisit(v) != nil:
+		return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
+	case protocol.Undoing(v):
+		return rkcyv1.Disposition_DISPOSITION_COMPENSATING
+	case hasEffects(v):
+		return rkcyv1.Disposition_DISPOSITION_UNDOING
+	default:
+		return rkcyv1.Disposition_DISPOSITION_ABORTED
 	}
-	e.deadLetter(in, fate, reason)
 }
 
-// deadLetter copies an input record to the error topic.
-func (e *Engine) deadLetter(in *message, fate rkcyv1.Disposition, reason string) {
-	e.stats.DeadLetters++
-	e.cfg.Logger.Warn("record quarantined", "topic", in.record.Topic, "partition", in.record.Partition,
-		"offset", in.record.Offset, "reason", reason)
-	e.report(in.part.concern.Topics.DeadLetter, in.record.Key, &rkcyv1.DeadLetter{
-		Topic: in.record.Topic, Partition: in.record.Partition, Offset: in.record.Offset, Reason: reason,
-		Key: in.record.Key, Value: in.record.Value, TimeMs: e.nowMs, Disposition: fate, RecordTimeMs: max(in.record.Time.UnixMilli(), 0),
+// deadLetterRecord copies an input record to the dead-letter topic.
+func (o *output) deadLetterRecord(p *partition, r *record.Record, disposition rkcyv1.Disposition, reason string) {
+	o.env.stats.DeadLetters++
+	o.env.cfg.Logger.Warn("record dead-lettered", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "reason", reason)
+	o.addDeadLetter(p, &rkcyv1.DeadLetter{
+		Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Reason: reason,
+		Key: r.Key, Value: r.Value, TimeMs: o.env.nowMs, Disposition: disposition, RecordTimeMs: max(r.Time.UnixMilli(), 0),
 	})
 }
 
-// quarantineStep keeps a step whose handler panicked, and its transaction if
-// that ends without effect.
-func (e *Engine) quarantineStep(ctx concern.Context, v *rkcyv1.Visit, s *rkcyv1.Step, reason string) {
-	topic, partition, err := e.cfg.Router.Route(ctx.Concern(), ctx.Key())
-	if err != nil {
-		return
+// deadLetterStep dead-letters a step whose handler has panicked, crashed or timed out. It includes the
+// transaction if that can be redriven. The caller rejects the visit.
+func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, reason string) {
+	_, key := protocol.Instance(v)
+	letter := &rkcyv1.DeadLetter{
+		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.offset, Reason: reason, TxnId: v.GetTxn().GetId(),
+		Key: []byte(key), TimeMs: o.env.nowMs,
 	}
-	p := e.parts[tpOf(&rkcyv1.Participant{Topic: topic, Partition: partition})]
-	if p == nil {
-		return
-	}
-	id := ctx.TxnID()
-	q := &rkcyv1.DeadLetter{
-		Topic: topic, Partition: partition, Offset: p.at, Reason: reason, TxnId: id[:],
-		Key: []byte(ctx.Key()), TimeMs: e.nowMs,
-	}
-	// The caller refuses the visit, and asks the same.
 	switch t := protocol.Reject(v, txn.Errorf(errcode.Internal, "panic")); {
 	case protocol.Undoing(v):
-		q.Disposition = rkcyv1.Disposition_DISPOSITION_COMPENSATING
+		letter.Disposition = rkcyv1.Disposition_DISPOSITION_COMPENSATING
 	case t.Next != nil:
-		q.Disposition = rkcyv1.Disposition_DISPOSITION_UNDOING
-	case hasEffects(v): // which need no compensation
-		q.Disposition = rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
+		letter.Disposition = rkcyv1.Disposition_DISPOSITION_UNDOING
+	case hasEffects(v): // which have no compensation
+		letter.Disposition = rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
 	default:
-		q.Disposition, q.Txn = rkcyv1.Disposition_DISPOSITION_ABORTED, v.GetTxn()
+		letter.Disposition, letter.Txn = rkcyv1.Disposition_DISPOSITION_ABORTED, v.GetTxn()
 	}
-	if proto.Size(q.GetTxn())+proto.Size(s) > e.cfg.limits.record {
-		// The transaction has its payload.
+	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // the transaction has the payload
 		s = &rkcyv1.Step{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess()}
 	}
-	q.Value = e.marshal(s)
-	e.stats.DeadLetters++
-	e.report(p.concern.Topics.DeadLetter, []byte(ctx.Key()), q)
+	letter.Value = marshal(s)
+	o.env.stats.DeadLetters++
+	o.addDeadLetter(p, letter)
 }
 
-// hasEffects reports whether an earlier visit of the transaction has committed.
-func hasEffects(v *rkcyv1.Visit) bool {
-	return txnplan.IsSaga(v.GetTxn()) && (v.GetVisit() > 0 || len(v.GetResults()) > 0)
-}
-
-// checkWire returns an error if a transaction needs a later version of the protocol
-// than this program speaks.
-func checkWire(t *rkcyv1.Transaction) error {
-	if err := protocol.CheckWire(t); err != nil && !failpoint.Off(failpoint.WireCheck) {
-		return err
+// addDeadLetter emits a dead letter. It truncates or omits the parts that would make the record too large.
+func (o *output) addDeadLetter(p *partition, letter *rkcyv1.DeadLetter) {
+	letter.Key = letter.GetKey()[:min(len(letter.GetKey()), maxReasonBytes)]
+	letter.Reason = strings.ToValidUTF8(letter.GetReason()[:min(len(letter.GetReason()), maxReasonBytes)], "\uFFFD")
+	if n := len(letter.GetValue()); n > o.env.cfg.limits.message() {
+		letter.Value = nil
+		letter.Reason += fmt.Sprintf(" (its %d bytes are omitted here; read them from the process topic)", n)
 	}
-	return nil
+	o.effects.Messages = append(o.effects.Messages, o.newRecord(p.concern.Topics.DeadLetter, 0, letter.GetKey(), marshal(letter)))
 }
 
-// begins reports whether nothing of a transaction can have been done before a visit.
-func begins(v *rkcyv1.Visit) bool {
-	return v.GetVisit() == 0 && v.GetAttempt() <= 1 && len(v.GetParticipants()) == 0 && len(v.GetResults()) == 0
+// deadLetterSuspect ends a visit as a panic in its first step would. A compensation is not tried again:
+// its saga is stuck at once.
+func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) {
+	_, key := protocol.Instance(v)
+	step := protocol.StepAt(v, protocol.StepsOf(v)[0])
+	reason := fmt.Sprintf("handler crashed its process or timed out in %d attempts", s.attempts)
+	x.env.cfg.Logger.Error("a "+reason+"; the visit is dead-lettered", "txn_id", s.txn.String(), "concern", p.concern.Name(), "key", key, "command", step.GetCommand())
+	x.out.deadLetterStep(p, v, step, reason)
+	if protocol.Undoing(v) {
+		v = withTries(v, compensationTries)
+	}
+	x.reject(p, v, stepError(txn.Errorf(errcode.Internal, "the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
 }

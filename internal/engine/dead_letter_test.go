@@ -117,23 +117,23 @@ func (e elsewhere) Route(concern, key string) (string, int32, error) {
 // A saga whose visit has come to a place where it cannot run is undone, not cut off.
 func TestMisplacedSagaIsUndone(t *testing.T) {
 	x := newTable(t)
-	home := x.engines["beta"].engine.cfg.Router
-	x.engines["beta"].engine.cfg.Router = elsewhere{}
+	home := x.engines["beta"].engine.env.cfg.Router
+	x.engines["beta"].engine.env.cfg.Router = elsewhere{}
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append")
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING)
 	x.wantFree()
-	x.engines["beta"].engine.cfg.Router = home
+	x.engines["beta"].engine.env.cfg.Router = home
 
 	// So is one whose compensation has come there: it is sent home.
 	s = x.submitAs(request{saga: true}, "beta/k0 Append", "alpha/k0 Refuse <0")
 	x.work("beta")
 	x.work("alpha")
-	x.engines["beta"].engine.cfg.Router = elsewhere{}
+	x.engines["beta"].engine.env.cfg.Router = elsewhere{}
 	x.work("beta")
-	x.engines["beta"].engine.cfg.Router = home
+	x.engines["beta"].engine.env.cfg.Router = home
 	if s.answers != 0 {
 		t.Fatalf("answered: %v", s.response)
 	}

@@ -1,8 +1,7 @@
 package engine
 
 import (
-	"encoding/binary"
-
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -12,82 +11,50 @@ import (
 // other messages, whose order matters, become state records. The next batch applies those first.
 // A worker starts no aggregated record in a full batch, so the queue holds the rest of one at most.
 
-// stateDeferred begins the state key of a deferred message.
-const stateDeferred = 'q'
-
-// deferredKey returns state keys that sort in the order of arrival.
-func deferredKey(sequence uint64) string {
-	return string(binary.BigEndian.AppendUint64([]byte{stateDeferred}, sequence))
-}
-
-// deferredInput is a message that has been accepted, but not or only partly applied.
-type deferredInput struct {
+// deferredMessage is a message that has been accepted, but not or only partly applied.
+type deferredMessage struct {
 	sequence uint64
-	message
+	message  message
 }
 
-// deferInput puts an accepted input aside until the next batch.
-func (e *Engine) deferInput(in *message) {
-	p := in.part
-	if in.visit != nil {
-		e.send(p.tp.Topic, p.tp.Partition, string(in.record.Key), in.visit)
+func (m *deferredMessage) stateKey() string {
+	return statelog.NumberKey(statelog.KindDeferred, m.sequence)
+}
+
+// deferMessage puts an accepted message aside until the next batch.
+func (d *dispatcher) deferMessage(m *message) {
+	p := m.part
+	if m.visit != nil {
+		d.out.sendVisit(p.tp.Topic, p.tp.Partition, string(m.record.Key), m.visit)
 		return
 	}
-	e.stats.Deferred++
-	p.sequence++
-	d := &deferredInput{p.sequence, *in}
-	d.submission = nil
-	p.deferred = append(p.deferred, d)
-	p.state.set(deferredKey(d.sequence), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{
-		Sequence: d.sequence, Offset: in.record.Offset, Key: in.record.Key, Value: in.record.Value,
+	d.env.stats.Deferred++
+	deferred := &deferredMessage{p.nextSequence(), *m}
+	deferred.message.submission = nil
+	p.deferred = append(p.deferred, deferred)
+	p.state.Set(deferred.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{
+		Sequence: deferred.sequence, Offset: m.record.Offset, Key: m.record.Key, Value: m.record.Value,
 	}}})
 }
 
 // restoreDeferred queues a message that a previous owner has deferred. Call it in the order of the state keys.
-func (e *Engine) restoreDeferred(p *partition, d *rkcyv1.Deferred) {
-	in := e.decode(record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: d.GetOffset(), Key: d.GetKey(), Value: d.GetValue()})
-	p.sequence = max(p.sequence, d.GetSequence())
-	p.deferred = append(p.deferred, &deferredInput{d.GetSequence(), *in})
+func (d *dispatcher) restoreDeferred(p *partition, r *rkcyv1.Deferred) {
+	m := d.decoder.decode(record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: r.GetOffset(), Key: r.GetKey(), Value: r.GetValue()})
+	p.sequence = max(p.sequence, r.GetSequence())
+	p.deferred = append(p.deferred, &deferredMessage{r.GetSequence(), *m})
 }
 
-// resumeDeferred applies deferred messages and the results of external calls until the batch is full.
-func (e *Engine) resumeDeferred() {
-	for _, p := range e.order {
-		for len(p.deferred) > 0 && !e.isFull() {
-			d := p.deferred[0]
-			p.touched = true
-			e.cause, e.from, e.current = causeOf(&d.message), p, &d.message
-			if e.apply(&d.message) {
+// resumeDeferred applies deferred messages until the batch is full.
+func (d *dispatcher) resumeDeferred() {
+	for _, p := range d.env.sorted {
+		for len(p.deferred) > 0 && !d.out.isFull() {
+			first := p.deferred[0]
+			d.enter(&first.message)
+			if d.apply(&first.message) {
 				shift(&p.deferred)
-				p.state.set(deferredKey(d.sequence), nil)
+				p.state.Set(first.stateKey(), nil)
 			}
-			e.drain()
-			e.current = nil
+			d.leave()
 		}
 	}
-	for len(e.deferredCalls) > 0 && !e.isFull() {
-		e.called(shift(&e.deferredCalls))
-	}
-}
-
-// deferredLoads returns the instances that deferred messages need.
-func (e *Engine) deferredLoads() (refs []instanceRef) {
-	for _, p := range e.order {
-		for _, d := range p.deferred {
-			if key, ok := e.missing(&d.message); ok {
-				refs = append(refs, instanceRef{p, key})
-			}
-		}
-	}
-	return refs
-}
-
-// hasDeferred reports whether a full batch has left work for begin.
-func (e *Engine) hasDeferred() bool {
-	for _, p := range e.order {
-		if len(p.deferred) > 0 {
-			return true
-		}
-	}
-	return len(e.woken)+len(e.deferredCalls) > 0
 }

@@ -35,6 +35,30 @@
 // Status, Waiting, Conditions, Room, Pending, Backlogged, Dirty and NextDue do not affect the output.
 // View serves direct reads, and is the only part of an engine that other goroutines may use.
 //
+// # Structure
+//
+// The state of a partition is divided among parts, each of which persists itself in the state log:
+//
+//	cache        instances, unflushed changes and the view for direct reads
+//	locktable    locks, write intents and waiters
+//	timers       visits that wait for a time, an external call or an operator
+//	idempotency  records of idempotency keys
+//	relations    pending updates from children to parents
+//	statelog     the state log itself
+//
+// The logic is divided among components that an Engine wires together. A record passes through them
+// in this order, which is also a good order for reading:
+//
+//	decoder      decodes and validates it
+//	loader       reads missing instances from the Database
+//	dispatcher   drops duplicates and routes the message by its kind
+//	executor     admits, runs, forwards and resolves visits (executor.go, admission.go, visit.go, resolution.go)
+//	runner       calls the handlers
+//	output       collects the resulting records
+//
+// The executor delegates to keyCoordinator for idempotency keys, parentUpdater for relations, caller
+// for external calls, and crashTracker for handlers that kill their process.
+//
 // # Invariants
 //
 // The engine asserts its invariants in production. After a violation it ignores input and closes

@@ -193,8 +193,8 @@ func (x *table) restAll() {
 		x.rest()
 		next := int64(never)
 		for _, c := range simConcerns {
-			if p := x.part(c); p != nil && len(p.timers.due) > 0 {
-				next = min(next, p.timers.due[0].dueMs)
+			if p := x.part(c); p != nil && p.timers.Next() != nil {
+				next = min(next, p.timers.Next().DueMs)
 			}
 		}
 		if next == never {
@@ -250,7 +250,7 @@ func (x *table) work(concern string)     { x.batch(x.engines[concern], true) }
 func (x *table) takeOver(concern string) { x.restore(x.engines[concern]) }
 
 func (x *table) part(concern string) *partition {
-	return x.engines[concern].engine.parts[record.TopicPartition{Topic: processTopic(concern)}]
+	return x.engines[concern].engine.env.partitions[record.TopicPartition{Topic: processTopic(concern)}]
 }
 
 func (x *table) rest() {
@@ -269,8 +269,8 @@ func (x *table) wantFree() {
 		if p == nil {
 			continue // another worker has it
 		}
-		if len(p.slots) != 0 || len(p.holds) != 0 || liveState(p) != 0 {
-			x.t.Errorf("%s: %d slots, %d holds, %d live state records are left", c, len(p.slots), len(p.holds), liveState(p))
+		if p.locks.Slots() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
+			x.t.Errorf("%s: %d slots, %d holds, %d live state records are left", c, p.locks.Slots(), p.locks.Holders(), liveState(p))
 		}
 	}
 }
@@ -320,7 +320,7 @@ func TestFaultyVisitEndsItsTransaction(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Minute, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
-	if len(x.part("alpha").holds) != 1 {
+	if x.part("alpha").locks.Holders() != 1 {
 		t.Fatal("nothing is held")
 	}
 	v := x.lastVisit("beta")
@@ -428,8 +428,8 @@ func TestParkedExpire(t *testing.T) {
 		if late[0].answers != 0 {
 			t.Error("ended too early")
 		}
-		if p := x.part("alpha"); p.expiry <= x.now.UnixMilli() || p.expiry > x.now.Add(time.Second).UnixMilli() {
-			t.Errorf("looks again at %d, now %d", p.expiry, x.now.UnixMilli())
+		if p := x.part("alpha"); p.locks.ExpiryMs() <= x.now.UnixMilli() || p.locks.ExpiryMs() > x.now.Add(time.Second).UnixMilli() {
+			t.Errorf("looks again at %d, now %d", p.locks.ExpiryMs(), x.now.UnixMilli())
 		}
 		x.now = x.now.Add(time.Minute)
 		x.work("alpha")
@@ -461,7 +461,7 @@ func TestSecondVisitToAnInstanceIsRemembered(t *testing.T) {
 	x.append(again)
 	x.takeOver("alpha")
 	x.work("alpha")
-	if n := x.engines["alpha"].engine.stats.Duplicates; n != 1 {
+	if n := x.engines["alpha"].engine.env.stats.Duplicates; n != 1 {
 		t.Errorf("%d duplicates seen", n)
 	}
 	x.rest()
@@ -505,7 +505,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 		}
 	}
 	if liveState(r.p) != 0 {
-		t.Errorf("what has ended seems alive: %v", r.p.state.live)
+		t.Errorf("what has ended seems alive: %v", r.p.state.Keys())
 	}
 }
 
@@ -550,11 +550,11 @@ func TestStaleRecordIsIgnored(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Look")
 	e := x.engines["alpha"].engine
-	stale := e.decode(x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
+	stale := e.decoder.decode(x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
 	x.rest()
 	next := x.part("alpha").next
 	e.begin(x.now, nil)
-	e.process(stale)
+	e.dispatcher.process(stale)
 	if b := e.finish(true); !b.IsEmpty() || x.part("alpha").next != next {
 		t.Errorf("%+v is to be written, next offset %d, was %d", b, x.part("alpha").next, next)
 	}
@@ -623,19 +623,19 @@ func FuzzEngine(f *testing.F) {
 		tp := record.TopicPartition{Topic: processTopic("alpha")}
 		newRestorer(newPartition(tp, x.served[tp.Topic]), 0).finish(e, 0)
 		for offset := range int64(2) { // the second time it is a duplicate
-			in := e.decode(record.Record{Topic: tp.Topic, Offset: offset, Value: raw})
-			if key, ok := e.missing(in); ok {
-				e.loaded(in.part, key, nil)
+			in := e.decoder.decode(record.Record{Topic: tp.Topic, Offset: offset, Value: raw})
+			for _, ref := range e.loader.appendMissing(nil, in) {
+				e.loader.put(ref.part, ref.key, nil)
 			}
 			e.begin(time.UnixMilli(1), nil)
-			e.process(in)
-			e.expire()
+			e.dispatcher.process(in)
+			e.tick()
 			b := e.finish(true)
-			if in.fault != nil && !slices.ContainsFunc(b.Messages, func(r record.Record) bool { return r.Topic == "error" }) {
-				t.Fatalf("%v is not in the error topic", in.fault)
+			if in.err != nil && !slices.ContainsFunc(b.Messages, func(r record.Record) bool { return r.Topic == "error" }) {
+				t.Fatalf("%v is not in the error topic", in.err)
 			}
-			e.committed()
-			e.arrived(map[record.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
+			e.commit()
+			e.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
 		}
 	})
 }

@@ -155,7 +155,7 @@ func TestFieldsAreAdded(t *testing.T) {
 			id := k.submitHeroes(v.step("parent", "p1", "Set", v.hero(parent...)), v.step("child", "c1", "Set", v.hero(child...)))
 			if !k.together {
 				k.work("child", false)
-				if len(k.part("child").holds) != 1 {
+				if k.part("child").locks.Holders() != 1 {
 					k.t.Fatal("nothing is in flight")
 				}
 			}

@@ -101,7 +101,7 @@ func TestKeysDoNotRunOut(t *testing.T) {
 	const limit, rounds, perRound = 128 << 10, 60, 100
 	x := newTable(t)
 	e, p := x.engines["alpha"].engine, x.part("alpha")
-	e.cfg.IdempotencyBytes = limit
+	e.env.cfg.IdempotencyBytes = limit
 	submit := func(key string) *simTxn { return x.submitAs(request{key: key}, "alpha/k0 Look") }
 	firstKey := datedKey(x.now, 0)
 	first := submit(firstKey)
@@ -116,17 +116,17 @@ func TestKeysDoNotRunOut(t *testing.T) {
 		for _, s := range all {
 			wantCode(t, s, 0)
 		}
-		if size := p.claims.completed.Bytes(); size > limit/2 || liveState(p) > 0 || t.Failed() {
+		if size := p.keys.completed.Bytes(); size > limit/2 || liveState(p) > 0 || t.Failed() {
 			t.Fatalf("round %d: %d bytes and %d state records", round, size, liveState(p))
 		}
 	}
-	if e.stats.KeyLookups != 0 {
-		t.Errorf("%d new keys were looked up", e.stats.KeyLookups)
+	if e.env.stats.KeyLookups != 0 {
+		t.Errorf("%d new keys were looked up", e.env.stats.KeyLookups)
 	}
 	retry := submit(firstKey)
 	x.rest()
 	wantRepeat(t, retry, first)
-	if got := e.stats.KeyLookups; got != 1 {
+	if got := e.env.stats.KeyLookups; got != 1 {
 		t.Errorf("the retry made %d lookups, want 1", got)
 	}
 }

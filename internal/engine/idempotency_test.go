@@ -36,9 +36,9 @@ func wantRepeat(t *testing.T, s, first *simTxn) {
 
 func (x *table) wantEntries(n int) {
 	x.t.Helper()
-	have := x.part("alpha").claims
-	if got := len(have.running) + have.completed.Len(); got != n || (n == 0) != (have.bytes+have.completed.Bytes() == 0) {
-		x.t.Errorf("%d records of %d bytes are in memory, want %d", got, have.bytes+have.completed.Bytes(), n)
+	have := x.part("alpha").keys
+	if got := len(have.running.Keys()) + have.completed.Len(); got != n || (n == 0) != (have.bytes() == 0) {
+		x.t.Errorf("%d records of %d bytes are in memory, want %d", got, have.bytes(), n)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestClaimedTransactionDies(t *testing.T) {
 // While the database lags, a partition at its limit rejects new keys and forgets nothing.
 func TestEntriesAreBounded(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.cfg.IdempotencyBytes = 1
+	x.engines["alpha"].engine.env.cfg.IdempotencyBytes = 1
 	first := x.submitAs(keyed, "alpha/k0 Append")
 	second := x.submitAs(request{key: "order-2"}, "alpha/k0 Append")
 	repeat := x.submitAs(keyed, "alpha/k0 Append")
@@ -215,7 +215,7 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 		t.Errorf("%d answers", repeat.answers)
 	}
 	x.wantPaths(first, 1, "alpha/k0")
-	if n := x.part("alpha").claims.completed.Bytes(); n > maxOutcomeBytes {
+	if n := x.part("alpha").keys.completed.Bytes(); n > maxOutcomeBytes {
 		t.Errorf("%d bytes are remembered", n)
 	}
 }
@@ -410,7 +410,7 @@ func TestDroppedEntriesTakeNoMemory(t *testing.T) {
 		wantCode(t, s, errcode.Cancelled)
 	}
 	x.wantEntries(1)
-	if n := len(x.part("alpha").claims.fresh) + len(x.part("alpha").claims.running); n > 0 {
+	if n := len(x.part("alpha").keys.running.Keys()); n > 0 {
 		t.Errorf("%d records of cancelled transactions are left", n)
 	}
 	repeat := x.submitAs(keyed, "alpha/k0 Append")
@@ -428,15 +428,15 @@ func TestWaitersAreBounded(t *testing.T) {
 	r.notBefore = x.now.Add(time.Minute)
 	first := x.submitAs(r, "alpha/k0 Append")
 	var all []*simTxn
-	for range maxWaiters + 1 {
+	for range maxWaitingRetries + 1 {
 		all = append(all, x.submitAs(r, "alpha/k0 Append"))
 	}
 	x.restAll()
 	wantCode(t, first, 0)
-	for _, s := range all[:maxWaiters] {
+	for _, s := range all[:maxWaitingRetries] {
 		wantRepeat(t, s, first)
 	}
-	wantCode(t, all[maxWaiters], errcode.ResourceExhausted)
+	wantCode(t, all[maxWaitingRetries], errcode.ResourceExhausted)
 }
 
 // A read with an idempotency key goes from the home of the key to the instance
@@ -462,7 +462,7 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 		e := w.engine
 		e.begin(x.now, nil)
 		for _, rec := range x.read(home, 0) {
-			e.process(e.decode(rec))
+			e.dispatcher.process(e.decoder.decode(rec))
 		}
 		w.flight = e.finish(true)
 		x.land(w, true)

@@ -1,12 +1,12 @@
 package engine
 
 import (
-	"encoding/binary"
 	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
@@ -213,9 +213,6 @@ func (in *inbound) markDirty(writer uint64) {
 	}
 }
 
-// stateReceived is the first byte of the key of a Received state record.
-const stateReceived = 'n'
-
 // flush calls set for each state record that changed since the last flush. A nil record is a deletion.
 func (in *inbound) flush(set func(key string, record *rkcyv1.StateRecord)) {
 	slices.Sort(in.dirty)
@@ -224,7 +221,7 @@ func (in *inbound) flush(set func(key string, record *rkcyv1.StateRecord)) {
 		if r := in.record(writer); r != nil {
 			record = &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Received{Received: r}}
 		}
-		set(string(binary.BigEndian.AppendUint64([]byte{stateReceived}, writer)), record)
+		set(statelog.NumberKey(statelog.KindReceived, writer), record)
 	}
 	in.dirty = in.dirty[:0]
 }

@@ -175,7 +175,7 @@ func TestMarkerInBacklogSurvivesLongOutage(t *testing.T) {
 		alpha := x.engines["alpha"].engine
 		request := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16)}}}
 		alpha.begin(x.now, nil)
-		alpha.process(alpha.decode(record.Record{
+		alpha.dispatcher.process(alpha.decoder.decode(record.Record{
 			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Sequence: 1, Value: x.marshal(request),
 		}))
 		x.rest()

@@ -29,7 +29,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 		w.Number(1, index(p.tp.Topic))
 		w.Number(2, uint64(p.tp.Partition)) //nolint:gosec // as protobuf does it
 		w.Number(3, uint64(p.next))         //nolint:gosec // the same
-		w.Number(4, p.number)
+		w.Number(4, p.changes)
 		w.End(start)
 	}
 	list := func(field protowire.Number, records []record.Record) {
@@ -67,8 +67,8 @@ func (b *Batch) Marshal(to []byte) []byte {
 // owner of any of the writer's partitions resends State, Changes and Messages, and then Responses,
 // including those of other partitions. Receivers drop duplicates.
 type Tail struct {
-	from  int64                               // offset in the journal at which the tail begins
-	parts map[record.TopicPartition]batchPart // where partitions were last
+	from  int64                              // offset in the journal at which the tail begins
+	parts map[record.TopicPartition]position // where partitions were last
 	Effects
 	State []record.Record // the newest of each key
 	at    map[stateAt]int // its index in state
@@ -81,7 +81,7 @@ type stateAt struct {
 
 // NewTail returns an empty tail that begins at an offset of the journal.
 func NewTail(from int64) *Tail {
-	return &Tail{from: from, parts: map[record.TopicPartition]batchPart{}, at: map[stateAt]int{}}
+	return &Tail{from: from, parts: map[record.TopicPartition]position{}, at: map[stateAt]int{}}
 }
 
 // Add adds the value of the writer's next journal record.
@@ -115,7 +115,7 @@ func (t *Tail) Add(value []byte) error {
 	for _, p := range c.GetPartitions() {
 		tp := record.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
 		// The client may have appended an earlier commit a second time.
-		t.parts[tp] = batchPart{tp: tp, next: max(t.parts[tp].next, p.GetNext()), number: max(t.parts[tp].number, p.GetChanges())}
+		t.parts[tp] = position{tp: tp, next: max(t.parts[tp].next, p.GetNext()), changes: max(t.parts[tp].changes, p.GetChanges())}
 	}
 	for _, r := range list(nil, c.GetState()) {
 		at := stateAt{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, string(r.Key)}

@@ -8,13 +8,13 @@ import (
 // nextKeyScan returns the partition whose filter most needs rebuilding, or nil.
 // A filter is built after a takeover, and twice per window to remove expired keys.
 func (e *Engine) nextKeyScan() (next *partition) {
-	for _, p := range e.order {
-		switch c := &p.claims; {
+	for _, p := range e.env.sorted {
+		switch c := &p.keys; {
 		case !c.completed.HasFilter():
 			return p
 		case !c.completed.Filtered():
-			c.scannedMs = e.nowMs
-		case e.nowMs-c.scannedMs > e.cfg.IdempotencyWindow().Milliseconds()/2:
+			c.scanMs = e.env.nowMs
+		case e.env.nowMs-c.scanMs > e.env.cfg.IdempotencyWindow().Milliseconds()/2:
 			next = p
 		}
 	}
@@ -46,15 +46,15 @@ func (e *Engine) NextKeyScan() *KeyScan {
 	if p == nil {
 		return nil
 	}
-	return &KeyScan{Partition: p.tp, Generation: p.concern.Generation, part: p, filter: p.claims.completed.BeginScan()}
+	return &KeyScan{Partition: p.tp, Generation: p.concern.Generation, part: p, filter: p.keys.completed.BeginScan()}
 }
 
 func (e *Engine) endKeyScan(s *KeyScan) {
-	c := &s.part.claims
+	c := &s.part.keys
 	if s.Failed {
 		c.completed.EndScan(nil)
 		return
 	}
 	c.completed.EndScan(s.filter)
-	c.scannedMs = e.nowMs
+	c.scanMs = e.env.nowMs
 }

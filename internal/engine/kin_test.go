@@ -196,7 +196,7 @@ func (k *kin) must(err error) {
 }
 
 func (k *kin) part(concern string) *partition {
-	return k.engines[concern].parts[tpOfTopic("process."+concern)]
+	return k.engines[concern].env.partitions[tpOfTopic("process."+concern)]
 }
 
 // work lets the engine of a Concern work on one batch, and reports whether there
@@ -205,35 +205,35 @@ func (k *kin) work(concern string, crash bool) bool {
 	k.t.Helper()
 	e := k.engines[concern]
 	var inputs []*message
-	for _, p := range e.order {
+	for _, p := range e.env.sorted {
 		for _, r := range k.log[p.tp][p.next:] {
-			inputs = append(inputs, e.decode(r))
+			inputs = append(inputs, e.decoder.decode(r))
 		}
 	}
 	load := func(p *partition, key string) {
 		if k.away {
-			e.unavailable(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
+			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
 			return
 		}
-		e.loaded(p, key, k.database[p.concern.Commands.Definition.Name+"/"+key])
+		e.loader.put(p, key, k.database[p.concern.Commands.Definition.Name+"/"+key])
 	}
 	for _, in := range inputs {
-		if key, ok := e.missing(in); ok {
-			load(in.part, key)
+		for _, ref := range e.loader.appendMissing(nil, in) {
+			load(ref.part, ref.key)
 		}
 	}
-	for _, ref := range e.wants() {
+	for _, ref := range e.missing(nil) {
 		load(ref.part, ref.key)
 	}
 	e.begin(k.now, k.config)
 	for _, in := range inputs {
-		e.process(in)
+		e.dispatcher.process(in)
 	}
-	e.expire()
+	e.tick()
 	b := e.finish(true)
 	if b.IsEmpty() && len(inputs) == 0 {
-		e.committed()
-		return len(e.wanted) > 0 // somebody goes on once an instance is loaded
+		e.commit()
+		return len(e.executor.unloaded) > 0 // somebody goes on once an instance is loaded
 	}
 	if crash {
 		k.takeOver(concern)
@@ -254,8 +254,8 @@ func (k *kin) work(concern string, crash bool) bool {
 	for _, p := range b.parts {
 		k.committed[p.tp] = p.next
 	}
-	e.committed()
-	e.arrived(last)
+	e.commit()
+	e.recordStorageEnds(last)
 	return true
 }
 
@@ -302,7 +302,7 @@ func (k *kin) persist() {
 		}
 		e := k.engines[s.Commands.Definition.Name]
 		e.advance(tpOfTopic(topic), uint64(k.watermarks[storage])) //nolint:gosec // positive
-		e.cache.Evict()
+		e.env.cache.Evict()
 	}
 }
 
@@ -440,13 +440,18 @@ func (k *kin) taken(want string) {
 func (k *kin) free() {
 	k.t.Helper()
 	for _, c := range kinConcerns {
-		p, words := k.part(c), 0
-		for _, w := range p.unwritten {
-			words += len(w.last)
+		p, unwritten := k.part(c), 0
+		for _, key := range p.state.Keys() {
+			// The record counts only if the table still has unwritten updates for its parent.
+			if r := p.state.Get(key).GetRelated(); r.GetKnown() {
+				if bytes, _ := p.relations.UnwrittenBytesWith(&rkcyv1.Related{Parent: r.GetParent()}); bytes > proto.Size(r) {
+					unwritten++
+				}
+			}
 		}
-		if len(p.slots) != 0 || len(p.holds) != 0 || liveState(p) != words || len(p.undelivered) != 0 {
-			k.t.Errorf("%s: %d slots, %d holds, %d state records for %d words on children, %d untold are left",
-				c, len(p.slots), len(p.holds), liveState(p), words, len(p.undelivered))
+		if undelivered := p.relations.UndeliveredParents(); p.locks.Slots() != 0 || p.locks.Holders() != 0 || liveState(p) != unwritten || len(undelivered) != 0 {
+			k.t.Errorf("%s: %d slots, %d holders, %d state records for %d unwritten updates, and undelivered updates for %v are left",
+				c, p.locks.Slots(), p.locks.Holders(), liveState(p), unwritten, undelivered)
 		}
 	}
 }
@@ -475,7 +480,7 @@ func (k *kin) consistent() {
 		if !ok {
 			continue
 		}
-		have, should := k.part("parent").complete(key, i).GetRelated(), want[key]
+		have, should := k.part("parent").relations.WithUnwritten(key, i).GetRelated(), want[key]
 		if !slices.EqualFunc(have, should, func(a, b *rkcyv1.RelatedInstance) bool {
 			return a.GetKey() == b.GetKey() && bytes.Equal(a.GetValue(), b.GetValue())
 		}) {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -20,20 +21,20 @@ import (
 // What waits behind a hold is bounded, and what leaves makes room.
 func TestParkedIsBounded(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.cfg.parkedBytes = 1
+	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
 	holder := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
 	first := x.send(time.Hour, "alpha/k0 Append")
 	second := x.send(time.Hour, "alpha/k0 Append")
 	x.work("alpha")
 	wantCode(t, second, errcode.ResourceExhausted)
-	if first.answers != 0 || x.part("alpha").parkedBytes == 0 {
+	if first.answers != 0 || x.part("alpha").locks.WaiterBytes() == 0 {
 		t.Fatalf("the first did not park: %v", first.response)
 	}
 	x.rest()
 	wantCode(t, holder, 0)
 	wantCode(t, first, 0)
-	if n := x.part("alpha").parkedBytes; n != 0 {
+	if n := x.part("alpha").locks.WaiterBytes(); n != 0 {
 		t.Errorf("%d bytes are left", n)
 	}
 }
@@ -41,7 +42,7 @@ func TestParkedIsBounded(t *testing.T) {
 // One instance that everybody wants leaves room for those who wait for others.
 func TestParkedForOneInstance(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.cfg.parkedBytes = 8000
+	x.engines["alpha"].engine.env.cfg.waitingBytes = 8000
 	x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 	x.work("alpha")
@@ -50,8 +51,8 @@ func TestParkedForOneInstance(t *testing.T) {
 		last = x.send(time.Hour, "alpha/k0 Append")
 		x.work("alpha")
 	}
-	if p := x.part("alpha"); !strings.Contains(last.refusal(), `wait for alpha "k0", the limit for one instance`) || p.parkedBytes > 4000 || p.parkedBytes != p.slots["k0"].bytes {
-		t.Errorf("%d parked, %d bytes, then %q", n, p.parkedBytes, last.refusal())
+	if p := x.part("alpha"); !strings.Contains(last.refusal(), `wait for alpha "k0", the limit for one instance`) || p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
+		t.Errorf("%d parked, %d bytes, then %q", n, p.locks.WaiterBytes(), last.refusal())
 	}
 	other := x.send(time.Hour, "alpha/k1 Append")
 	x.rest()
@@ -73,14 +74,22 @@ func TestLimitsAreNamed(t *testing.T) {
 			p.instances.Put("large", &rkcyv1.Instance{Value: make([]byte, excess), Version: 1})
 			return request{}
 		},
-		"3 MiB": func(p *partition) request { p.parkedBytes += excess; return request{} },
-		"4 MiB": func(p *partition) request { p.claims.bytes += excess; return request{key: "key"} },
+		"3 MiB": func(p *partition) request {
+			p.locks.RestoreWaiter(&locktable.Waiter{Key: "large", Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{
+				Id: make([]byte, 16), DeadlineMs: never, Steps: []*rkcyv1.Step{{Payload: make([]byte, excess)}},
+			}}})
+			return request{}
+		},
+		"4 MiB": func(p *partition) request {
+			p.keys.running.Restore(&rkcyv1.IdempotencyRecord{Key: strings.Repeat("k", excess)})
+			return request{key: "key"}
+		},
 	} {
 		x := newTable(t)
 		x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 		x.work("alpha")
-		cfg := &x.engines["alpha"].engine.cfg
-		cfg.UnflushedBytes, cfg.parkedBytes, cfg.IdempotencyBytes = 2<<20, 3<<20, 4<<20
+		cfg := &x.engines["alpha"].engine.env.cfg
+		cfg.UnflushedBytes, cfg.waitingBytes, cfg.IdempotencyBytes = 2<<20, 3<<20, 4<<20
 		s := x.submitAs(fill(x.part("alpha")), "alpha/k0 Append")
 		x.work("alpha")
 		wantCode(t, s, errcode.ResourceExhausted)
@@ -98,7 +107,7 @@ func TestMisplacedVisitIsRefused(t *testing.T) {
 	v := x.lastVisit("alpha")
 	x.partitions = 2 // k1 now belongs to partition 1
 	p := x.part("alpha")
-	if x.engines["alpha"].engine.checkPlace(p, v) == nil {
+	if x.engines["alpha"].engine.decoder.checkPartition(p, v) == nil {
 		t.Fatal("accepted")
 	}
 	x.work("alpha")
@@ -122,14 +131,14 @@ func TestLargeTransactionHopsSeldom(t *testing.T) {
 		}
 		hops := uint64(0)
 		for _, w := range x.workers {
-			w.engine.parents = map[string]bool{"alpha": parents, "beta": parents}
-			hops -= w.engine.stats.Hops
+			w.engine.env.parentNames = map[string]bool{"alpha": parents, "beta": parents}
+			hops -= w.engine.env.stats.Hops
 		}
 		s := x.send(time.Hour, steps...)
 		x.rest()
 		wantCode(t, s, 0)
 		for _, w := range x.workers {
-			hops += w.engine.stats.Hops
+			hops += w.engine.env.stats.Hops
 		}
 		if hops != 1 { // from alpha to beta
 			t.Errorf("%d hops, parents: %v", hops, parents)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
@@ -58,17 +59,17 @@ type movedPartition struct {
 	number uint64
 }
 
-// NewMover returns a mover. watermarks has, for each old partition, the number of the last
+// NewMover returns a mover. applied has, for each old partition, the number of the last
 // storage record that the primary has, and the offset behind it.
-func NewMover(m Move, watermarks []record.AppliedOffset) *Mover {
+func NewMover(m Move, applied []record.AppliedOffset) *Mover {
 	if m.MaxBytes == 0 {
 		m.MaxBytes = 256 << 20
 	}
 	mv := &Mover{move: m, changes: map[string]record.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
 	for i := range mv.parts {
 		tp := record.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
-		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: watermarks[i].Next, number: watermarks[i].Number}
-		mv.parts[i].changes.Begin(watermarks[i].Number)
+		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: applied[i].Next, number: applied[i].Number}
+		mv.parts[i].changes.Begin(applied[i].Number)
 	}
 	return mv
 }
@@ -178,11 +179,11 @@ type Moved struct {
 func (m *Mover) Records() ([]record.Record, Moved, error) {
 	var out []record.Record
 	var n Moved
-	seq, cut := uint64(0), uint64(0)
+	seq, readEpoch := uint64(0), uint64(0)
 	bounds := &rkcyv1.IdempotencyBounds{}
 	var waiting []*rkcyv1.SuspendedVisit
 	var deferred []record.Record
-	var ghosts = map[*rkcyv1.SuspendedVisit]string{}
+	var stateKeys = map[*rkcyv1.SuspendedVisit]string{}
 	put := func(partition int32, key string, rec *rkcyv1.StateRecord) error {
 		value, err := proto.Marshal(rec)
 		if err != nil {
@@ -199,16 +200,16 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 		return err
 	}
 	for _, p := range m.parts {
-		live := p.state.p.state.live
-		for _, key := range sortedKeys(live) {
-			rec := live[key]
+		live := p.state.p.state
+		for _, key := range live.Keys() {
+			rec := live.Get(key)
 			var err error
 			switch k := rec.GetKind().(type) {
 			case *rkcyv1.StateRecord_Lock:
 				err = put(m.partition(k.Lock.GetKey()), key, rec)
 			case *rkcyv1.StateRecord_SuspendedVisit:
 				waiting = append(waiting, k.SuspendedVisit)
-				ghosts[k.SuspendedVisit] = key
+				stateKeys[k.SuspendedVisit] = key
 			case *rkcyv1.StateRecord_IdempotencyRecord:
 				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, rec)
 			case *rkcyv1.StateRecord_IdempotencyBounds:
@@ -222,7 +223,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, rec) // the transaction may come anywhere
 			case *rkcyv1.StateRecord_ReadEpoch:
-				cut = max(cut, k.ReadEpoch.GetNumber())
+				readEpoch = max(readEpoch, k.ReadEpoch.GetNumber())
 			default:
 				err = fmt.Errorf("a state record of a kind that is not known here: %T", k)
 			}
@@ -232,12 +233,12 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 		}
 	}
 	if proto.Size(bounds) > 0 {
-		if err := everywhere(stateBounds, boundsRecord(bounds)); err != nil {
+		if err := everywhere(statelog.KeyIdempotencyBounds, boundsRecord(bounds)); err != nil {
 			return nil, n, err
 		}
 	}
-	if cut > 0 {
-		if err := everywhere(stateCut, cutRecord(cut)); err != nil {
+	if readEpoch > 0 {
+		if err := everywhere(statelog.KeyReadEpoch, readEpochRecord(readEpoch)); err != nil {
 			return nil, n, err
 		}
 	}
@@ -246,7 +247,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 	slices.SortStableFunc(waiting, func(a, b *rkcyv1.SuspendedVisit) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
 	for _, w := range waiting {
 		seq++
-		key := ghosts[w]
+		key := stateKeys[w]
 		w = proto.CloneOf(w)
 		w.Sequence = seq
 		if err := put(m.partition(w.GetKey()), key, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: w}}); err != nil {
@@ -315,4 +316,32 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 func (m *Mover) errGap(partition int, g *gap) error {
 	return txn.Errorf(errcode.FailedPrecondition, "nothing was changed: %s[%d] is missing %v; run \"status\", apply the remedy that it names, and try again",
 		m.move.From.Process, partition, g)
+}
+
+// moveBlock distributes the records of an unflushed block over the new partitions.
+func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
+	entries, err := idempotency.Entries(block)
+	if err != nil {
+		return fmt.Errorf("storage topic %s: %w", m.move.From.Storage, err)
+	}
+	builders := make([]idempotency.Builder, m.move.Partitions)
+	for _, en := range entries {
+		if err := builders[m.partition(protocol.CoordinatorKey(en.GetKey()))].Add(idempotency.DigestOf(en.GetKey()), en); err != nil {
+			return err
+		}
+	}
+	for i := range m.move.Partitions {
+		if builders[i].Len() == 0 {
+			continue
+		}
+		m.numbers[i]++
+		// The same time yields the same classification, so the old bounds still cover the keys.
+		r := blockRecord(m.move.To.Storage, i, m.numbers[i], builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
+		r.Headers = []record.Header{{Key: record.Again}}
+		m.blocks = append(m.blocks, r)
+		if err := m.grow(int64(len(r.Value))); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -87,7 +87,7 @@ func TestParkedVisitsKeepTheirTrace(t *testing.T) {
 	if with, _ := x.carried(); with["process"] != 3 || with["storage"] != 2 || with["response"] != 1 {
 		t.Errorf("with the trace: %v", with)
 	}
-	if e := x.engines[simConcerns[0]].engine; e.stats.LockWaits == 0 {
+	if e := x.engines[simConcerns[0]].engine; e.env.stats.LockWaits == 0 {
 		t.Error("nothing was parked; the test shows nothing")
 	}
 }

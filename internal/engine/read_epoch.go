@@ -1,40 +1,43 @@
 package engine
 
-import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
 
-// A cut separates the transactions of a platform: each was decided before it or behind it, and one
-// that depends on another, by what it read or wrote, is not before the cut if the other is behind
-// it. Whoever wants one gives all partitions its number. Workers pass the last number that they know
-// on with all they send, as a Lamport clock, so none decides before a cut what follows from something
-// behind it. A snapshot of the database is all changes before a cut.
+// Read epochs divide the transactions of a platform so that a consistent snapshot is possible. Each
+// transaction is decided in one read epoch, and never in an earlier one than a transaction whose effects
+// it has read or overwritten. Workers ensure that as with a Lamport clock: every message carries the
+// highest read epoch that its sender has seen. A snapshot begins a new read epoch in all partitions, and
+// consists of the changes of the earlier ones.
 
-// stateCut is the key of the state record that has the last cut.
-const stateCut = "x"
-
-func cutRecord(cut uint64) *rkcyv1.StateRecord {
-	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_ReadEpoch{ReadEpoch: &rkcyv1.ReadEpoch{Number: cut}}}
+func readEpochRecord(epoch uint64) *rkcyv1.StateRecord {
+	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_ReadEpoch{ReadEpoch: &rkcyv1.ReadEpoch{Number: epoch}}}
 }
 
-// cutAt takes note of a cut. The next owners of the partitions know it, too.
-func (e *Engine) cutAt(cut uint64) {
-	if cut <= e.cut {
+// observeReadEpoch advances the engine's read epoch, and persists it for the next owners of its partitions.
+func (o *output) observeReadEpoch(epoch uint64) {
+	if epoch <= o.readEpoch {
 		return
 	}
-	e.cut = cut
-	for _, p := range e.order {
-		p.noteCut(cut)
+	o.readEpoch = epoch
+	for _, p := range o.env.sorted {
+		p.saveReadEpoch(epoch)
 	}
 }
 
-func (p *partition) noteCut(cut uint64) {
-	if p.concern.Retired == nil && cut > p.state.live[stateCut].GetReadEpoch().GetNumber() {
-		p.state.set(stateCut, cutRecord(cut))
+func (p *partition) saveReadEpoch(epoch uint64) {
+	if p.concern.Retired == nil && epoch > p.state.Get(statelog.KeyReadEpoch).GetReadEpoch().GetNumber() {
+		p.state.Set(statelog.KeyReadEpoch, readEpochRecord(epoch))
 	}
 }
 
-// position answers where the partition is.
-func (e *Engine) position(p *partition, ask *rkcyv1.PositionRequest) {
-	before := e.cut
-	e.cutAt(ask.GetReadEpoch())
-	e.reply(ask.GetReplyTo(), &rkcyv1.Response{TxnId: ask.GetId(), Partition: p.self, Changes: p.changes, ReadEpoch: before, LocksResolved: len(p.holds) == 0}, nil)
+// replyPosition responds with the partition's last change and its previous read epoch, and enters
+// the read epoch of the request.
+func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
+	previous := o.readEpoch
+	o.observeReadEpoch(r.GetReadEpoch())
+	o.reply(r.GetReplyTo(), &rkcyv1.Response{
+		TxnId: r.GetId(), Partition: p.self, Changes: p.changes, ReadEpoch: previous, LocksResolved: p.locks.Holders() == 0,
+	}, nil)
 }

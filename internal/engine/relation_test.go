@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -22,7 +23,7 @@ func TestParentKnowsChildren(t *testing.T) {
 		told := func() int {
 			n := len(k.log[tpOfTopic("storage.parent")])
 			for _, r := range k.log[tpOfTopic("state.parent")] {
-				if r.Key[0] == stateRelated && r.Value != nil {
+				if r.Key[0] == statelog.KindRelated && r.Value != nil {
 					n++
 				}
 			}
@@ -130,7 +131,7 @@ func TestParentIsHeldWhileChildrenChange(t *testing.T) {
 			k.run(0, create("child", "c1", "x", "p1"))
 			slow := k.submitSteps(do("parent", "p1", "Touch", &person{Payload: []byte("!")}), create("child", c.ends, "new", "p2"))
 			k.work("parent", false)
-			if len(k.part("parent").holds) != 1 {
+			if k.part("parent").locks.Holders() != 1 {
 				t.Fatal("the parent is not held")
 			}
 			visit := k.log[tpOfTopic("process.child")]
@@ -288,7 +289,7 @@ func TestParentOutOfReach(t *testing.T) {
 				k.takeOver("parent")
 			}
 		}
-		if n := len(k.part("parent").undelivered["p1"]); n != 3 {
+		if n := len(k.part("parent").relations.Undelivered("p1")); n != 3 {
 			t.Fatalf("%d children are untold, want 3", n)
 		}
 		k.run(errcode.Unavailable, do("parent", "p1", "Show", &person{}))
@@ -473,7 +474,7 @@ func TestRelationWithinAConcern(t *testing.T) {
 			t.Errorf("c2 is %v", c)
 		}
 		k.consistent()
-		if known := k.part("child").complete("c1", k.database["child/c1"]).GetRelated(); len(known) != 1 || known[0].GetKey() != "c2" {
+		if known := k.part("child").relations.WithUnwritten("c1", k.database["child/c1"]).GetRelated(); len(known) != 1 || known[0].GetKey() != "c2" {
 			t.Errorf("c1 knows %v", known)
 		}
 		k.free()

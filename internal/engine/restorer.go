@@ -5,11 +5,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -30,29 +32,13 @@ import (
 //
 // A Restorer is independent of any engine until step 5, which takes no time per instance.
 type Restorer struct {
-	p *partition
-	// stamps has the newest stamp of each key of the state topic, and floor that of the last
-	// snapshot.
-	stamps map[string]uint64
-	floor  uint64
+	p     *partition
+	state *statelog.Reader
 	// checkpoint is the current one among the records read so far.
 	checkpoint Checkpoint
-	// read is the offset after the last state record.
-	read int64
-	// truncated reports that state records were deleted and no complete snapshot has followed yet.
-	truncated bool
-	// snapshots have the keys that are missing of each, by stamp.
-	snapshots map[uint64]*snapshotRead
-	changes   record.Sequence
-	last      rkcyv1.Change // reused
-	parked    []*parked
-	cancels   []*rkcyv1.Cancel
-}
-
-// snapshotRead is what was read of a snapshot. One of which a part never arrived does not count.
-type snapshotRead struct {
-	records int
-	seen    map[string]bool
+	changes    record.Sequence
+	// change is a buffer for decoding.
+	change rkcyv1.Change
 }
 
 // NewRestorer returns a restorer for a process partition of c.
@@ -60,11 +46,10 @@ func NewRestorer(tp record.TopicPartition, c *Concern) *Restorer {
 	return newRestorer(newPartition(tp, c), 0)
 }
 
-// newRestorer returns one for a partition whose primary target has the storage records up to
-// the number watermark.
-func newRestorer(p *partition, watermark uint64) *Restorer {
-	r := &Restorer{p: p, stamps: map[string]uint64{}, snapshots: map[uint64]*snapshotRead{}}
-	r.SetApplied(watermark)
+// newRestorer returns a restorer for a partition whose changes up to applied are in the database.
+func newRestorer(p *partition, applied uint64) *Restorer {
+	r := &Restorer{p: p, state: statelog.NewReader(p.state)}
+	r.SetApplied(applied)
 	return r
 }
 
@@ -77,7 +62,7 @@ func (r *Restorer) SetApplied(number uint64) {
 
 // checkComplete returns a DATA_LOSS error if state records before the offset end are missing.
 func (r *Restorer) checkComplete(state record.TopicPartition, end int64) error {
-	if r.truncated || r.read < end {
+	if !r.state.Complete(end) {
 		return txn.Errorf(errcode.DataLoss, "%s[%d] lacks records that no snapshot replaces; %s", state.Topic, state.Partition, dataLossRemedy)
 	}
 	return nil
@@ -95,10 +80,10 @@ func (r *Restorer) SetBacklog(end int64) { r.p.backlog = end }
 func (r *Restorer) Checkpoint() Checkpoint { return r.checkpoint }
 
 // StateOffset returns the offset after the last state record.
-func (r *Restorer) StateOffset() int64 { return r.read }
+func (r *Restorer) StateOffset() int64 { return r.state.Next() }
 
 // Size returns the number of live state records and of instances.
-func (r *Restorer) Size() (state, instances int) { return len(r.p.state.live), r.p.instances.Len() }
+func (r *Restorer) Size() (state, instances int) { return r.p.state.Len(), r.p.instances.Len() }
 
 // CheckState returns a DATA_LOSS error if state records before the offset end are missing.
 func (r *Restorer) CheckState(end int64) error { return r.checkComplete(r.p.stateTP(), end) }
@@ -114,15 +99,13 @@ func (r *Restorer) CheckChanges(committed uint64) error {
 
 // Bid returns a bid for the epoch that begins with first; see Checkpoint.Successor.
 func (r *Restorer) Bid(first Checkpoint) *Bid {
-	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.read, restorer: r}
+	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
 }
 
 // AddState applies the next record of the state partition. Of the records with one key, the one with
 // the highest sequence number counts, because those of a former owner can arrive late.
 func (r *Restorer) AddState(rec record.Record) error {
-	s := r.p.state
-	s.records++
-	r.truncated, r.read = r.truncated || rec.Offset > r.read, rec.Offset+1
+	r.state.Advance(rec.Offset)
 	key := string(rec.Key)
 	if key == CheckpointKey {
 		return r.checkpoint.Read(rec)
@@ -140,41 +123,8 @@ func (r *Restorer) AddState(rec record.Record) error {
 			return fmt.Errorf("state record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
 		}
 	}
-	if begin := record.GetSnapshot(); begin != nil {
-		if r.snapshots[rec.Sequence] == nil {
-			r.snapshots[rec.Sequence] = &snapshotRead{int(begin.GetRecords()), map[string]bool{}}
-		}
-		r.replace(rec.Sequence)
-		return nil
-	}
-	if rec.Sequence >= max(r.floor, r.stamps[key]) {
-		r.stamps[key] = rec.Sequence
-		if record.GetKind() == nil {
-			delete(s.live, key)
-		} else {
-			s.live[key] = record
-		}
-	}
-	if part := r.snapshots[rec.Sequence]; part != nil && record.GetKind() != nil {
-		part.seen[key] = true
-		r.replace(rec.Sequence)
-	}
+	r.state.Apply(key, rec.Sequence, record)
 	return nil
-}
-
-// replace drops what is older than a snapshot once all of that was read.
-func (r *Restorer) replace(stamp uint64) {
-	part := r.snapshots[stamp]
-	if len(part.seen) < part.records || stamp <= r.floor {
-		return
-	}
-	r.floor, r.p.state.records, r.truncated = stamp, part.records+1, false
-	for key, was := range r.stamps {
-		if was < stamp {
-			delete(r.p.state.live, key)
-			delete(r.stamps, key)
-		}
-	}
 }
 
 // checkState returns an error unless finish can take the record.
@@ -204,13 +154,13 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	if !r.changes.Take(&rec) {
 		return nil
 	}
-	c := &r.last
+	c := &r.change
 	if err := wire.ChangeInto(c, rec.Value); err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
 	}
 	if block := c.GetIdempotency(); block != nil {
 		r.p.changes = rec.Sequence
-		r.p.claims.completed.Restore(rec.Sequence, block)
+		r.p.keys.completed.Restore(rec.Sequence, block)
 		return nil
 	}
 	after := c.GetAfter()
@@ -227,84 +177,64 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	return nil
 }
 
-// finish hands the partition to its engine, to go on at offset next of the
-// process partition. It takes time by the size of the state, not by the number
-// of instances.
+// finish adds the partition to an engine, to resume at offset next. Its cost depends on the number of
+// state records, but not on the number of instances.
 func (r *Restorer) finish(e *Engine, next int64) {
 	p := r.p
-	p.next, p.at = next, next-1
+	p.next, p.offset = next, next-1
+	r.state.Finish()
 	e.add(p)
-	for _, key := range slices.Sorted(maps.Keys(p.state.live)) {
-		p.state.journaled[key], p.state.saved[key] = true, true
-		r.restoreState(e, p.state.live[key])
-	}
-	p.noteCut(e.cut)
-	slices.SortFunc(r.parked, func(a, b *parked) int { return cmp.Compare(a.sequence, b.sequence) })
-	for _, w := range r.parked {
-		if w.fault == nil {
-			e.remapParticipants(w.visit)
+	var visits []*rkcyv1.SuspendedVisit
+	var cancels []*rkcyv1.Cancel
+	for _, key := range p.state.Keys() {
+		switch k := p.state.Get(key).GetKind().(type) {
+		case *rkcyv1.StateRecord_Lock:
+			p.locks.Restore(k.Lock, e.env.cfg.sizeOfLock)
+		case *rkcyv1.StateRecord_SuspendedVisit:
+			visits = append(visits, k.SuspendedVisit)
+		case *rkcyv1.StateRecord_IdempotencyRecord:
+			p.keys.running.Restore(k.IdempotencyRecord)
+		case *rkcyv1.StateRecord_Cancel:
+			cancels = append(cancels, k.Cancel)
+		case *rkcyv1.StateRecord_Received:
+			p.inbound.restore(k.Received)
+		case *rkcyv1.StateRecord_Deferred:
+			e.dispatcher.restoreDeferred(p, k.Deferred)
+		case *rkcyv1.StateRecord_Related:
+			p.restoreRelated(k.Related)
+		case *rkcyv1.StateRecord_ReadEpoch:
+			e.out.observeReadEpoch(k.ReadEpoch.GetNumber())
 		}
-		p.sequence = max(p.sequence, w.sequence)
-		if w.timed {
-			p.timers.add(w)
-			continue
-		}
-		s := e.slot(p, w.key)
-		request := requestOf(w.visit, w.write)
-		request.Ghost = w.restart
-		p.park(s, request, w)
-		// Normally a hold is in front of it. If none is, it goes on now.
-		e.woken = append(e.woken, wake{p, s})
 	}
-	p.claims.completed.Start(p.state.live[stateBounds].GetIdempotencyBounds(), e.cfg.IdempotencyFilterBytes)
-	slices.SortFunc(r.cancels, func(a, b *rkcyv1.Cancel) int { return cmp.Compare(a.GetExpiresMs(), b.GetExpiresMs()) })
-	for _, c := range r.cancels {
-		p.cancels.add(txn.ID(c.GetTxnId()), c.GetExpiresMs())
+	p.saveReadEpoch(e.out.readEpoch)
+	p.keys.completed.Start(p.state.Get(statelog.KeyIdempotencyBounds).GetIdempotencyBounds(), e.env.cfg.IdempotencyFilterBytes)
+	slices.SortFunc(visits, func(a, b *rkcyv1.SuspendedVisit) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
+	for _, s := range visits {
+		e.executor.restoreVisit(p, s)
+	}
+	slices.SortFunc(cancels, func(a, b *rkcyv1.Cancel) int { return cmp.Compare(a.GetExpiresMs(), b.GetExpiresMs()) })
+	for _, c := range cancels {
+		p.cancels.restore(c)
 	}
 }
 
-func (r *Restorer) restoreState(e *Engine, record *rkcyv1.StateRecord) {
-	p := r.p
-	switch k := record.GetKind().(type) {
-	case *rkcyv1.StateRecord_Lock:
-		id := txn.ID(k.Lock.GetTxnId())
-		h := &hold{
-			id: id, attempt: k.Lock.GetAttempt(), visit: k.Lock.GetVisit(), key: k.Lock.GetKey(),
-			age:   protocol.Age{SubmitMs: k.Lock.GetSubmitTimeMs(), ID: id},
-			write: k.Lock.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
-		}
-		if k.Lock.GetIntent() != nil {
-			h.pending = k.Lock.GetIntent()
-			h.change = &rkcyv1.Change{
-				Key: h.key, After: h.pending, TxnId: id[:], Attempt: h.attempt, Visit: h.visit,
-				EffectiveTimeMs: k.Lock.GetEffectiveTimeMs(), Before: k.Lock.Before, Events: k.Lock.GetEvents(),
-			}
-		}
-		p.addHold(h)
-		e.resize(p, h)
-		e.slot(p, h.key).queue.Grant(protocol.Request{Age: h.age, Write: h.write})
-		if h.write {
-			p.instances.AddIntent(h.key, id)
-		}
-	case *rkcyv1.StateRecord_SuspendedVisit:
-		r.parked = append(r.parked, &parked{
-			sequence: k.SuspendedVisit.GetSequence(), visit: k.SuspendedVisit.GetVisit(), key: k.SuspendedVisit.GetKey(),
-			write: k.SuspendedVisit.GetAccess() == rkcyv1.Access_ACCESS_WRITE, restart: k.SuspendedVisit.GetPlaceholder(),
-			fault: protocol.CheckVisit(k.SuspendedVisit.GetVisit()),
-			timed: k.SuspendedVisit.GetDueMs() > 0 || k.SuspendedVisit.GetStuck(), dueMs: k.SuspendedVisit.GetDueMs(), stuck: k.SuspendedVisit.GetStuck(), at: -1,
-			calling: k.SuspendedVisit.GetCall(), restored: k.SuspendedVisit.GetCall() != nil,
-		})
-	case *rkcyv1.StateRecord_IdempotencyRecord:
-		p.claims.restore(k.IdempotencyRecord)
-	case *rkcyv1.StateRecord_Cancel:
-		r.cancels = append(r.cancels, k.Cancel)
-	case *rkcyv1.StateRecord_Received:
-		p.inbound.restore(k.Received)
-	case *rkcyv1.StateRecord_Deferred:
-		e.restoreDeferred(p, k.Deferred)
-	case *rkcyv1.StateRecord_Related:
-		e.restoreRelated(p, k.Related)
-	case *rkcyv1.StateRecord_ReadEpoch:
-		e.cutAt(k.ReadEpoch.GetNumber())
+// restoreVisit restores a timer or a waiter.
+func (x *executor) restoreVisit(p *partition, s *rkcyv1.SuspendedVisit) {
+	err := protocol.CheckVisit(s.GetVisit())
+	if err == nil {
+		x.env.remapParticipants(s.GetVisit())
 	}
+	p.sequence = max(p.sequence, s.GetSequence())
+	if s.GetDueMs() > 0 || s.GetStuck() {
+		p.timers.Restore(&timers.Timer{
+			Sequence: s.GetSequence(), Visit: s.GetVisit(), Key: s.GetKey(), DueMs: s.GetDueMs(), Stuck: s.GetStuck(),
+			Call: s.GetCall(), Inherited: s.GetCall() != nil, Err: err,
+		})
+		return
+	}
+	// The lock may have been released in a batch that was too full to wake the waiter.
+	x.scheduleWake(p, p.locks.RestoreWaiter(&locktable.Waiter{
+		Sequence: s.GetSequence(), Visit: s.GetVisit(), Key: s.GetKey(), Write: s.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
+		Placeholder: s.GetPlaceholder(), Err: err,
+	}))
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -32,7 +33,7 @@ func FuzzRestore(f *testing.F) {
 			f.Fatal(err)
 		}
 		f.Add([]byte("key"), state, change)
-		f.Add([]byte(snapshotKey), state, change[:len(change)/2])
+		f.Add([]byte(statelog.KeySnapshot), state, change[:len(change)/2])
 	}
 	id := txn.NewID()
 	for _, p := range []*rkcyv1.SuspendedVisit{
@@ -44,7 +45,7 @@ func FuzzRestore(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add([]byte(holdKey(id, 1, 0)), raw, []byte(nil))
+		f.Add([]byte(statelog.VisitKey(statelog.KindLock, id, 1, 0)), raw, []byte(nil))
 	}
 	f.Fuzz(func(t *testing.T, key, state, change []byte) {
 		set, err := NewCommandSet(enginetest.ListDefinition("alpha"))
@@ -63,14 +64,14 @@ func FuzzRestore(f *testing.F) {
 		}
 		r.finish(e, 0)
 		for turn := range int64(3) {
-			for _, at := range e.wants() {
-				e.loaded(at.part, at.key, nil)
+			for _, at := range e.missing(nil) {
+				e.loader.put(at.part, at.key, nil)
 			}
 			e.begin(time.UnixMilli(1+turn<<40), nil)
-			e.expire()
+			e.tick()
 			e.finish(true)
-			e.committed()
-			e.arrived(map[record.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
+			e.commit()
+			e.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
 		}
 	})
 }

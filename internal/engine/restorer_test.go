@@ -65,8 +65,8 @@ func TestRestoreOfHotInstances(t *testing.T) {
 	e := x.newEngine()
 	r.finish(e, 0)
 	e.advance(r.p.tp, 10_000)
-	if e.cache.PinnedBytes() != 0 || r.p.instances.Unflushed() != 0 {
-		t.Errorf("%d bytes are pinned, %d overlay items are left", e.cache.PinnedBytes(), r.p.instances.Unflushed())
+	if e.env.cache.PinnedBytes() != 0 || r.p.instances.Unflushed() != 0 {
+		t.Errorf("%d bytes are pinned, %d overlay items are left", e.env.cache.PinnedBytes(), r.p.instances.Unflushed())
 	}
 }
 

@@ -1,9 +1,6 @@
 package engine
 
 import (
-	"maps"
-	"slices"
-
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -22,8 +19,6 @@ type Retirement struct {
 	// Ends has, by retired partition, the offset before which records were moved by the repartitioning.
 	Ends []int64
 }
-
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 // rerouted returns what becomes of a process record that was meant for another
 // number of partitions. What is not about one instance goes everywhere: where it
@@ -67,20 +62,19 @@ func rerouted(r record.Record, concern, topic string, partitions int32) []record
 	}
 }
 
-// passOn forwards a record from a retired topic to the current one. A request keeps its sequence
+// forwardRetired forwards a record from a retired topic to the current one. A request keeps its sequence
 // number, because the current partitions have inherited the numbers that the retired ones accepted.
 // A message from another partition is a duplicate: all had arrived before the topic was retired.
-func (e *Engine) passOn(p *partition, r record.Record) {
+func (d *dispatcher) forwardRetired(p *partition, r record.Record) {
 	if r.Sequence != 0 && !writerid.SendsRequests(r.Writer) {
-		e.stats.Duplicates++
+		d.env.stats.Duplicates++
 		return
 	}
 	to := p.concern.Retired
 	for _, out := range rerouted(r, to.Concern, to.Process, to.Partitions) {
 		out.Writer, out.Sequence = r.Writer, r.Sequence
-		e.stats.Forwarded++
-		e.count(&out)
-		e.out.Messages = append(e.out.Messages, out)
+		d.env.stats.Forwarded++
+		d.out.sendRecord(out)
 	}
 }
 
@@ -88,21 +82,21 @@ func (e *Engine) passOn(p *partition, r record.Record) {
 // hold something for it, and the home of its idempotency key. What was in one
 // partition is now where the hash of its key says; a partition that is told of
 // an end and holds nothing does nothing.
-func (e *Engine) remapParticipants(v *rkcyv1.Visit) {
-	if len(e.retired) == 0 {
+func (env *environment) remapParticipants(v *rkcyv1.Visit) {
+	if len(env.retired) == 0 {
 		return
 	}
-	if claim := v.GetTxn().GetIdempotency(); claim.GetCoordinator() != nil {
-		if concern, old := e.retired[claim.GetCoordinator().GetTopic()]; old {
-			if topic, partition, err := e.cfg.Router.Route(concern, protocol.CoordinatorKey(claim.GetKey())); err == nil {
-				claim.Coordinator = &rkcyv1.Participant{Topic: topic, Partition: partition}
+	if key := v.GetTxn().GetIdempotency(); key.GetCoordinator() != nil {
+		if concern, old := env.retired[key.GetCoordinator().GetTopic()]; old {
+			if topic, partition, err := env.cfg.Router.Route(concern, protocol.CoordinatorKey(key.GetKey())); err == nil {
+				key.Coordinator = &rkcyv1.Participant{Topic: topic, Partition: partition}
 			}
 		}
 	}
 	moved := map[string]bool{}
 	kept := make([]*rkcyv1.Participant, 0, len(v.GetParticipants()))
 	for _, at := range v.GetParticipants() {
-		if concern, old := e.retired[at.GetTopic()]; old {
+		if concern, old := env.retired[at.GetTopic()]; old {
 			moved[concern] = true
 			continue
 		}
@@ -118,7 +112,7 @@ func (e *Engine) remapParticipants(v *rkcyv1.Visit) {
 		if !moved[s.GetConcern()] {
 			continue
 		}
-		topic, partition, err := e.cfg.Router.Route(s.GetConcern(), s.GetKey())
+		topic, partition, err := env.cfg.Router.Route(s.GetConcern(), s.GetKey())
 		if err == nil && !protocol.IsParticipant(v, topic, partition) {
 			v.Participants = append(v.Participants, &rkcyv1.Participant{Topic: topic, Partition: partition})
 		}

@@ -1,69 +1,73 @@
 package engine
 
 import (
-	"slices"
-
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// How often a refused compensation is tried, and the pause between, ms. The
-// pause doubles from the first to the last.
 const (
-	compensationTries    = 10
-	compensationPause    = 100
-	compensationPauseMax = 10_000
+	// compensationTries is how often a compensation may be rejected before its saga is stuck.
+	compensationTries = 10
+	// The pause between tries doubles from compensationPauseMs to maxCompensationPauseMs.
+	compensationPauseMs    = 100
+	maxCompensationPauseMs = 10_000
 )
 
-// compensationRefused plans the next try of a compensation, or gives it into
-// the hands of people. A database that is away is no refusal.
-func (e *Engine) compensationRefused(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	again := &rkcyv1.Visit{
-		Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: v.GetResults(), Undo: v.GetUndo(), Tries: v.GetTries(),
-	}
+// hasEffects reports whether an earlier visit of the transaction has committed.
+func hasEffects(v *rkcyv1.Visit) bool {
+	return txnplan.IsSaga(v.GetTxn()) && (v.GetVisit() > 0 || len(v.GetResults()) > 0)
+}
+
+// withTries returns a copy of an undo visit with another number of failed tries.
+func withTries(v *rkcyv1.Visit, tries uint32) *rkcyv1.Visit {
+	return &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: v.GetResults(), Undo: v.GetUndo(), Tries: tries}
+}
+
+// retryCompensation schedules the next try of a rejected compensation, or leaves it to an operator.
+// An unavailable database does not count as a try.
+func (x *executor) retryCompensation(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	tries := v.GetTries()
 	if err.Code != errcode.Unavailable {
-		again.Tries++
+		tries++
 	}
-	if again.GetTries() < compensationTries {
-		pause := min(int64(compensationPause)<<max(again.GetTries(), 1)>>1, compensationPauseMax)
-		e.wait(p, again, e.nowMs+pause, false)
+	if tries < compensationTries {
+		pause := min(int64(compensationPauseMs)<<max(tries, 1)>>1, maxCompensationPauseMs)
+		p.suspend(&timers.Timer{Visit: withTries(v, tries), DueMs: x.env.nowMs + pause}, &x.out.origin)
 		return
 	}
-	e.stats.Stuck++
-	e.cfg.Logger.Error("a saga is stuck: its compensation is refused", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
+	x.env.stats.Stuck++
+	x.env.cfg.Logger.Error("a saga is stuck: its compensation is refused", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
 		"concern", p.concern.Name(), "error", err)
-	e.wait(p, again, 0, true)
-	e.settle(v, protocol.Stuck(v, err))
+	p.suspend(&timers.Timer{Visit: withTries(v, tries), Stuck: true}, &x.out.origin)
+	x.resolve(v, protocol.Stuck(v, err))
 }
 
-// retry goes on with the stuck sagas of a transaction.
-func (e *Engine) retry(p *partition, r *rkcyv1.Retry) {
-	for _, w := range p.waiting(txn.ID(r.GetTxnId())) {
-		if !w.stuck {
+// retryStuck resumes the stuck compensations of a transaction at an operator's request.
+func (x *executor) retryStuck(p *partition, r *rkcyv1.Retry) {
+	for _, t := range p.timers.Of(txn.ID(r.GetTxnId())) {
+		if !t.Stuck {
 			continue
 		}
-		p.timers.remove(w)
-		w.visit = &rkcyv1.Visit{
-			Txn: w.visit.GetTxn(), Attempt: w.visit.GetAttempt(), Visit: w.visit.GetVisit(), Results: w.visit.GetResults(), Undo: w.visit.GetUndo(),
-		}
-		w.stuck, w.dueMs = false, e.nowMs
-		p.timers.add(w)
-		// It may have to be loaded first, and a next owner goes by the log.
-		p.recordTimed(w)
-		e.fire(p)
+		// The timer is saved although it is due, because its instance may have to be loaded first.
+		p.timers.Remove(t)
+		t.Visit, t.Stuck, t.DueMs = withTries(t.Visit, 0), false, x.env.nowMs
+		p.timers.Add(t)
+		x.fireTimers(p)
 	}
 }
 
-// waiting returns what a transaction has among the timers, in order of arrival.
-func (p *partition) waiting(id txn.ID) []*parked {
-	var out []*parked
-	for _, w := range p.timers.byKey {
-		if txn.ID(w.visit.GetTxn().GetId()) == id {
-			out = append(out, w)
-		}
+// rejectMisroutedSaga handles a well-formed visit of a saga that cannot run in this partition. The saga
+// is undone, and a compensation is routed again.
+func (x *executor) rejectMisroutedSaga(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	if !protocol.Undoing(v) {
+		x.reject(p, v, err)
+	} else if again := withTries(v, v.GetTries()+1); again.GetTries() < compensationTries {
+		x.forward(again)
+	} else {
+		x.rejectUnroutable(again, err)
 	}
-	slices.SortFunc(out, func(a, b *parked) int { return int(a.sequence) - int(b.sequence) }) //nolint:gosec // far below 2^63
-	return out
 }

@@ -39,7 +39,7 @@ func TestSagaCommitsVisitByVisit(t *testing.T) {
 	s := x.submitAs(request{saga: true}, sagaOf3...)
 	x.work("alpha")
 	x.wantPaths(s, 1, "alpha/k0")
-	if p := x.part("alpha"); len(p.holds) != 0 || len(p.slots) != 0 {
+	if p := x.part("alpha"); p.locks.Holders() != 0 || p.locks.Slots() != 0 {
 		t.Error("a saga holds something")
 	}
 	other := x.send(time.Hour, "alpha/k0 Look")
@@ -166,7 +166,7 @@ func TestSagaWaitsAndNeverDies(t *testing.T) {
 		first := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k1 Append <0")
 		middle := x.submitAs(request{saga: true}, "beta/k1 Append", "alpha/k0 Append <0")
 		for _, w := range x.engines {
-			w.engine.stats = Stats{}
+			w.engine.env.stats = Stats{}
 		}
 		x.work("beta") // commits the holder, whose marker comes later
 		if takeOver {
@@ -177,7 +177,7 @@ func TestSagaWaitsAndNeverDies(t *testing.T) {
 			wantCode(t, s, 0)
 		}
 		for _, w := range x.engines {
-			if w.engine.stats.Restarts > 0 {
+			if w.engine.env.stats.Restarts > 0 {
 				t.Error("a saga died")
 			}
 		}
@@ -321,11 +321,11 @@ func TestSagaIsStuck(t *testing.T) {
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Refuse <0")
 	x.rest()
 	var pauses []int64
-	for len(x.part("alpha").timers.due) > 0 {
+	for x.part("alpha").timers.Next() != nil {
 		if s.answers > 0 {
 			t.Fatal("answered while it is tried")
 		}
-		due := x.part("alpha").timers.due[0].dueMs
+		due := x.part("alpha").timers.Next().DueMs
 		pauses = append(pauses, due-x.now.UnixMilli())
 		x.now = time.UnixMilli(due - 1)
 		x.takeOver("alpha")
@@ -355,8 +355,8 @@ func TestSagaIsStuck(t *testing.T) {
 	x.takeOver("alpha")
 	x.cancel(s) // is not for what is stuck
 	x.restAll()
-	if s.answers != 1 || len(x.part("alpha").waiting(s.id)) != 1 {
-		t.Fatalf("%d answers, %d stuck", s.answers, len(x.part("alpha").waiting(s.id)))
+	if s.answers != 1 || len(x.part("alpha").timers.Of(s.id)) != 1 {
+		t.Fatalf("%d answers, %d stuck", s.answers, len(x.part("alpha").timers.Of(s.id)))
 	}
 
 	// A retry that does not help: stuck again, after ten tries more.
@@ -506,7 +506,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 // What a saga has begun is gone on with, and undone, however much waits here.
 func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.cfg.parkedBytes = 1
+	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
 	front := x.send(time.Hour, "alpha/k0 Append", "alpha/k1 Append <0", "beta/k0 Append <1")
 	x.work("alpha")
 	waits := x.send(time.Hour, "alpha/k0 Append")

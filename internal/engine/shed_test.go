@@ -19,7 +19,7 @@ func TestOverlayIsBounded(t *testing.T) {
 			x := newTable(t)
 			e := x.engines["alpha"].engine
 			if !off {
-				e.cfg.UnflushedBytes = bound
+				e.env.cfg.UnflushedBytes = bound
 			}
 			started := x.send(time.Hour, "beta/k0 Append", "alpha/k0 Append <0", "beta/k1 Append <1")
 			x.work("beta")
@@ -27,7 +27,7 @@ func TestOverlayIsBounded(t *testing.T) {
 			for range 400 {
 				s := x.send(time.Hour, "alpha/k1 Append")
 				x.work("alpha")
-				largest = max(largest, e.cache.PinnedBytes())
+				largest = max(largest, e.env.cache.PinnedBytes())
 				switch code := s.response.GetError().GetCode(); code {
 				case rkcyv1.Code_CODE_UNSPECIFIED:
 					accepted++

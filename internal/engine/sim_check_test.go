@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -45,9 +46,9 @@ func (s *sim) check() error {
 			if again {
 				s.restore(w)
 			}
-			for _, p := range w.engine.order {
-				if len(p.slots) > 0 || len(p.holds) > 0 || liveState(p) > 0 {
-					fault("%v: %d slots, %d holds, %d live state records are left (restored: %v)", p.tp, len(p.slots), len(p.holds), liveState(p), again)
+			for _, p := range w.engine.env.sorted {
+				if p.locks.Slots() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
+					fault("%v: %d slots, %d holds, %d live state records are left (restored: %v)", p.tp, p.locks.Slots(), p.locks.Holders(), liveState(p), again)
 				}
 			}
 		}
@@ -281,8 +282,12 @@ func runSeed(t *testing.T, seed uint64, prepare func(*sim)) (s *sim, err error) 
 	prepare(s)
 	defer func() {
 		if r := recover(); r != nil {
-			f, ok := r.(simFault)
-			if err = f.error; !ok {
+			switch r := r.(type) {
+			case simFault:
+				err = r.error
+			case *invariant.Violation:
+				err = fmt.Errorf("%w\n%s", r, debug.Stack())
+			default:
 				err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
 			}
 		}
@@ -290,7 +295,7 @@ func runSeed(t *testing.T, seed uint64, prepare func(*sim)) (s *sim, err error) 
 	s.run(400)
 	err = s.check()
 	for _, w := range s.workers {
-		s.stats = s.stats.Add(w.engine.stats)
+		s.stats = s.stats.Add(w.engine.env.stats)
 	}
 	return s, err
 }
@@ -385,7 +390,7 @@ func TestSimulationReplays(t *testing.T) {
 func TestSimulationFinds(t *testing.T) {
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
-		"missing holds":                        func(s *sim) { s.plain, s.holdsOff = true, true },
+		"missing holds":                        func(s *sim) { s.plain, s.locksOff = true, true },
 		"reads that wait for no hold":          func(s *sim) { s.readsPastHolds = true },
 		"reads that wait for no commit":        func(s *sim) { s.readsPastCommits = true },
 		"missing entries":                      func(s *sim) { s.entriesOff = true },
@@ -405,7 +410,7 @@ func TestSimulationFinds(t *testing.T) {
 		"writers are forgotten after 48 hours": func(s *sim) { s.longRun(true); s.env.forgetWriters = true },
 		"answers before messages":              func(s *sim) { s.plain, s.readers, s.earlyAnswers, s.indirect = true, true, true, true },
 		"reads that overtake markers":          func(s *sim) { s.plain, s.readers, s.overtakingOff = true, true, true },
-		"cuts that are not passed on":          func(s *sim) { s.cutsOff = true },
+		"cuts that are not passed on":          func(s *sim) { s.readEpochsOff = true },
 		"cuts that ignore holds":               func(s *sim) { s.heldOff = true },
 		"state without stamps":                 func(s *sim) { s.stampsOff = true },
 		"calls before the commit":              func(s *sim) { s.earlyCalls = true },
@@ -417,7 +422,9 @@ func TestSimulationFinds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for seed := uint64(1); seed <= 1000; seed++ {
-				if _, err := runSeed(t, seed, off); err != nil {
+				_, err := runSeed(t, seed, off)
+				// The checks of the simulation must find it even where an assertion of the engine does not.
+				if _, asserted := errors.AsType[*invariant.Violation](err); err != nil && !asserted {
 					t.Logf("seed %d: %.300v", seed, err)
 					if strings.HasPrefix(err.Error(), "panic") {
 						t.Error("it crashed before a check could notice")

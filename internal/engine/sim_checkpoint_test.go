@@ -43,7 +43,7 @@ func (s *sim) sendLate(r record.Record) {
 // writeCheckpoints appends checkpoints. Nothing stops a worker that was removed from the group.
 func (s *sim) writeCheckpoints(w *simWorker, checkpoints map[record.TopicPartition]Checkpoint) {
 	for _, tp := range sortedPartitions(checkpoints) {
-		c, state := checkpoints[tp], w.engine.parts[tp].stateTP()
+		c, state := checkpoints[tp], w.engine.env.partitions[tp].stateTP()
 		if !s.table && s.rng.IntN(20) == 0 {
 			s.sendLate(c.Record(state))
 			continue
@@ -96,8 +96,8 @@ func (s *sim) changeJournal(w *simWorker) {
 			s.crash(w)
 			return
 		}
-		p := w.engine.order[i]
-		p.begin(b)
+		p := w.engine.env.sorted[i]
+		p.beginEpoch(b)
 		s.commitOffset(w, p.tp, b.First)
 	}
 }

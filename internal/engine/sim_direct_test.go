@@ -45,14 +45,14 @@ func (s *sim) checkDirectRead(id txn.ID, concern, key string) {
 	}
 	tp := record.TopicPartition{Topic: topic, Partition: n}
 	for _, w := range s.workers {
-		p := w.engine.parts[tp]
+		p := w.engine.env.partitions[tp]
 		if p == nil || w.generation != s.generation {
 			continue // not the owner: its lease has ended
 		}
 		if s.readsPastHolds {
 			p.instances.RemoveIntent(key, id)
 		}
-		session := !s.readsPastCommits || p.holdOf(id, key) != nil
+		session := !s.readsPastCommits || p.locks.Find(id, key) != nil
 		look := p.instances.View().Lookup(key, session, []txn.ID{id})
 		if look.Wait != nil {
 			if many := p.instances.View().Lookup(key, true, make([]txn.ID, cache.MaxSession)); many.Wait == nil && !many.Uncertain {

@@ -135,9 +135,9 @@ func (s *sim) skipIdleTime() {
 	}
 	next := int64(never)
 	for _, w := range s.workers {
-		for _, p := range w.engine.order {
-			if len(p.timers.due) > 0 {
-				next = min(next, p.timers.due[0].dueMs)
+		for _, p := range w.engine.env.sorted {
+			if p.timers.Next() != nil {
+				next = min(next, p.timers.Next().DueMs)
 			}
 		}
 	}
@@ -164,7 +164,7 @@ func (s *sim) dropNumbers(e *Engine, in *message) {
 	}
 	if off {
 		r.Sequence = 0
-		again := e.decode(*r) // a duplicate was not decoded
+		again := e.decoder.decode(*r) // a duplicate was not decoded
 		again.submission = in.submission
 		*in = *again
 	}
@@ -194,7 +194,7 @@ func (s *sim) forgetWriters(in *inbound, r *record.Record) {
 // checkSequences verifies that no gap is open, and that no message was reported as lost.
 func (s *sim) checkSequences() (errs []error) {
 	for _, w := range s.workers {
-		for _, p := range w.engine.order {
+		for _, p := range w.engine.env.sorted {
 			for _, g := range p.inbound.gaps() {
 				errs = append(errs, fmt.Errorf("%v is missing %v", p.tp, g))
 			}

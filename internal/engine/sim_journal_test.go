@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -82,7 +83,7 @@ func (s *sim) land(w *simWorker, calm bool) (lost bool) {
 		}
 	}
 	s.checkDirect(b.Responses)
-	w.engine.committed()
+	w.engine.commit()
 	s.heed(b)
 	w.calls = append(w.calls, b.calls...)
 	s.dispatch(w, b)
@@ -150,7 +151,7 @@ func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
 
 // arrived is called when all effects of a batch have.
 func (s *sim) arrived(w *simWorker, item simItem) {
-	w.engine.arrived(item.last)
+	w.engine.recordStorageEnds(item.last)
 	for _, tp := range sortedPartitions(item.batch.Obsolete) {
 		s.truncations = append(s.truncations, truncation{tp, item.batch.Obsolete[tp]})
 	}
@@ -210,7 +211,7 @@ func (s *sim) settle(w *simWorker) bool {
 			return false
 		}
 	} else {
-		w.engine.committed()
+		w.engine.commit()
 		s.dispatch(w, b)
 		s.deliver(w.out, w, -1)
 	}
@@ -228,8 +229,8 @@ func (s *sim) join(w *simWorker) {
 
 // crash throws away all that a worker has in memory. What it had committed may be on its way.
 func (s *sim) crash(w *simWorker) {
-	w.engine.discard() // only a lethal handler prevents it
-	s.stats = s.stats.Add(w.engine.stats)
+	w.engine.crashes.discard() // only a lethal handler prevents it
+	s.stats = s.stats.Add(w.engine.env.stats)
 	if len(w.out.items) > 0 && s.rng.IntN(2) == 0 {
 		s.zombies = append(s.zombies, w.out)
 	}
@@ -270,7 +271,7 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 		if s.lethal.counted && r.from.Writer != 0 {
 			r.from.Crashes++
 		}
-		b := &Bid{State: p.stateTP(), First: r.from.Successor(JournalPosition{w.writer, w.journal, w.next}), ReadOffset: r.restorer.read, restorer: r.restorer}
+		b := &Bid{State: p.stateTP(), First: r.from.Successor(JournalPosition{w.writer, w.journal, w.next}), ReadOffset: r.restorer.StateOffset(), restorer: r.restorer}
 		if !s.placeBid(b, calm) {
 			*r = simRestore{tp: r.tp}
 			return false
@@ -279,7 +280,7 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 		if unread := s.read(p.tp, b.First.Next); len(unread) > 0 {
 			p.backlog = unread[len(unread)-1].Offset + 1
 		}
-		p.begin(b)
+		p.beginEpoch(b)
 		r.restorer.finish(w.engine, b.First.Next)
 		return true
 	})
@@ -359,7 +360,7 @@ func (s *sim) tail(c Checkpoint) *Tail {
 func (s *sim) readState(r *Restorer) {
 	stateTP := r.p.stateTP()
 	give := func(rec record.Record) {
-		if s.snapshotMarkOff && string(rec.Key) == snapshotKey {
+		if s.snapshotMarkOff && string(rec.Key) == statelog.KeySnapshot {
 			return
 		}
 		if s.stampsOff {
@@ -370,12 +371,12 @@ func (s *sim) readState(r *Restorer) {
 		}
 	}
 	// Truncation may overtake the reader, which then goes on behind it.
-	records := s.read(stateTP, r.read)
+	records := s.read(stateTP, r.StateOffset())
 	at := 0
 	if len(records) > 0 {
 		at = s.rng.IntN(len(records))
 	}
-	from := r.read
+	from := r.StateOffset()
 	for _, rec := range records[:at] {
 		give(rec)
 		from = rec.Offset + 1
@@ -390,8 +391,8 @@ func (s *sim) readState(r *Restorer) {
 
 // liveState counts what is held, parked and remembered in a partition, besides sequence numbers.
 func liveState(p *partition) (n int) {
-	for key := range p.state.live {
-		if key[0] != stateReceived && key != stateCut && key != stateBounds {
+	for _, key := range p.state.Keys() {
+		if key[0] != statelog.KindReceived && key != statelog.KeyReadEpoch && key != statelog.KeyIdempotencyBounds {
 			n++
 		}
 	}

@@ -77,11 +77,11 @@ func (s *sim) lookUpKeys(e *Engine, inputs []*message, calm bool) {
 		e.endKeyScan(scan)
 		delete(k.scans, e)
 	}
-	limit := e.cfg.IdempotencyBytes
+	limit := e.env.cfg.IdempotencyBytes
 	if !s.table && s.rng.IntN(2) == 0 {
-		e.cfg.IdempotencyBytes = 0 // evict everything that may be evicted
+		e.env.cfg.IdempotencyBytes = 0 // evict everything that may be evicted
 	}
-	e.lookUpKeys(inputs, func(keys []string) (l KeyLookup) {
+	e.keys.lookUp(inputs, keyLoader(func(keys []string) (l KeyLookup) {
 		if down {
 			return KeyLookup{Err: txn.Errorf(errcode.Unavailable, "the database is unavailable")}
 		}
@@ -89,8 +89,8 @@ func (s *sim) lookUpKeys(e *Engine, inputs []*message, calm bool) {
 		l.Found, l.Err = k.table.Load(keys, l.Since)
 		s.must(l.Err)
 		return l
-	})
-	e.cfg.IdempotencyBytes = limit
+	}))
+	e.env.cfg.IdempotencyBytes = limit
 	for _, in := range inputs {
 		if in.lookup != nil && down {
 			k.failed[txn.ID(in.visit.GetTxn().GetId())] = true
@@ -127,3 +127,8 @@ func (x *table) flushKeys() {
 		}
 	}
 }
+
+// keyLoader adapts a function to keyDatabase.
+type keyLoader func(keys []string) KeyLookup
+
+func (f keyLoader) LoadKeys(keys []string, _ time.Duration) KeyLookup { return f(keys) }

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -135,7 +136,7 @@ func (s *sim) repartition() {
 			if writerid.SendsRequests(from) && s.moving.forget == map[bool]string{true: "edges", false: "redriven"}[writerid.IsEdge(from)] {
 				continue
 			}
-			if s.moving.forget == "key bounds" && string(r.Key) == stateBounds {
+			if s.moving.forget == "key bounds" && string(r.Key) == statelog.KeyIdempotencyBounds {
 				continue
 			}
 			s.must(m.State(r))

@@ -73,7 +73,7 @@ func (s *sim) inventBulk(x *simTxn) bool {
 // the simulation goes on, so that more messages are deferred. last has the offsets of the last inputs taken.
 func (s *sim) stopsAt(e *Engine, in *message, last map[*partition]int64) bool {
 	offset, ok := last[in.part]
-	if s.sizes.limits.record != 0 && e.isFull() && (!ok || offset != in.record.Offset) {
+	if s.sizes.limits.record != 0 && e.out.isFull() && (!ok || offset != in.record.Offset) {
 		return true
 	}
 	if !isDirect(&in.record) {

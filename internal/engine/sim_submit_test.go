@@ -186,7 +186,7 @@ func (s *sim) give(rec record.Record) {
 		l.number++
 		rec.Writer, rec.Sequence = l.writer, l.number
 	}
-	owners := slices.DeleteFunc(slices.Clone(s.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.parts[tp] == nil })
+	owners := slices.DeleteFunc(slices.Clone(s.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.env.partitions[tp] == nil })
 	if s.indirect || l.waiting != nil || redriven || len(owners) == 0 || s.rng.IntN(3) == 0 {
 		s.append([]record.Record{rec})
 		return

@@ -136,12 +136,12 @@ type sim struct {
 	strays   []*Call // of workers that are gone
 
 	// Mechanisms switched off, to show that their absence is noticed.
-	holdsOff, entriesOff, snapshotMarkOff, stampsOff     bool
+	locksOff, entriesOff, snapshotMarkOff, stampsOff     bool
 	sealOff, orderOff, numbersOff, gapsOff, earlyAnswers bool
 	// indirect: nothing comes without the log.
-	indirect, overtakingOff       bool
-	cutsOff, heldOff, requestsOff bool
-	earlyCalls, forgetful         bool
+	indirect, overtakingOff             bool
+	readEpochsOff, heldOff, requestsOff bool
+	earlyCalls, forgetful               bool
 	// offsetsOnly resumes from the group offset instead of the state partition.
 	offsetsOnly bool
 	// bidsOff makes every bid for an epoch win.
@@ -340,11 +340,11 @@ func (s *sim) newEngine() *Engine {
 	e := New(Config{
 		limits: s.sizes.limits, sizesOff: s.sizes.off,
 		Concerns: s.served, ResponseTopic: "response", Router: s, CacheBytes: int64(s.rng.IntN(4000)),
-		StateRecords: s.stateRecords, Logger: slog.New(slog.DiscardHandler), holdsOff: s.holdsOff, overtakingOff: s.overtakingOff, cutsOff: s.cutsOff,
+		StateRecords: s.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: s.locksOff, overtakingOff: s.overtakingOff, readEpochsOff: s.readEpochsOff,
 		IdempotencyWindow: s.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: s.idempotency.lookupsOff, keyBoundsOff: s.idempotency.boundsOff,
 		evictUnflushedKeys: s.idempotency.evictUnflushed, SaveCheckpoint: s.saveCheckpoint,
 	})
-	e.retired, e.cfg.UnflushedBytes = s.moving.retired, overlay // which may be 0
+	e.env.retired, e.env.cfg.UnflushedBytes = s.moving.retired, overlay // which may be 0
 	return e
 }
 
@@ -510,7 +510,7 @@ func (s *sim) truncate() {
 // fetch takes records of all partitions of a worker, each in order.
 func (s *sim) fetch(e *Engine, calm bool) (inputs []*message) {
 	var queues [][]record.Record
-	for _, p := range e.order {
+	for _, p := range e.env.sorted {
 		records := s.read(p.tp, p.next)
 		if !calm && len(records) > 0 {
 			records = records[:s.rng.IntN(len(records)+1)]
@@ -524,7 +524,7 @@ func (s *sim) fetch(e *Engine, calm bool) (inputs []*message) {
 	}
 	for len(queues) > 0 {
 		i := s.rng.IntN(len(queues))
-		inputs = append(inputs, e.decode(queues[i][0]))
+		inputs = append(inputs, e.decoder.decode(queues[i][0]))
 		if queues[i] = queues[i][1:]; len(queues[i]) == 0 {
 			queues = slices.Delete(queues, i, i+1)
 		}
@@ -538,7 +538,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	e := w.engine
 	inputs := s.fetch(e, calm)
 	for _, r := range w.direct {
-		if in := e.decode(r); in != nil && in.part.concern.Retired == nil {
+		if in := e.decoder.decode(r); in != nil && in.part.concern.Retired == nil {
 			in.submission = &Submission{Record: r}
 			inputs = slices.Insert(inputs, s.rng.IntN(len(inputs)+1), in)
 		}
@@ -547,17 +547,17 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	away := !calm && s.rng.IntN(50) == 0
 	load := func(p *partition, key string) {
 		if away || s.unreadable == p.concern.Commands.Definition.Name {
-			e.unavailable(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
+			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
 		} else {
-			e.loaded(p, key, s.database[p.concern.Commands.Definition.Name+"/"+key])
+			e.loader.put(p, key, s.database[p.concern.Commands.Definition.Name+"/"+key])
 		}
 	}
 	for _, in := range inputs {
-		if key, ok := e.missing(in); ok {
-			load(in.part, key)
+		for _, ref := range e.loader.appendMissing(nil, in) {
+			load(ref.part, ref.key)
 		}
 	}
-	for _, ref := range e.wants() {
+	for _, ref := range e.missing(nil) {
 		load(ref.part, ref.key)
 	}
 	e.begin(s.now.Add(w.skew), nil)
@@ -570,12 +570,14 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 		}
 		s.dropNumbers(e, in)
 		if s.entriesOff {
-			clear(in.part.claims.running)
+			for _, key := range in.part.keys.running.Keys() {
+				in.part.keys.running.End(key)
+			}
 		}
 		if !calm && s.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
-			e.outBytes = max(e.outBytes, e.cfg.limits.full()-s.rng.IntN(200))
+			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-s.rng.IntN(200))
 		}
-		e.process(in)
+		e.dispatcher.process(in)
 		if in.submission != nil && !in.declined {
 			w.taken = append(w.taken, in.submission)
 		}
@@ -592,13 +594,13 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 		}
 	}
 	s.forgetCalls(e)
-	if e.expire(); s.died(w) {
+	if e.tick(); s.died(w) {
 		return true
 	}
 	b := e.finish(calm || s.rng.IntN(4) == 0)
 	b.Submissions, w.taken = w.taken, nil
 	if b.IsEmpty() && len(b.StateRecords) == 0 {
-		e.committed()
+		e.commit()
 		s.heed(b)
 		return false
 	}
@@ -701,9 +703,9 @@ func (s *sim) run(events int) {
 	for s.rest(); s.retryStuck(); s.rest() {
 	}
 	for _, w := range s.workers {
-		for _, p := range w.engine.order {
-			for key, en := range p.claims.running {
-				s.fail("idempotency key %s has no final outcome: %v", key, en)
+		for _, p := range w.engine.env.sorted {
+			for _, key := range p.keys.running.Keys() {
+				s.fail("idempotency key %s has no final outcome: %v", key, p.keys.running.Find(key))
 			}
 		}
 	}
@@ -731,8 +733,8 @@ func (s *sim) rest() {
 			s.deliver(w.out, w, -1)
 			s.adopt(w, true)
 			busy = s.batch(w, true) || busy
-			for _, p := range w.engine.order {
-				busy = busy || len(p.timers.due) > 0
+			for _, p := range w.engine.env.sorted {
+				busy = busy || p.timers.Next() != nil
 			}
 		}
 		if (end-s.clock)%50 == 0 {
@@ -749,9 +751,9 @@ func (s *sim) rest() {
 func (s *sim) retryStuck() bool {
 	var stuck []txn.ID
 	for _, w := range s.workers {
-		for _, p := range w.engine.order {
-			for _, at := range p.timers.byKey {
-				stuck = append(stuck, txn.ID(at.visit.GetTxn().GetId()))
+		for _, p := range w.engine.env.sorted {
+			for at := range p.timers.All() {
+				stuck = append(stuck, txn.ID(at.Visit.GetTxn().GetId()))
 			}
 		}
 	}

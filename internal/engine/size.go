@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -14,7 +15,7 @@ import (
 
 // sizeLimits derives the engine's size limits, in bytes, from the size R of the largest transaction record.
 //
-// A batch cannot exceed commit, because the engine counts every record in outBytes and works in bounded
+// A batch cannot exceed commit, because the engine counts every record in output.bytes and works in bounded
 // steps. A step runs one visit, commits one lock, ends one waiter, or applies one relation update. It
 // starts only while the batch is below full. Work that remains is resumed in the next batch or sent through
 // the log. The largest step is a last visit:
@@ -60,8 +61,9 @@ func (l sizeLimits) locks() int { return 8 * l.record }
 // commit is the size that no batch exceeds.
 func (l sizeLimits) commit() int { return 16 * l.record }
 
-// recordOverhead bounds the bytes that the journal needs for a record besides its key, value and headers.
-const recordOverhead = 48
+// fieldOverhead bounds the bytes that a protobuf field needs besides its value, including the growth of
+// the enclosing lengths.
+const fieldOverhead = 16
 
 // maxReasonBytes is the length at which the reason and the key of a dead letter are truncated.
 const maxReasonBytes = 8 << 10
@@ -70,31 +72,31 @@ const maxReasonBytes = 8 << 10
 func sizeOfExtras(c *rkcyv1.Change) int {
 	n := sizeOfEvents(c.GetEvents())
 	if c.GetBefore() != nil {
-		n += len(c.GetBefore()) + around
+		n += len(c.GetBefore()) + fieldOverhead
 	}
 	return n
 }
 
 func sizeOfEvents(events []*rkcyv1.Event) (n int) {
 	for _, e := range events {
-		n += len(e.GetType()) + len(e.GetTopic()) + len(e.GetValue()) + around
+		n += len(e.GetType()) + len(e.GetTopic()) + len(e.GetValue()) + fieldOverhead
 	}
 	return n
 }
 
 // sizeOfLock returns an upper bound for the size of a lock's state record. change is nil for a shared lock.
-func (e *Engine) sizeOfLock(key string, change *rkcyv1.Change) int {
+func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 	const fixed = 80 // the id, twice, and the numbers
-	if e.cfg.sizesOff {
+	if cfg.sizesOff {
 		return len(change.GetAfter().GetValue())
 	}
-	return len(key) + sizeAtMost(change.GetAfter()) + sizeOfExtras(change) + fixed + recordOverhead
+	return len(key) + sizeAtMost(change.GetAfter()) + sizeOfExtras(change) + fixed + statelog.RecordOverhead
 }
 
 // checkChange returns an error if a change would not fit into a record.
-func (e *Engine) checkChange(c *rkcyv1.Change) *txn.Error {
-	limits := e.cfg.limits
-	if n := sizeOfExtras(c); n > limits.extras() && !e.cfg.sizesOff {
+func (cfg *Config) checkChange(c *rkcyv1.Change) *txn.Error {
+	limits := cfg.limits
+	if n := sizeOfExtras(c); n > limits.extras() && !cfg.sizesOff {
 		return errTooLarge("previous value of the instance with its events", n, limits.extras())
 	}
 	if !fits(c.GetAfter(), limits.after()) {
@@ -108,15 +110,15 @@ func fits(i *rkcyv1.Instance, limit int) bool {
 	return sizeAtMost(i) <= limit || proto.Size(i) <= limit
 }
 
-// checkLocks returns an error if the locks of a transaction in a partition would be too large with change.
-// own is the lock that change replaces, or nil.
-func (e *Engine) checkLocks(p *partition, id txn.ID, own *hold, key string, change *rkcyv1.Change) *txn.Error {
-	if change == nil && own != nil {
+// checkLocks returns an error if the locks of a transaction in a partition, which have heldBytes, would
+// be too large with a change of t. change is nil for a read.
+func (cfg *Config) checkLocks(heldBytes int, t *target, change *rkcyv1.Change) *txn.Error {
+	if change == nil && t.lock != nil {
 		return nil
 	}
-	n, limit := p.heldBytes(id)+e.sizeOfLock(key, change), e.cfg.limits.locks()
-	if own != nil {
-		n -= own.bytes
+	n, limit := heldBytes+cfg.sizeOfLock(t.key, change), cfg.limits.locks()
+	if t.lock != nil {
+		n -= t.lock.Bytes()
 	}
 	if n <= limit {
 		return nil
@@ -126,32 +128,52 @@ func (e *Engine) checkLocks(p *partition, id txn.ID, own *hold, key string, chan
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }
 
-// checkRelated returns an error if the relation updates of a commit are too large.
-func (e *Engine) checkRelated(updates []*rkcyv1.Related) *txn.Error {
+// checkParentUpdates returns an error if the relation updates of a commit are too large.
+func (cfg *Config) checkParentUpdates(updates []*rkcyv1.Related) *txn.Error {
 	n := 0
 	for _, r := range updates {
-		n += len(r.GetParent()) + proto.Size(r) + around + recordOverhead
+		n += len(r.GetParent()) + proto.Size(r) + fieldOverhead + statelog.RecordOverhead
 	}
-	if limit := e.cfg.limits.message(); n > limit {
+	if limit := cfg.limits.message(); n > limit {
 		return errTooLarge("list of updates for parents", n, limit)
 	}
 	return nil
 }
 
-// resize updates the size of a lock and the total of its transaction, and returns the growth.
-func (e *Engine) resize(p *partition, h *hold) int {
-	growth := e.sizeOfLock(h.key, h.change) - h.bytes
-	h.bytes += growth
-	all := p.holds[h.id]
-	all[len(all)-1].total += growth
-	return growth
+// checkResponse returns an error if a response has more than limit bytes.
+func checkResponse(r *rkcyv1.Response, limit int) *txn.Error {
+	n := 0
+	for _, result := range r.GetResults() {
+		n += len(result.GetValue()) + 2*fieldOverhead
+	}
+	if n < limit/2 && r.GetError() == nil { // cheaper than proto.Size
+		return nil
+	}
+	if n = proto.Size(r); n > limit {
+		return errTooLarge("answer", n, limit)
+	}
+	return nil
 }
 
-// addHold adds a lock, whose size the caller then sets with resize.
-func (p *partition) addHold(h *hold) {
-	h.total = p.heldBytes(h.id)
-	p.holds[h.id] = append(p.holds[h.id], h)
+// sizeAtMost returns an upper bound for the size of an instance. With thousands of children it is much
+// cheaper than proto.Size.
+func sizeAtMost(i *rkcyv1.Instance) int {
+	n := len(i.GetValue()) + 2*fieldOverhead
+	for _, r := range i.GetRelated() {
+		n += len(r.GetConcern()) + len(r.GetKey()) + len(r.GetValue()) + fieldOverhead
+	}
+	return n
 }
 
-// mustPause reports whether work that can be resumed has to wait for the next batch.
-func (e *Engine) mustPause() bool { return e.isFull() && !e.cfg.sizesOff }
+// sizeOfAdded returns an upper bound for what steps add to a visit. Each also needs a result and a visit plan.
+func sizeOfAdded(steps []*rkcyv1.Step) (n int) {
+	for _, s := range steps {
+		n += proto.Size(s) + 3*fieldOverhead
+	}
+	return n
+}
+
+func errTooLarge(what string, n, limit int) *txn.Error {
+	return txn.Errorf(errcode.ResourceExhausted, "the %s has grown to %d bytes; at most %d are allowed", what, n, limit).
+		With(errdetail.LimitBytes, strconv.Itoa(limit))
+}

@@ -103,7 +103,7 @@ func TestLargeBeforeImageIsRejected(t *testing.T) {
 	s := x.send(0, "alpha/k0 delete", "beta/k0 Look")
 	x.rest()
 	wantTooLarge(t, s)
-	if err := x.engines["alpha"].engine.checkChange(&rkcyv1.Change{After: &rkcyv1.Instance{}, Before: make([]byte, x.sizes.limits.extras())}); err == nil {
+	if err := x.engines["alpha"].engine.env.cfg.checkChange(&rkcyv1.Change{After: &rkcyv1.Instance{}, Before: make([]byte, x.sizes.limits.extras())}); err == nil {
 		t.Error("a large before-image was accepted")
 	}
 }
@@ -159,7 +159,7 @@ func TestWaitersSpanBatches(t *testing.T) {
 			x.send(0, "alpha/k0 Append", "beta/k0 Look")
 			steps := []string{"alpha/k0 Look"}
 			if c.wait > 0 {
-				x.engines["alpha"].engine.cfg.History = true // a response then contains its transaction
+				x.engines["alpha"].engine.env.cfg.History = true // a response then contains its transaction
 				for i := range 14 {
 					steps = append(steps, fmt.Sprintf("beta/%s%d Look", strings.Repeat("k", 500), i))
 				}
@@ -226,7 +226,7 @@ func TestFullBatchKeepsSecondVisit(t *testing.T) {
 		s := x.send(0, "alpha/k0 "+first, "beta/k0 Append <0", "alpha/k0 Append <1")
 		x.work("alpha")
 		x.work("beta")
-		x.engines["alpha"].engine.outBytes = defaultRecordBytes - 1
+		x.engines["alpha"].engine.out.bytes = defaultRecordBytes - 1
 		x.work("alpha")
 		x.takeOver("alpha")
 		x.rest()

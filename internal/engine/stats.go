@@ -2,17 +2,8 @@ package engine
 
 import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 
-// looked counts whether an instance was in memory.
-func (s *Stats) looked(found bool) {
-	if found {
-		s.Cache.Hits++
-	} else {
-		s.Cache.Misses++
-	}
-}
-
-// ended counts the end of a transaction.
-func (s *Stats) ended(r *rkcyv1.Response) {
+// countEnd counts the end of a transaction.
+func (s *Stats) countEnd(r *rkcyv1.Response) {
 	if code := int(r.GetError().GetCode()); code >= 0 && code < len(s.Ended) {
 		s.Ended[code]++
 	}

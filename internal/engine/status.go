@@ -1,41 +1,46 @@
 package engine
 
 import (
+	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Room returns how many more input records the batch being built accepts. It is 0 if the batch is full.
 func (e *Engine) Room() int {
-	if e.intake.bytes >= maxInputBytes || e.isFull() || e.violation != nil {
+	if e.dispatcher.bytes >= maxInputBytes || e.out.isFull() || e.violation != nil {
 		return 0
 	}
-	return max(e.cfg.BatchRecords-e.intake.records, 0)
+	return max(e.env.cfg.BatchRecords-e.dispatcher.records, 0)
 }
 
 // Pending reports whether a full batch has left work. Once there is room, the caller should Step
 // without waiting for input.
-func (e *Engine) Pending() bool { return e.Backlogged() || e.hasDeferred() }
+func (e *Engine) Pending() bool {
+	return e.Backlogged() || len(e.executor.wakeups)+len(e.executor.calls.deferred) > 0 ||
+		slices.ContainsFunc(e.env.sorted, func(p *partition) bool { return len(p.deferred) > 0 })
+}
 
 // Backlogged reports whether input records wait for room in a batch. The caller should not fetch more.
-func (e *Engine) Backlogged() bool { return len(e.intake.queue) > 0 }
+func (e *Engine) Backlogged() bool { return len(e.dispatcher.queue) > 0 }
 
 // Dirty reports whether the batch being built has consumed input or changed a partition.
-func (e *Engine) Dirty() bool { return e.intake.records > 0 || e.isTouched() }
+func (e *Engine) Dirty() bool {
+	return e.dispatcher.records > 0 || slices.ContainsFunc(e.env.sorted, (*partition).isTouched)
+}
 
 // NextDue returns the earliest time at which a Step and a Tick without input resume a transaction.
 // It ignores the deadlines of waiters. ok is false if no transaction waits for a time or a load.
 func (e *Engine) NextDue() (at time.Time, ok bool) {
 	due := int64(never)
-	if len(e.wanted)+len(e.wantedByTimers) > 0 {
-		due = e.nowMs
+	if len(e.executor.unloaded)+len(e.loader.requests) > 0 {
+		due = e.env.nowMs
 	}
-	for _, p := range e.order {
-		if len(p.timers.due) > 0 {
-			due = min(due, p.timers.due[0].dueMs)
+	for _, p := range e.env.sorted {
+		if p.timers.Next() != nil {
+			due = min(due, p.timers.Next().DueMs)
 		}
 	}
 	return time.UnixMilli(due), due != never
@@ -43,7 +48,7 @@ func (e *Engine) NextDue() (at time.Time, ok bool) {
 
 // View returns the committed view of a partition, or nil if the engine does not own the partition.
 func (e *Engine) View(tp record.TopicPartition) *cache.View {
-	if p := e.parts[tp]; p != nil {
+	if p := e.env.partitions[tp]; p != nil {
 		return p.instances.View()
 	}
 	return nil
@@ -62,9 +67,9 @@ type Status struct {
 
 // Status returns the current status.
 func (e *Engine) Status() Status {
-	s := Status{Stats: e.stats, Partitions: len(e.order), CacheBytes: e.cache.Bytes(), PinnedBytes: e.cache.PinnedBytes()}
-	s.Stats.Cache.Evictions = e.cache.Evictions()
-	for _, p := range e.order {
+	s := Status{Stats: e.env.stats, Partitions: len(e.env.sorted), CacheBytes: e.env.cache.Bytes(), PinnedBytes: e.env.cache.PinnedBytes()}
+	s.Stats.Cache.Evictions = e.env.cache.Evictions()
+	for _, p := range e.env.sorted {
 		s.Instances += p.instances.Len()
 	}
 	return s
@@ -100,28 +105,24 @@ func (w *Waiting) older(ms int64) {
 
 // Waiting counts the unfinished transactions. It takes time in proportion to their number.
 func (e *Engine) Waiting() (out Waiting) {
-	for _, p := range e.order {
-		for _, holds := range p.holds {
-			out.Locks += len(holds)
-			for _, h := range holds {
-				out.older(h.age.SubmitMs)
-			}
+	for _, p := range e.env.sorted {
+		for l := range p.locks.Locks() {
+			out.Locks++
+			out.older(l.Age.SubmitMs)
 		}
-		for _, s := range p.slots {
-			s.queue.Each(func(w protocol.Waiting[*parked]) {
-				out.Waiters++
-				out.older(w.Value.visit.GetTxn().GetSubmitTimeMs())
-			})
+		for w := range p.locks.Waiters() {
+			out.Waiters++
+			out.older(w.Visit.GetTxn().GetSubmitTimeMs())
 		}
-		for _, w := range p.timers.byKey {
-			if w.stuck {
+		for t := range p.timers.All() {
+			if t.Stuck {
 				out.Stuck++
 			}
-			if w.calling != nil {
+			if t.Call != nil {
 				out.Calls++
 			}
 		}
-		out.WaiterBytes += p.parkedBytes
+		out.WaiterBytes += p.locks.WaiterBytes()
 	}
 	return out
 }

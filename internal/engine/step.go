@@ -1,31 +1,14 @@
 package engine
 
 import (
-	"cmp"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// New returns an engine that owns no partition.
-func New(cfg Config) *Engine {
-	e := &Engine{
-		cfg: cfg.withDefaults(), parts: map[record.TopicPartition]*partition{}, cache: cache.New(cfg.CacheBytes),
-		failed: map[instanceRef]error{}, parents: ParentsOf(cfg.Concerns), retired: map[string]string{}, noResult: &rkcyv1.StepResult{},
-	}
-	for topic, c := range cfg.Concerns {
-		if c.Retired != nil {
-			e.retired[topic] = c.Retired.Concern
-		}
-	}
-	return e
-}
 
 // Input is everything that has happened since the last Step. Only Now is required. Input for a
 // partition that the engine does not own is ignored.
@@ -67,54 +50,6 @@ type Offer struct {
 	Version uint64
 }
 
-// maxInputBytes is the size of the input records at which a batch is full.
-const maxInputBytes = 16 << 20
-
-// intake tracks the input of the batch being built.
-type intake struct {
-	// queue has the decoded messages that have not been processed yet.
-	queue []*message
-	// records and bytes measure the input of the batch.
-	records, bytes int
-	// accepted are the submissions that the batch has processed.
-	accepted []*Submission
-	// declined are the submissions to return to the caller.
-	declined []*Submission
-	// inner is a buffer for the inner records of a submission.
-	inner []record.Record
-}
-
-// decline declines the queued submissions of a partition, or of all partitions if p is nil, and
-// drops its queued messages.
-func (q *intake) decline(p *partition) {
-	q.queue = slices.DeleteFunc(q.queue, func(in *message) bool {
-		if p != nil && in.part != p {
-			return false
-		}
-		if in.submission != nil {
-			q.declined = append(q.declined, in.submission)
-		}
-		return true
-	})
-}
-
-func (q *intake) takeDeclined() (declined []*Submission) {
-	declined, q.declined = q.declined, nil
-	return declined
-}
-
-// guard calls f unless an invariant has failed. A failure ends direct reads at once.
-func (e *Engine) guard(f func()) {
-	if e.violation != nil {
-		return
-	}
-	if e.violation = invariant.Catch(f); e.violation != nil {
-		for _, p := range e.order {
-			p.instances.View().Close()
-		}
-	}
-}
-
 // Step processes input and adds its effects to the batch being built. If the batch fills up, the
 // engine keeps the remaining records for the next one; see Pending. Step returns the submissions
 // that it has declined.
@@ -122,123 +57,84 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 	if e.violation != nil {
 		return in.Submissions
 	}
+	d := e.dispatcher
 	e.guard(func() {
 		e.syncDatabase(&in)
-		e.enqueue(in.Records, in.Submissions)
-		e.load()
-		e.fenced = in.Fenced
+		d.fenced = in.Fenced
+		d.enqueue(in.Records, in.Submissions)
+		e.loader.load(e.missing(d.queue))
 		e.begin(in.Now(), in.Config)
-		e.lookUpKeys(e.intake.queue, func(keys []string) KeyLookup { return e.cfg.Database.LoadKeys(keys, e.cfg.IdempotencyWindow()) })
+		e.keys.lookUp(d.queue, e.env.cfg.Database)
 		for _, r := range in.CallResults {
-			e.called(r)
+			e.executor.calls.finish(r)
 		}
-		e.processQueue()
+		d.processQueue()
 	})
-	return e.intake.takeDeclined()
+	return d.takeDeclined()
 }
-
-// Tick fires the timers and deadlines that were due at the last Step. It can run handlers.
-func (e *Engine) Tick() { e.guard(e.expire) }
 
 // syncDatabase applies the part of the input that describes the database.
 func (e *Engine) syncDatabase(in *Input) {
 	for tp, applied := range in.Applied {
 		e.advance(tp, applied)
 	}
-	e.invalidate(in.Stale, in.AllStale)
+	e.loader.invalidate(in.Stale, in.AllStale)
 	for _, o := range in.Offers {
-		for _, p := range e.order {
-			if p.instances.View() == o.View && o.View.StillMissing(o.Key, o.Version) {
-				e.loaded(p, o.Key, o.Instance)
-			}
-		}
+		e.loader.offer(o)
 	}
 	if in.KeyScan != nil {
 		e.endKeyScan(in.KeyScan)
 	}
 }
 
-func (e *Engine) enqueue(records []record.Record, submissions []*Submission) {
-	q := &e.intake
-	for i := range records {
-		r := &records[i]
-		if r.Next() == r.Offset && e.repeats(r) {
-			continue // usually the copy of a submission; the last inner record advances the offset
-		}
-		if in := e.decode(*r); in != nil {
-			q.queue = append(q.queue, in)
-			q.bytes += len(r.Value)
-		}
-	}
-	for _, s := range submissions {
-		if e.parts[record.TopicPartition{Topic: s.Record.Topic, Partition: s.Record.Partition}] == nil {
-			q.declined = append(q.declined, s)
-			continue
-		}
-		q.bytes += len(s.Record.Value)
-		s.Record.Offset, s.transient = directOffset, true
-		q.inner = s.Record.SplitTo(q.inner[:0])
-		for _, r := range q.inner {
-			in := e.decode(r)
-			q.queue, s.transient = append(q.queue, in), s.transient && in.other.GetPositionRequest() != nil
-		}
-		q.queue[len(q.queue)-1].submission = s
+// advance records that the database has the changes of a partition up to a sequence number.
+func (e *Engine) advance(tp record.TopicPartition, applied uint64) {
+	if p := e.env.partitions[tp]; p != nil {
+		p.instances.Advance(applied)
 	}
 }
 
-// load reads the missing instances that queued messages, waiters and timers need, with one read for
-// each Concern. It covers messages that an earlier batch left, since their instances may have been evicted.
-func (e *Engine) load() {
-	var missing []instanceRef
-	for _, in := range e.intake.queue {
-		if key, ok := e.missing(in); ok {
-			missing = append(missing, instanceRef{in.part, key})
+// missing returns the instances to load before messages are processed. It includes those that
+// waiters, timers and earlier messages need, which may have been evicted meanwhile.
+func (e *Engine) missing(messages []*message) (refs []instanceRef) {
+	l := e.loader
+	for _, m := range messages {
+		refs = l.appendMissing(refs, m)
+	}
+	refs = append(refs, e.executor.wakeAfterLoad()...)
+	refs = append(refs, l.takeRequests()...)
+	refs = append(refs, l.stale()...)
+	for _, p := range e.env.sorted {
+		for _, d := range p.deferred {
+			refs = l.appendMissing(refs, &d.message)
 		}
 	}
-	missing = append(missing, e.wants()...)
-	slices.SortFunc(missing, func(a, b instanceRef) int {
-		return cmp.Or(strings.Compare(a.part.tp.Topic, b.part.tp.Topic), strings.Compare(a.key, b.key))
-	})
-	for missing = slices.Compact(missing); len(missing) > 0; {
-		c := missing[0].part.concern
-		keys := make([]string, 0, len(missing))
-		for len(keys) < len(missing) && missing[len(keys)].part.concern == c {
-			keys = append(keys, missing[len(keys)].key)
-		}
-		rows := e.cfg.Database.Load(c.Name(), keys)
-		for _, ref := range missing[:len(keys)] {
-			if err := rows.ErrOf(ref.key); err != nil {
-				e.unavailable(ref.part, ref.key, err)
-			} else {
-				e.loaded(ref.part, ref.key, rows.Instances[ref.key])
-			}
-		}
-		missing = missing[len(keys):]
-	}
+	return append(refs, e.parents.missing()...)
 }
 
-// processQueue processes queued messages until the batch is full.
-func (e *Engine) processQueue() {
-	q := &e.intake
-	within := false // an aggregated record, whose messages share an offset
-	for n, in := range q.queue {
-		if e.isFull() && !within {
-			q.queue = slices.Delete(q.queue, 0, n)
-			return
-		}
-		e.process(in)
-		q.records++
-		switch s := in.submission; {
-		case s == nil:
-		case in.declined:
-			q.declined = append(q.declined, s)
-		default:
-			q.accepted = append(q.accepted, s)
-		}
-		within = in.record.Next() == in.record.Offset
-		e.recycle(in)
+// begin sets the time, and resumes the work that has waited for a load or for room in a batch.
+func (e *Engine) begin(now time.Time, config *concern.ConfigSet) {
+	e.env.nowMs, e.env.configSet, e.out.origin = now.UnixMilli(), config, origin.Origin{}
+	e.parents.redeliver()
+	e.executor.drain()
+	e.dispatcher.resumeDeferred()
+	e.executor.calls.resumeDeferred()
+}
+
+// Tick fires the timers and deadlines that were due at the last Step. It can run handlers.
+func (e *Engine) Tick() { e.guard(e.tick) }
+
+func (e *Engine) tick() {
+	x := e.executor
+	e.crashes.updateRecording()
+	e.out.origin, x.via = origin.Origin{}, nil
+	for _, p := range e.env.sorted {
+		x.fireTimers(p)
+		e.crashes.review(p)
+		x.expireCancels(p)
+		x.expireWaiters(p)
 	}
-	q.queue = q.queue[:0]
+	x.drain()
 }
 
 // Ready ends the batch being built and returns it. The caller appends it to the journal, unless it
@@ -253,16 +149,62 @@ func (e *Engine) Ready(checkpoint bool) (b *Batch, err error) {
 	if e.violation != nil {
 		return nil, e.violation
 	}
-	q := &e.intake
-	b.Inputs, b.Submissions = q.records, q.accepted
-	q.records, q.bytes, q.accepted = 0, 0, nil
+	b.Inputs, b.Submissions = e.dispatcher.endBatch()
 	return b, nil
+}
+
+// flight is a batch that is finished, but not known to be in the journal.
+type flight struct {
+	number uint64
+	// partitions are those that the batch has changed.
+	partitions []*partition
+	calls      []*Call
+}
+
+func (e *Engine) finish(checkpoint bool) *Batch {
+	env := e.env
+	e.executor.assertDrained()
+	for _, p := range env.sorted {
+		e.keys.flush(p)
+	}
+	b := &Batch{Checkpoint: checkpoint && len(env.sorted) > 0}
+	f := flight{number: e.out.number, calls: e.out.effects.calls}
+	for _, p := range env.sorted {
+		// A snapshot is always committed. That proves that the writer was not sealed when the last checkpoint was
+		// acknowledged, so a truncation up to that checkpoint deletes nothing of a later owner.
+		if p.isTouched() || checkpoint && p.state.NeedsSnapshot(env.cfg.StateRecords) {
+			p.flush(b, f.number)
+			f.partitions = append(f.partitions, p)
+		}
+		if checkpoint {
+			p.saveState(b, f.number, env.cfg.StateRecords)
+		}
+	}
+	b.Effects = e.out.finish()
+	e.loader.endBatch()
+	e.flights = append(e.flights, f)
+	return b
 }
 
 // Committed reports that the oldest batch in flight is in the journal. Direct reads now see its
 // changes. Committed returns the external calls that the caller has to start.
 func (e *Engine) Committed() (calls []*Call) {
-	e.guard(func() { calls = e.committed() })
+	e.guard(func() { calls = e.commit() })
+	return calls
+}
+
+func (e *Engine) commit() (calls []*Call) {
+	f := shift(&e.flights)
+	for _, p := range f.partitions {
+		p.instances.Commit(f.number)
+		p.suspects.dropDeadLettered(f.number)
+	}
+	e.env.cache.Evict()
+	for _, c := range f.calls {
+		if e.env.partitions[c.Partition] == c.part { // otherwise the next owner makes the call
+			calls = append(calls, c)
+		}
+	}
 	return calls
 }
 
@@ -271,41 +213,19 @@ func (e *Engine) Committed() (calls []*Call) {
 // after b. Delivered returns the checkpoints to write, by process partition.
 func (e *Engine) Delivered(b *Batch, last map[record.TopicPartition]int64, j JournalPosition) (checkpoints map[record.TopicPartition]Checkpoint) {
 	e.guard(func() {
-		e.arrived(last)
+		e.recordStorageEnds(last)
 		checkpoints = e.checkpoints(b, j)
 	})
 	return checkpoints
 }
 
-// Adopt starts a restored partition. b must come from Restorer.Bid and have won. No batch may be in
-// flight. Processing resumes at offset b.First.Next.
-func (e *Engine) Adopt(b *Bid) {
-	p := b.restorer.p
-	p.begin(b)
-	e.guard(func() { b.restorer.finish(e, b.First.Next) })
-	if p.crashes >= carefulAfterCrashes {
-		e.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
-			"topic", p.tp.Topic, "partition", p.tp.Partition, "crashes", p.crashes)
+// shift removes and returns the first element of a queue. An empty queue keeps its last slot for reuse.
+func shift[T any](queue *[]T) (first T) {
+	q := *queue
+	if first, q[0] = q[0], first; len(q) == 1 {
+		*queue = q[:0]
+	} else {
+		*queue = q[1:]
 	}
-}
-
-// Drop removes a partition and declines its queued submissions. The batch being built must have
-// nothing of the partition.
-func (e *Engine) Drop(tp record.TopicPartition) (declined []*Submission) {
-	if p := e.parts[tp]; p != nil {
-		e.intake.decline(p)
-		e.drop(tp)
-	}
-	return e.intake.takeDeclined()
-}
-
-// Discard ends the engine, and declines the submissions that are in no finished batch. Only Status
-// may be called afterwards.
-func (e *Engine) Discard() (declined []*Submission) {
-	e.discard()
-	for _, p := range e.order {
-		p.instances.View().Close()
-	}
-	e.intake.decline(nil)
-	return append(e.intake.takeDeclined(), e.intake.accepted...)
+	return first
 }

@@ -145,7 +145,7 @@ func TestSubmissionIsReturnedExactlyOnce(t *testing.T) {
 	want("first Step", declined)
 	want("batch", s.commit().Submissions, accepted)
 
-	s.outBytes = s.cfg.limits.full()
+	s.out.bytes = s.env.cfg.limits.full()
 	queued, declined := submit()
 	want("Step of a full batch", declined)
 	if !s.Pending() || !s.Backlogged() {

@@ -1,56 +1,11 @@
 package engine
 
 import (
+	"slices"
+
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// directOffset is the offset of a record that did not come through the log.
-const directOffset = -2
-
-func isDirect(r *record.Record) bool { return r.Offset == directOffset }
-
-// overtakes reports whether a record that came directly has to come through the log, since
-// something may be there that counts for it: what parents are told of children, the marker behind
-// which a read has to see an instance, how a transaction with the same idempotency key ended. What
-// cannot be worked on is looked at there, too.
-func (e *Engine) overtakes(in *message) bool {
-	if in.fault == nil && in.other.GetPositionRequest() != nil {
-		return len(in.part.holds) > 0 // a marker changes nothing without a hold
-	}
-	if in.fault != nil || in.visit == nil {
-		return true
-	}
-	if in.visit.GetCheckIdempotency() {
-		return in.part.claims.running[in.visit.GetTxn().GetIdempotency().GetKey()] != nil
-	}
-	of, key := protocol.Instance(in.visit)
-	return e.parents[of] || e.wouldBeStale(in.part, in.visit, key)
-}
-
-// hop sends a record that came directly through the log.
-func (e *Engine) hop(in *message) {
-	e.stats.Hops++
-	r := &in.record
-	m := record.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true}
-	e.count(&m)
-	e.out.Messages = append(e.out.Messages, m)
-}
-
-// Copies returns the submitted records for their process partitions, so that readers of the log see
-// every request. Engines drop them as duplicates.
-func (b *Batch) Copies() []record.Record {
-	out := make([]record.Record, 0, len(b.Submissions))
-	for _, s := range b.Submissions {
-		if !s.transient {
-			out = append(out, s.Record)
-		}
-	}
-	return out
-}
 
 // Submission is a record that an edge has sent directly to the owner of its partition instead of
 // the log. The engine returns each submission exactly once: in Batch.Submissions, or as declined. A
@@ -65,13 +20,76 @@ type Submission struct {
 	transient bool
 }
 
-// errFenced returns an error if v begins a transaction from a fenced edge.
-func (e *Engine) errFenced(v *rkcyv1.Visit) *txn.Error {
-	if len(e.fenced) == 0 || !e.fenced[v.GetTxn().GetReplyTo().GetEdge()] {
-		return nil
+// Copies returns the submitted records for their process partitions, so that readers of the log see
+// every request. Engines drop them as duplicates.
+func (b *Batch) Copies() []record.Record {
+	out := make([]record.Record, 0, len(b.Submissions))
+	for _, s := range b.Submissions {
+		if !s.transient {
+			out = append(out, s.Record)
+		}
 	}
-	if v.GetVisit() != 0 || v.GetAttempt() != 1 || v.GetTxn().GetIdempotency() != nil && !v.GetCheckIdempotency() {
-		return nil // the transaction was admitted earlier
+	return out
+}
+
+// directOffset is the offset of a record that did not come through the log.
+const directOffset = -2
+
+func isDirect(r *record.Record) bool { return r.Offset == directOffset }
+
+func (d *dispatcher) enqueueSubmission(s *Submission) {
+	if d.env.partition(s.Record.Topic, s.Record.Partition) == nil {
+		d.declined = append(d.declined, s)
+		return
 	}
-	return txn.Errorf(errcode.Unavailable, "the edge that submitted it was fenced: it did not acknowledge a version of the platform in time; nothing took effect")
+	d.bytes += len(s.Record.Value)
+	s.Record.Offset, s.transient = directOffset, true
+	d.inner = s.Record.SplitTo(d.inner[:0])
+	for _, r := range d.inner {
+		m := d.decoder.decode(r)
+		d.queue, s.transient = append(d.queue, m), s.transient && m.other.GetPositionRequest() != nil
+	}
+	d.queue[len(d.queue)-1].submission = s
+}
+
+// decline drops the queued messages of a partition, or all of them if p is nil, and declines their submissions.
+func (d *dispatcher) decline(p *partition) {
+	d.queue = slices.DeleteFunc(d.queue, func(m *message) bool {
+		if p != nil && m.part != p {
+			return false
+		}
+		if m.submission != nil {
+			d.declined = append(d.declined, m.submission)
+		}
+		return true
+	})
+}
+
+func (d *dispatcher) takeDeclined() (declined []*Submission) {
+	declined, d.declined = d.declined, nil
+	return declined
+}
+
+// wouldOvertake reports whether a submitted message could overtake a record in the log that it depends
+// on: an update of a parent, a marker whose effect a read must see, or the outcome for its idempotency
+// key. It is also true for invalid messages, so that their dead letters have an offset.
+func (d *dispatcher) wouldOvertake(m *message) bool {
+	p := m.part
+	switch {
+	case m.err == nil && m.other.GetPositionRequest() != nil:
+		return p.locks.Holders() > 0 // without a lock, a marker changes nothing
+	case m.err != nil || m.visit == nil:
+		return true
+	case m.visit.GetCheckIdempotency():
+		return p.keys.running.Find(m.visit.GetTxn().GetIdempotency().GetKey()) != nil
+	}
+	concern, key := protocol.Instance(m.visit)
+	return d.env.parentNames[concern] || p.mayReadStale(m.visit, key)
+}
+
+// divertToLog sends a submitted message through the log.
+func (d *dispatcher) divertToLog(m *message) {
+	d.env.stats.Hops++
+	r := &m.record
+	d.out.sendRecord(record.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true})
 }

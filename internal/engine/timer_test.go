@@ -27,7 +27,7 @@ func TestDelayedStart(t *testing.T) {
 				}
 				x.rest()
 				x.wantPaths(s, 0, "alpha/k0")
-				if n := len(x.part("alpha").timers.byKey); s.answers+single.answers > 0 || n != 2 {
+				if n := x.part("alpha").timers.Len(); s.answers+single.answers > 0 || n != 2 {
 					t.Fatalf("%d timers", n)
 				}
 			}
@@ -93,21 +93,21 @@ func TestCancelOvertakesADelayed(t *testing.T) {
 // What waits for its time is in memory, so it is bounded; what leaves makes room.
 func TestDelayedIsBounded(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.cfg.parkedBytes = 1
+	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
 	later := request{notBefore: x.now.Add(time.Minute)}
 	first := x.submitAs(later, "alpha/k0 Append")
 	second := x.submitAs(later, "alpha/k0 Append")
 	x.work("alpha")
 	wantCode(t, second, errcode.ResourceExhausted)
 	x.takeOver("alpha")
-	x.engines["alpha"].engine.cfg.parkedBytes = 1
+	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
 	third := x.submitAs(later, "alpha/k0 Append")
 	x.work("alpha")
 	wantCode(t, third, errcode.ResourceExhausted)
 	x.now = later.notBefore
 	x.restAll()
 	wantCode(t, first, 0)
-	if n := x.part("alpha").timers.bytes; n != 0 {
+	if n := x.part("alpha").timers.Bytes(); n != 0 {
 		t.Errorf("%d bytes are left", n)
 	}
 	x.wantFree()
@@ -122,7 +122,7 @@ func TestDelayedMeetsAHold(t *testing.T) {
 	x.work("alpha")
 	x.now = x.now.Add(time.Minute)
 	x.work("alpha")
-	if s.answers > 0 || x.engines["alpha"].engine.stats.LockWaits != 1 {
+	if s.answers > 0 || x.engines["alpha"].engine.env.stats.LockWaits != 1 {
 		t.Fatal("it did not park")
 	}
 	x.restAll()
@@ -175,7 +175,7 @@ func TestLateStartWaitsForCancels(t *testing.T) {
 		x.takeOver("alpha")
 		e := x.engines["alpha"].engine
 		e.begin(x.now, nil)
-		e.expire() // before the first fetch returns
+		e.tick() // before the first fetch returns
 		x.restAll()
 		wantCode(t, s, errcode.Cancelled)
 		x.wantPaths(s, 0, "alpha/k0")
@@ -229,12 +229,12 @@ func TestDelayedOutlastsTheDatabase(t *testing.T) {
 				"alpha/k0 Append", "beta/k0 Append <0")
 			for range 5 {
 				if c.full {
-					x.engines["alpha"].engine.cfg.UnflushedBytes = -1
+					x.engines["alpha"].engine.env.cfg.UnflushedBytes = -1
 				}
 				x.rest()
 				x.rest() // with what timers have asked for
-				if s.answers > 0 || len(x.part("alpha").holds) > 0 {
-					t.Fatalf("answer %v, holds %v", s.response, x.part("alpha").holds)
+				if s.answers > 0 || x.part("alpha").locks.Holders() > 0 {
+					t.Fatalf("answer %v, holds %v", s.response, x.part("alpha").locks.Holders())
 				}
 				x.now = x.now.Add(time.Hour)
 				x.takeOver("alpha")
@@ -268,7 +268,7 @@ func TestAllThatIsDueIsLoadedTogether(t *testing.T) {
 	}
 	x.work("alpha")
 	x.takeOver("alpha") // empties the cache
-	x.engines["alpha"].engine.loaded(x.part("alpha"), "9", x.database["alpha/9"])
+	x.engines["alpha"].engine.loader.put(x.part("alpha"), "9", x.database["alpha/9"])
 	x.now = due
 	x.work("alpha")
 	wantCode(t, all[9], 0)

@@ -69,7 +69,7 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	waits := x.send(time.Hour, "alpha/k0 Append")
 	x.takeOver("alpha")
 	x.restAll()
-	if waits.answers != 0 || len(x.part("alpha").holds) != 1 {
+	if waits.answers != 0 || x.part("alpha").locks.Holders() != 1 {
 		t.Fatal("the hold has gone")
 	}
 	failpoint.Disable(failpoint.WireCheck) // the upgrade
@@ -125,7 +125,7 @@ func TestUnreadMarkerLeavesHold(t *testing.T) {
 		x.takeOver("alpha")
 		x.restAll()
 		x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE)
-		if waits.answers != 0 || len(x.part("alpha").holds) != 1 {
+		if waits.answers != 0 || x.part("alpha").locks.Holders() != 1 {
 			t.Fatal("the hold has gone")
 		}
 		for range 2 { // a second time it does nothing

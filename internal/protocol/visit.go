@@ -2,6 +2,7 @@ package protocol
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -180,4 +181,18 @@ func CheckWire(t *rkcyv1.Transaction) *txn.Error {
 	return txn.Errorf(errcode.Unimplemented,
 		"the transaction needs version %d of the protocol, but this processor supports version %d; upgrade processors before edges, or roll back the edges",
 		t.GetWire(), WireVersion)
+}
+
+// DeadlineMs returns the time after which a visit must not run, in Unix ms. A compensation has no deadline.
+func DeadlineMs(v *rkcyv1.Visit) int64 {
+	if Undoing(v) {
+		return math.MaxInt64
+	}
+	return v.GetTxn().GetDeadlineMs()
+}
+
+// IsAccepted reports whether a visit belongs to accepted work: a transaction that was submitted without
+// waiting, redriven, or delayed. No client would retry it, so processors do.
+func IsAccepted(v *rkcyv1.Visit) bool {
+	return v.GetTxn().GetAccepted() || v.GetTxn().GetNotBeforeMs() != 0
 }

@@ -1,8 +1,8 @@
-// Package idempotency stores the idempotency records of transactions that have
-// ended.
+// Package idempotency stores the idempotency records of a partition.
 //
-// A partition collects them in a [Store], which encodes them in blocks. A block
-// goes through the journal and the storage topic to the database like any other
+// While a transaction runs, its record is in [Running] and in the state log.
+// When it ends, the record moves to a [Store], which encodes records in blocks.
+// A block goes through the journal and the storage topic to the database like any other
 // change, and stays in memory until the database has it. [Store.NeedsLookup]
 // proves for most new keys that the database does not have them either.
 //

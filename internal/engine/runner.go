@@ -19,37 +19,45 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ran is what the steps of a visit did.
-type ran struct {
-	// after is the instance as it is to be, nil if it is not to exist. Only
-	// meaningful if wrote.
-	after   []byte
-	wrote   bool
-	results []*rkcyv1.StepResult
-	// added are steps that keep values unique, related what parents are told.
-	added   []*rkcyv1.Step
-	related []*rkcyv1.Related
-	events  []*rkcyv1.Event
+// runner runs the handlers of visits. Apart from the dead letter of a panic, it has no effects: the
+// executor decides what becomes of the result.
+type runner struct {
+	env *environment
+	out *output
 }
 
-// run executes the steps of a visit on a private copy of base.
-func (e *Engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Instance, related []*rkcyv1.RelatedInstance) (out ran, failure *txn.Error) {
-	set := p.concern.Commands
+// runResult is the result of the steps of a visit.
+type runResult struct {
+	// results has the results of all steps of the transaction so far.
+	results []*rkcyv1.StepResult
+	// wrote is set if a step that may write has run. Otherwise the remaining fields are empty.
+	wrote bool
+	// after is the new value of the instance, or nil if it is deleted.
+	after []byte
+	// addedSteps enforce the unique fields and references of the instance.
+	addedSteps    []*rkcyv1.Step
+	parentUpdates []*rkcyv1.Related
+	events        []*rkcyv1.Event
+}
+
+// run executes the steps of a visit on a private copy of the instance, and adds their results to results.
+func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1.StepResult) (out runResult, failure *txn.Error) {
+	set, key, base, limits := p.concern.Commands, t.key, t.base, r.env.cfg.limits
 	var published []proto.Message
-	ctx := e.context(p, v, key, related).WithEvents(&published)
-	out.results = e.resultsFor(v)
+	ctx := r.env.handlerContext(p, v, key, t.children).WithEvents(&published)
+	out.results = results
 	for _, i := range protocol.StepsOf(v) {
 		s := protocol.StepAt(v, i)
 		if failure := protocol.CheckPrecondition(s, base.GetVersion()); failure != nil {
 			return out, stepError(failure, s)
 		}
 	}
-	if reads(v) && base.GetVersion() > 0 {
+	if isPlainRead(v) && base.GetVersion() > 0 {
 		// The provided read returns what is stored, as it is stored.
 		for _, i := range protocol.StepsOf(v) {
-			e.stepBegins()
+			r.started()
 			out.results[i] = &rkcyv1.StepResult{Value: base.GetValue(), Version: base.GetVersion()}
-			e.stepEnds(p, set.byName[txn.CommandRead], v, i, nil)
+			r.finished(p, set.byName[txn.CommandRead], v, i, nil)
 		}
 		return out, nil
 	}
@@ -62,7 +70,7 @@ func (e *Engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 	for _, i := range steps {
 		s := protocol.StepAt(v, i)
 		c := set.byName[s.GetCommand()]
-		if c == nil { // parked by a program that had it
+		if c == nil { // a program that had the command suspended the visit
 			return out, stepError(set.unknown(s.GetCommand()), s)
 		}
 		skip, err := txnplan.Skips(s, out.results)
@@ -73,9 +81,9 @@ func (e *Engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 			out.results[i] = &rkcyv1.StepResult{Version: base.GetVersion(), Skipped: true}
 			continue
 		}
-		e.stepBegins()
-		next, result, err := e.step(c, ctx, instance, v, s, out.results)
-		e.stepEnds(p, c, v, i, err)
+		r.started()
+		next, result, err := r.step(p, c, ctx, instance, v, s, out.results)
+		r.finished(p, c, v, i, err)
 		if err != nil {
 			return out, stepError(err, s)
 		}
@@ -106,10 +114,10 @@ func (e *Engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 	if !out.wrote {
 		return out, nil
 	}
-	if n := sizeOfEvents(out.events); n > e.cfg.limits.events() {
-		return out, errTooLarge("list of published events", n, e.cfg.limits.events())
+	if n := sizeOfEvents(out.events); n > limits.events() {
+		return out, errTooLarge("list of published events", n, limits.events())
 	}
-	if err := set.conclude(&out, key, base, instance, serialized, protocol.Undoing(v), e.cfg.limits.instance()); err != nil {
+	if err := set.conclude(&out, key, base, instance, serialized, protocol.Undoing(v), limits.instance()); err != nil {
 		return out, stepError(err, protocol.StepAt(v, steps[len(steps)-1]))
 	}
 	return out, nil
@@ -117,7 +125,7 @@ func (e *Engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 
 // conclude checks the instance that a visit has made of base, and adds it to out with what follows from the change.
 // serialized, unless it is nil, has the instance already.
-func (s *CommandSet) conclude(out *ran, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool, limit int) error {
+func (s *CommandSet) conclude(out *runResult, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool, limit int) error {
 	var decoded proto.Message
 	before := func() proto.Message { // most changes do not need it
 		if decoded == nil {
@@ -140,7 +148,7 @@ func (s *CommandSet) conclude(out *ran, key string, base *rkcyv1.Instance, insta
 		return txn.Errorf(errcode.InvalidArgument, "%s %q would get a field that no program here knows, so it could not be stored", s.Definition.Name, key)
 	}
 	if len(s.Definition.Unique)+len(s.Definition.References) > 0 {
-		if out.added, failure = s.constrain(key, before(), instance); failure != nil {
+		if out.addedSteps, failure = s.constrain(key, before(), instance); failure != nil {
 			return failure
 		}
 	}
@@ -148,17 +156,17 @@ func (s *CommandSet) conclude(out *ran, key string, base *rkcyv1.Instance, insta
 		return base.GetVersion() == 0 || instance == nil || r.Fields == nil || !wire.Same(base.GetValue(), out.after, r.Fields)
 	}) {
 		var err error
-		if out.related, err = s.relate(key, before(), instance); err != nil {
+		if out.parentUpdates, err = s.relate(key, before(), instance); err != nil {
 			return txn.Errorf(errcode.Internal, "relations of %s %q: %w", s.Definition.Name, key, err)
 		}
 	}
 	return nil
 }
 
-// context returns what the handlers of a visit may know.
-func (e *Engine) context(p *partition, v *rkcyv1.Visit, key string, related []*rkcyv1.RelatedInstance) concern.Context {
+// handlerContext returns the context for the handlers of a visit.
+func (env *environment) handlerContext(p *partition, v *rkcyv1.Visit, key string, related []*rkcyv1.RelatedInstance) concern.Context {
 	effective := time.UnixMilli(v.GetTxn().GetEffectiveTimeMs()).UTC()
-	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.Name(), key, effective, related...).WithConfig(e.config)
+	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.Name(), key, effective, related...).WithConfig(env.configSet)
 }
 
 // event returns what a command has published.
@@ -186,24 +194,6 @@ func EventTopic(m protoreflect.MessageDescriptor) string {
 	return option.GetTopic()
 }
 
-// resultsFor returns where the steps of a visit put their results, behind those that there
-// are.
-func (e *Engine) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
-	if e.measured.visit == v && e.measured.bytes > 0 && !txnplan.IsSaga(v.GetTxn()) {
-		// It was made here a moment ago, and nobody looks at it again. In a saga it tells
-		// what has to be undone.
-		return v.GetResults()
-	}
-	results := make([]*rkcyv1.StepResult, len(v.GetTxn().GetSteps()))
-	copy(results, v.GetResults())
-	for i, r := range results {
-		if r == nil {
-			results[i] = e.noResult // a step that runs gets one of its own
-		}
-	}
-	return results
-}
-
 // hasUnknown reports whether an instance, nil for none, has fields that only a newer program
 // knows. Where it had none before, they are from a client, in an Any for instance.
 func hasUnknown(instance proto.Message) bool {
@@ -214,8 +204,8 @@ func hasUnknown(instance proto.Message) bool {
 	return in != nil
 }
 
-// reads reports whether a visit is made of the provided read alone.
-func reads(v *rkcyv1.Visit) bool {
+// isPlainRead reports whether a visit has only unconditional steps of the built-in read, and so runs no handler.
+func isPlainRead(v *rkcyv1.Visit) bool {
 	for _, i := range protocol.StepsOf(v) {
 		s := protocol.StepAt(v, i)
 		if s.GetCommand() != txn.CommandRead || len(s.GetSkipWhen()) > 0 {
@@ -264,21 +254,20 @@ func (s *CommandSet) encode(instance proto.Message, key string, after []byte, li
 	return after, nil
 }
 
-// step runs one command. A panic ends the transaction, goes to the error
-// topic, and the processor goes on.
-func (e *Engine) step(
-	c *Command, ctx concern.Context, instance proto.Message, v *rkcyv1.Visit, s *rkcyv1.Step, results []*rkcyv1.StepResult,
+// step runs one command. A panic becomes an error and a dead letter.
+func (r *runner) step(
+	p *partition, c *Command, ctx concern.Context, instance proto.Message, v *rkcyv1.Visit, s *rkcyv1.Step, results []*rkcyv1.StepResult,
 ) (after, result proto.Message, err error) {
 	defer func() {
-		if r := recover(); r != nil {
-			e.stats.Panics++
-			e.cfg.Logger.Error("handler panicked", "txn_id", ctx.TxnID().String(), "concern", ctx.Concern(), "step", s.GetCommand(),
-				"panic", fmt.Sprint(r), "stack", string(debug.Stack()))
-			e.quarantineStep(ctx, v, s, fmt.Sprintf("handler panicked: %v", r))
+		if value := recover(); value != nil {
+			r.env.stats.Panics++
+			r.env.cfg.Logger.Error("handler panicked", "txn_id", ctx.TxnID().String(), "concern", ctx.Concern(), "step", s.GetCommand(),
+				"panic", fmt.Sprint(value), "stack", string(debug.Stack()))
+			r.out.deadLetterStep(p, v, s, fmt.Sprintf("handler panicked: %v", value))
 			err = txn.Errorf(errcode.Internal, "the handler of %s panicked; the transaction is in the error topic", c.Name)
 		}
 	}()
-	if d := e.cfg.Watchdog; d != nil {
+	if d := r.env.cfg.Watchdog; d != nil {
 		defer d.End(d.Begin(ctx, c.Name))
 	}
 	return c.run(ctx, instance, payload{s.GetPayload(), s.GetInputs(), results})
@@ -295,4 +284,22 @@ func stepError(err error, s *rkcyv1.Step) *txn.Error {
 		}
 	}
 	return e
+}
+
+func (r *runner) started() {
+	if o := r.env.cfg.Observer; o != nil {
+		o.Started()
+	}
+}
+
+func (r *runner) finished(p *partition, c *Command, v *rkcyv1.Visit, index uint32, err error) {
+	if r.env.cfg.Observer == nil {
+		return
+	}
+	from := &r.out.origin
+	e := Execution{Partition: p.tp, Command: c, Visit: v, Index: index, Offset: from.Offset, Time: from.Time, Waited: from.Waited, Err: err}
+	if r.env.configSet != nil {
+		e.ConfigVersion = r.env.configSet.Version
+	}
+	r.env.cfg.Observer.Finished(e)
 }

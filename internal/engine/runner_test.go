@@ -115,8 +115,8 @@ func TestSkippedVisitSharesItsHold(t *testing.T) {
 		if takeOver {
 			x.takeOver("alpha")
 		}
-		h := x.part("alpha").holdOf(s.id, "k1")
-		if h == nil || h.write || h.pending != nil {
+		h := x.part("alpha").locks.Find(s.id, "k1")
+		if h == nil || h.Write || h.Intent() != nil {
 			t.Fatalf("the hold is %+v", h)
 		}
 		reader := x.send(time.Hour, "alpha/k1 Look", "beta/k1 Append <0")

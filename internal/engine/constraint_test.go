@@ -171,7 +171,7 @@ func TestAddedStepsDoNotOutliveTheirAttempt(t *testing.T) {
 	k.work("parent", false)
 	k.persist() // evicts the names, so that the transaction hops
 	k.work("parent_name", false)
-	if len(k.part("parent_name").holds) != 1 {
+	if k.part("parent_name").locks.Holders() != 1 {
 		t.Fatal("the entry is not held")
 	}
 	process := tpOfTopic("process.parent_name")
@@ -180,7 +180,7 @@ func TestAddedStepsDoNotOutliveTheirAttempt(t *testing.T) {
 	// The younger one holds p2 and wants that name: it dies.
 	younger := k.submitSteps(rename("parent", "p2", "anna"))
 	k.rest()
-	if got := k.engines["parent_name"].stats.Restarts; got != 1 {
+	if got := k.engines["parent_name"].env.stats.Restarts; got != 1 {
 		t.Fatalf("%d deaths, want 1", got)
 	}
 	// Meanwhile p2 gets another name, which the second attempt has to give back.

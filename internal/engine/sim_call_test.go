@@ -110,15 +110,15 @@ func (s *sim) call(w *simWorker, calm bool) {
 		r := c.Run(s.t.Context(), c.Command.External.Timeout)
 		s.say("call %s: %v", c.Context.IdempotencyKey(), r.Err)
 		s.killInCall(c)
-		w.engine.called(r)
+		w.engine.executor.calls.finish(r)
 	}
 }
 
 // forgetCalls makes an engine believe that no former owner has called anybody, where a test wants that.
 func (s *sim) forgetCalls(e *Engine) {
-	for _, p := range e.order {
-		for _, w := range p.timers.byKey {
-			w.restored = w.restored && !s.forgetful
+	for _, p := range e.env.sorted {
+		for w := range p.timers.All() {
+			w.Inherited = w.Inherited && !s.forgetful
 		}
 	}
 }

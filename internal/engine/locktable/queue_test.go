@@ -1,4 +1,4 @@
-package protocol
+package locktable
 
 import (
 	"fmt"
@@ -7,10 +7,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-func age(n int) Age { return Age{SubmitMs: int64(n), ID: txn.ID{15: byte(n)}} }
+func age(n int) protocol.Age { return protocol.Age{SubmitMs: int64(n), ID: txn.ID{15: byte(n)}} }
 
 // request parses a notation such as "3w+": age 3, a write, already holding another lock. r means a
 // read, and g a restart placeholder.
@@ -20,68 +21,68 @@ func request(text string) Request {
 		panic(err)
 	}
 	return Request{
-		Age: age(n), Write: strings.Contains(text, "w"), HoldsOther: strings.Contains(text, "+"), Ghost: strings.Contains(text, "g"),
+		Age: age(n), Write: strings.Contains(text, "w"), HoldsOther: strings.Contains(text, "+"), Placeholder: strings.Contains(text, "g"),
 	}
 }
 
-func queue(holders, parked string) *HoldQueue[string] {
-	q := &HoldQueue[string]{}
+func queue(holders, waiters string) *Queue[string] {
+	q := &Queue[string]{}
 	for h := range strings.FieldsSeq(holders) {
 		q.Grant(request(h))
 	}
-	for p := range strings.FieldsSeq(parked) {
-		q.Park(request(p), p)
+	for p := range strings.FieldsSeq(waiters) {
+		q.Enqueue(request(p), p)
 	}
 	return q
 }
 
 func TestAgeOrder(t *testing.T) {
-	a, b := Age{SubmitMs: 1, ID: txn.ID{1}}, Age{SubmitMs: 1, ID: txn.ID{2}}
+	a, b := protocol.Age{SubmitMs: 1, ID: txn.ID{1}}, protocol.Age{SubmitMs: 1, ID: txn.ID{2}}
 	if !a.Older(b) || b.Older(a) || a.Older(a) {
 		t.Error("within one millisecond, the id must decide strictly")
 	}
-	if c := (Age{SubmitMs: 0, ID: txn.ID{9}}); !c.Older(a) || a.Older(c) {
+	if c := (protocol.Age{SubmitMs: 0, ID: txn.ID{9}}); !c.Older(a) || a.Older(c) {
 		t.Error("the submission time must take precedence over the id")
 	}
 }
 
-func TestHoldQueueAsk(t *testing.T) {
-	names := map[Decision]string{Granted: "granted", Wait: "wait", Dead: "dead"}
-	for _, c := range []struct{ holders, parked, ask, want string }{
+func TestQueueAsk(t *testing.T) {
+	names := map[Decision]string{Granted: "granted", Wait: "wait", Die: "die"}
+	for _, c := range []struct{ holders, waiters, ask, want string }{
 		{"", "", "1w", "granted"},
 		{"5r", "", "9r+", "granted"},
 		{"5r", "", "9w", "wait"},  // a transaction without locks may always wait
 		{"5w", "", "9r", "wait"},  //
-		{"5r", "", "9w+", "dead"}, // younger than the holder
+		{"5r", "", "9w+", "die"}, // younger than the holder
 		{"5r", "", "4w+", "wait"}, // older than the holder
-		{"5r 3r", "", "4w+", "dead"},
+		{"5r 3r", "", "4w+", "die"},
 		{"5w", "", "4r+", "wait"},
-		{"5w", "", "6r+", "dead"},
+		{"5w", "", "6r+", "die"},
 		// A request never overtakes a waiter.
 		{"5r", "6w", "7r", "wait"},
 		{"5r", "6w", "4r+", "wait"},
-		{"5r", "3w", "4r+", "dead"}, // a waiter ahead of it is older
-		{"2r", "6w", "4r+", "dead"}, // waits for the reader too, through the writer
+		{"5r", "3w", "4r+", "die"}, // a waiter ahead of it is older
+		{"2r", "6w", "4r+", "die"}, // waits for the reader too, through the writer
 		// Placeholders block no one.
 		{"5r", "3wg", "9r+", "granted"},
 		{"5w", "3wg", "4r+", "wait"},
 		// Upgrades of a shared lock.
 		{"5r", "", "5w+", "granted"},
 		{"5r 7r", "", "5w+", "wait"},
-		{"5r 3r", "", "5w+", "dead"},
+		{"5r 3r", "", "5w+", "die"},
 		{"5r 7r", "2w", "5w+", "wait"}, // the waiter is already waiting for it
 		{"5w", "2w", "5w+", "granted"},
 		{"5w", "2w", "5r+", "granted"},
 	} {
-		q := queue(c.holders, c.parked)
+		q := queue(c.holders, c.waiters)
 		if got := names[q.Ask(request(c.ask))]; got != c.want {
-			t.Errorf("held by %q, waiting %q: %s is %s, want %s", c.holders, c.parked, c.ask, got, c.want)
+			t.Errorf("held by %q, waiting %q: %s is %s, want %s", c.holders, c.waiters, c.ask, got, c.want)
 		}
 	}
 }
 
 // drainQueue removes all ready waiters and grants their locks, as the engine does.
-func drainQueue(q *HoldQueue[string]) string {
+func drainQueue(q *Queue[string]) string {
 	var out []string
 	for {
 		w, ok := q.Next()
@@ -89,14 +90,14 @@ func drainQueue(q *HoldQueue[string]) string {
 			return strings.Join(out, " ")
 		}
 		out = append(out, w.Value)
-		if !w.Ghost {
+		if !w.Placeholder {
 			q.Grant(w.Request)
 		}
 	}
 }
 
-func TestHoldQueueNext(t *testing.T) {
-	for _, c := range []struct{ holders, parked, release, want string }{
+func TestQueueNext(t *testing.T) {
+	for _, c := range []struct{ holders, waiters, release, want string }{
 		{"1w", "2w 3w", "1", "2w"},
 		{"1w", "2r 3r 4w 5r", "1", "2r 3r"},
 		{"1r 2r", "3w", "1", ""},
@@ -108,18 +109,18 @@ func TestHoldQueueNext(t *testing.T) {
 		{"1w", "2w 3wg 4w", "1", "2w"},     // blocked by an older waiter that got the lock
 		{"1w", "4w 3wg 5w", "1", "4w 3wg"}, // not blocked by a younger one
 	} {
-		q := queue(c.holders, c.parked)
+		q := queue(c.holders, c.waiters)
 		if got := drainQueue(q); got != "" {
 			t.Errorf("held by %q: %q is ready", c.holders, got)
 		}
 		q.Release(request(c.release).Age.ID)
 		if got := drainQueue(q); got != c.want {
-			t.Errorf("held by %q, waiting %q, released %s: %q is ready, want %q", c.holders, c.parked, c.release, got, c.want)
+			t.Errorf("held by %q, waiting %q, released %s: %q is ready, want %q", c.holders, c.waiters, c.release, got, c.want)
 		}
 	}
 }
 
-func TestHoldQueueBooks(t *testing.T) {
+func TestQueueBooks(t *testing.T) {
 	q := queue("1r", "2w 3w")
 	if q.Empty() || !q.Held() {
 		t.Error("the lock must be held")
@@ -147,18 +148,18 @@ func TestHoldQueueBooks(t *testing.T) {
 // naiveQueue is a straightforward reference implementation of the same rules.
 type naiveQueue struct {
 	holders map[txn.ID]Request
-	parked  []Request
+	waiters []Request
 }
 
-func (n *naiveQueue) blockers(r Request, queued bool) (out []Age) {
+func (n *naiveQueue) blockers(r Request, queued bool) (out []protocol.Age) {
 	for _, h := range n.holders {
 		if h.Age != r.Age && (queued || h.Write || r.Write) {
 			out = append(out, h.Age)
 		}
 	}
 	if queued {
-		for _, p := range n.parked {
-			if !p.Ghost {
+		for _, p := range n.waiters {
+			if !p.Placeholder {
 				out = append(out, p.Age)
 			}
 		}
@@ -168,29 +169,29 @@ func (n *naiveQueue) blockers(r Request, queued bool) (out []Age) {
 
 func (n *naiveQueue) ask(r Request) Decision {
 	_, owner := n.holders[r.Age.ID]
-	queued := !owner && slices.ContainsFunc(n.parked, func(p Request) bool { return !p.Ghost })
+	queued := !owner && slices.ContainsFunc(n.waiters, func(p Request) bool { return !p.Placeholder })
 	blockers := n.blockers(r, queued)
 	switch {
 	case len(blockers) == 0:
 		return Granted
-	case r.HoldsOther && slices.ContainsFunc(blockers, func(a Age) bool { return a.Older(r.Age) }):
-		return Dead
+	case r.HoldsOther && slices.ContainsFunc(blockers, func(a protocol.Age) bool { return a.Older(r.Age) }):
+		return Die
 	}
 	return Wait
 }
 
 // The queue makes the same decisions as naiveQueue, never grants conflicting locks, and serves
 // waiters in order.
-func TestHoldQueueAgainstModel(t *testing.T) {
+func TestQueueAgainstModel(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range 3000 {
-		q, n := &HoldQueue[int]{}, &naiveQueue{holders: map[txn.ID]Request{}}
+		q, n := &Queue[int]{}, &naiveQueue{holders: map[txn.ID]Request{}}
 		var order []int // values in their expected order
 		for step := range 60 {
 			switch rng.IntN(3) {
 			case 0, 1:
 				r := Request{Age: age(1 + rng.IntN(9)), Write: rng.IntN(2) == 0, HoldsOther: rng.IntN(2) == 0}
-				if slices.ContainsFunc(n.parked, func(p Request) bool { return p.Age == r.Age }) {
+				if slices.ContainsFunc(n.waiters, func(p Request) bool { return p.Age == r.Age }) {
 					continue // it waits
 				}
 				_, owner := n.holders[r.Age.ID]
@@ -204,18 +205,18 @@ func TestHoldQueueAgainstModel(t *testing.T) {
 					q.Grant(r)
 					h := n.holders[r.Age.ID]
 					n.holders[r.Age.ID] = Request{Age: r.Age, Write: r.Write || h.Write}
-				case Dead:
+				case Die:
 					q.Release(r.Age.ID)
 					delete(n.holders, r.Age.ID)
-					r.Ghost, r.HoldsOther = true, false
+					r.Placeholder, r.HoldsOther = true, false
 					fallthrough
 				case Wait:
-					q.Park(r, step)
-					if owner && !r.Ghost {
-						n.parked = slices.Insert(n.parked, 0, r)
+					q.Enqueue(r, step)
+					if owner && !r.Placeholder {
+						n.waiters = slices.Insert(n.waiters, 0, r)
 						order = slices.Insert(order, 0, step)
 					} else {
-						n.parked = append(n.parked, r)
+						n.waiters = append(n.waiters, r)
 						order = append(order, step)
 					}
 				}
@@ -235,8 +236,8 @@ func TestHoldQueueAgainstModel(t *testing.T) {
 				if w.Value != order[0] {
 					t.Fatalf("%d came before %d", w.Value, order[0])
 				}
-				order, n.parked = order[1:], n.parked[1:]
-				if !w.Ghost {
+				order, n.waiters = order[1:], n.waiters[1:]
+				if !w.Placeholder {
 					q.Grant(w.Request)
 					h := n.holders[w.Age.ID]
 					n.holders[w.Age.ID] = Request{Age: w.Age, Write: w.Write || h.Write}
@@ -260,12 +261,12 @@ func TestHoldQueueAgainstModel(t *testing.T) {
 
 // Transactions that lock instances in any order all finish, without deadlock or livelock, and the
 // oldest never dies.
-func TestHoldQueuesNeverDeadlock(t *testing.T) {
+func TestQueuesNeverDeadlock(t *testing.T) {
 	for seed := range uint64(2000) {
 		rng := rand.New(rand.NewPCG(seed, 5))
-		instances := make([]*HoldQueue[*walker], 1+rng.IntN(5))
+		instances := make([]*Queue[*walker], 1+rng.IntN(5))
 		for i := range instances {
-			instances[i] = &HoldQueue[*walker]{}
+			instances[i] = &Queue[*walker]{}
 		}
 		var all, ready []*walker
 		for i := range 2 + rng.IntN(8) {
@@ -276,7 +277,7 @@ func TestHoldQueuesNeverDeadlock(t *testing.T) {
 			all, ready = append(all, w), append(ready, w)
 		}
 		rng.Shuffle(len(ready), func(i, j int) { ready[i], ready[j] = ready[j], ready[i] })
-		var wake func(q *HoldQueue[*walker])
+		var wake func(q *Queue[*walker])
 		release := func(w *walker) {
 			for _, q := range instances {
 				if q.Release(w.age.ID) {
@@ -284,13 +285,13 @@ func TestHoldQueuesNeverDeadlock(t *testing.T) {
 				}
 			}
 		}
-		wake = func(q *HoldQueue[*walker]) {
+		wake = func(q *Queue[*walker]) {
 			for {
 				n, ok := q.Next()
 				if !ok {
 					return
 				}
-				if !n.Ghost {
+				if !n.Placeholder {
 					q.Grant(n.Request)
 					n.Value.at++
 				}
@@ -317,15 +318,15 @@ func TestHoldQueuesNeverDeadlock(t *testing.T) {
 				w.at++
 				ready = append(ready, w)
 			case Wait:
-				instances[c.instance].Park(r, w)
-			case Dead:
+				instances[c.instance].Enqueue(r, w)
+			case Die:
 				if w == all[0] {
 					t.Fatalf("seed %d: the oldest died", seed)
 				}
 				w.at = 0
 				release(w)
-				r.Ghost, r.HoldsOther = true, false
-				instances[c.instance].Park(r, w)
+				r.Placeholder, r.HoldsOther = true, false
+				instances[c.instance].Enqueue(r, w)
 				wake(instances[c.instance])
 			}
 		}
@@ -348,7 +349,7 @@ type claim struct {
 }
 
 type walker struct {
-	age  Age
+	age  protocol.Age
 	path []claim
 	at   int
 	done bool

@@ -75,7 +75,7 @@ func TestColumnsOfOtherPrograms(t *testing.T) {
 		name("emil", true)
 		k.away = true
 		want("dora", "2")
-		k.away, k.now = false, k.now.Add(renewInterval)
+		k.away, k.now = false, k.now.Add(refreshPause)
 		k.run(0, touch("2"))
 		want("emil", "2")
 

@@ -1,10 +1,13 @@
 package engine
 
 import (
+	"bytes"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -80,4 +83,46 @@ func extend(v *rkcyv1.Visit, results []*rkcyv1.StepResult, steps []*rkcyv1.Step)
 	return &rkcyv1.Visit{
 		Txn: t, Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: results, Participants: v.GetParticipants(), Related: v.GetRelated(),
 	}, results
+}
+
+// relate returns what the parents of an instance have to be told of a change
+// of it. before and after are nil where the instance does not exist.
+func (s *CommandSet) relate(key string, before, after proto.Message) ([]*rkcyv1.Related, error) {
+	var out []*rkcyv1.Related
+	for _, r := range s.Definition.Relations {
+		old, was, err := copyForParent(r, before)
+		if err != nil {
+			return nil, err
+		}
+		now, is, err := copyForParent(r, after)
+		if err != nil {
+			return nil, err
+		}
+		if was == is && bytes.Equal(old, now) {
+			continue
+		}
+		if was != "" && was != is {
+			out = append(out, &rkcyv1.Related{
+				Concern: r.Parent, Parent: was, Removed: true, Child: &rkcyv1.RelatedInstance{Concern: s.Definition.Name, Key: key},
+			})
+		}
+		if is != "" {
+			out = append(out, &rkcyv1.Related{
+				Concern: r.Parent, Parent: is, Child: &rkcyv1.RelatedInstance{Concern: s.Definition.Name, Key: key, Value: now},
+			})
+		}
+	}
+	return out, nil
+}
+
+// copyForParent returns what a parent sees of a child, and the parent's key; "" for none.
+func copyForParent(r concern.Relation, child proto.Message) (copied []byte, parent string, err error) {
+	if child == nil {
+		return nil, "", nil
+	}
+	if parent = r.ParentKey(child); txnplan.CheckKey(parent) != nil {
+		return nil, "", nil // none, or one that no instance can have
+	}
+	copied, err = proto.MarshalOptions{Deterministic: true}.Marshal(r.Copy(child))
+	return copied, parent, err
 }

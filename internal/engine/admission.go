@@ -1,0 +1,162 @@
+package engine
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// arrive handles a visit that has come through the log or from this worker.
+func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
+	if v.GetCheckIdempotency() {
+		if first := x.keys.check(p, v); first != nil {
+			if isDirect(&x.env.current.record) {
+				x.via = nil // it did not come through the log, so it must not overtake updates of a parent
+			}
+			x.forward(first)
+		}
+		return
+	}
+	// An attempt ends before the next one starts, but a local visit can overtake the abort marker.
+	for _, l := range p.locks.Of(txn.ID(v.GetTxn().GetId())) {
+		if l.Attempt < v.GetAttempt() {
+			x.resolveLocks(p, &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: l.Attempt})
+			break
+		}
+	}
+	if isDelayed(v) && v.GetVisit() == 0 && (v.GetTxn().GetNotBeforeMs() > x.env.nowMs || p.hasBacklog()) {
+		x.delay(p, v)
+		return
+	}
+	x.admit(p, v)
+}
+
+// admit decides what happens to a visit whose time has come: it runs, waits for a lock, restarts, or is rejected.
+func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
+	env := x.env
+	if v.GetVisit() == 0 && (isDelayed(v) || protocol.IsAccepted(v) && protocol.DeadlineMs(v) < env.nowMs) {
+		v = startingAt(v, env.nowMs)
+	}
+	write, err := p.concern.Commands.writes(v)
+	_, key := protocol.Instance(v)
+	sagaRead := !write && txnplan.IsSaga(v.GetTxn())
+	switch {
+	case err != nil:
+		x.reject(p, v, txn.AsError(err))
+	case p.cancels.applies(v, env.nowMs):
+		x.reject(p, v, errCancelled(v))
+	case protocol.DeadlineMs(v) < env.nowMs:
+		x.rejectOrRetry(p, v, errDeadline(v))
+	case write && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes:
+		x.shed(p, v, "more than %d MiB of changes wait for the database, the limit of this processor; try again later", env.cfg.UnflushedBytes>>20)
+	case sagaRead && p.concern.Commands.external(v) != nil:
+		x.calls.begin(p, v)
+	case sagaRead, env.cfg.locksOff: // a saga reads the committed value, and never waits for that
+		x.visit(p, v, key)
+	default:
+		x.requestLock(p, v, key, write)
+	}
+}
+
+// canShed reports whether the transaction of v has neither locks nor effects, so that rejecting it
+// under load wastes no work.
+func canShed(v *rkcyv1.Visit) bool {
+	return len(v.GetParticipants()) == 0 && (!txnplan.IsSaga(v.GetTxn()) || v.GetVisit() == 0)
+}
+
+// shed rejects a visit because a memory limit is reached.
+func (x *executor) shed(p *partition, v *rkcyv1.Visit, format string, args ...any) {
+	x.env.stats.Shed++
+	x.rejectOrRetry(p, v, txn.Errorf(errcode.ResourceExhausted, format, args...))
+}
+
+// requestLock applies wait-die to a visit.
+func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write bool) {
+	limit := x.env.cfg.waitingBytes
+	switch decision := p.locks.Ask(v, key, write); {
+	case decision == locktable.Granted:
+		x.visit(p, v, key)
+	case decision == locktable.Die:
+		x.env.stats.Restarts++
+		t := protocol.Die(v)
+		x.resolve(v, t)
+		// The locks that it has just released may have been all that the placeholder waits for.
+		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: t.Restart, Key: key, Write: write, Placeholder: true}))
+	case canShed(v) && p.locks.WaiterBytes() > limit:
+		x.shed(p, v, "more than %d MiB of transactions wait for instances that others hold, the limit here; try again later", limit>>20)
+	case canShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // the rest is for other instances
+		x.shed(p, v, "more than %d MiB of transactions wait for %s %q, the limit for one instance; try again later", limit/4>>20, p.concern.Name(), key)
+	default:
+		x.env.stats.LockWaits++
+		x.enqueue(p, &locktable.Waiter{Visit: v, Key: key, Write: write})
+	}
+}
+
+func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Slot {
+	w.Sequence, w.Origin = p.nextSequence(), x.out.origin.Suspended()
+	return p.locks.Enqueue(w)
+}
+
+// wake resumes the waiters of a slot, as long as the first one can proceed.
+func (x *executor) wake(p *partition, s *locktable.Slot) {
+	for p.locks.Contains(s) {
+		if x.out.mustPause() {
+			x.scheduleWake(p, s)
+			return
+		}
+		if s.Ready() && x.loader.isUntried(p, s.Key()) { // after a takeover
+			x.unloaded = append(x.unloaded, wakeup{p, s})
+			return
+		}
+		w := p.locks.Next(s)
+		if w == nil {
+			break
+		}
+		v := w.Visit
+		x.out.origin = w.Origin
+		x.out.origin.Follow(v)
+		switch {
+		case w.Err != nil:
+			x.rejectInvalid(p, v, w.Err)
+		case w.Placeholder:
+			x.forward(v)
+		case protocol.DeadlineMs(v) < x.env.nowMs:
+			x.rejectOrRetry(p, v, errDeadline(v))
+		default:
+			x.visit(p, v, s.Key())
+		}
+	}
+	p.locks.Free(s)
+}
+
+// expireWaiters rejects the waiters whose deadline has passed, until the batch is full.
+func (x *executor) expireWaiters(p *partition) {
+	if p.locks.ExpiryMs() >= x.env.nowMs || x.out.isFull() {
+		return
+	}
+	p.locks.Expire(x.env.nowMs, x.out.mustPause, func(w *locktable.Waiter, s *locktable.Slot) {
+		if w.Err != nil {
+			x.rejectInvalid(p, w.Visit, w.Err)
+		} else {
+			x.rejectOrRetry(p, w.Visit, errDeadline(w.Visit))
+		}
+		x.env.stats.Expired++
+		x.scheduleWake(p, s)
+	})
+}
+
+func errDeadline(v *rkcyv1.Visit) *txn.Error {
+	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before step %d of %d could run; %s",
+		v.GetTxn().GetVisits()[protocol.PlanIndex(v)].GetSteps()[0]+1, len(v.GetTxn().GetSteps()), describeRollback(v))
+}
+
+// describeRollback tells a client what remains of a transaction that is rejected at v.
+func describeRollback(v *rkcyv1.Visit) string {
+	if txnplan.IsSaga(v.GetTxn()) && v.GetVisit() > 0 {
+		return "what it had done is undone"
+	}
+	return "nothing took effect"
+}

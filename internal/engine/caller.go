@@ -1,0 +1,265 @@
+package engine
+
+import (
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The pause after a failed call doubles from callPauseMs to maxCallPauseMs.
+const (
+	callPauseMs    = 200
+	maxCallPauseMs = 30_000
+)
+
+// caller runs the visits whose step calls another service. Such a visit is a timer until a call
+// succeeds or the step is given up, so the next owner repeats the call. The timer is unscheduled
+// while a call is in progress.
+type caller struct {
+	env      *environment
+	out      *output
+	loader   *loader
+	crashes  *crashTracker
+	executor *executor
+
+	// deferred has the results that arrived in a full batch.
+	deferred []*CallResult
+}
+
+// begin suspends a visit and requests its first call.
+func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
+	limit := c.env.cfg.waitingBytes
+	// A delayed transaction was counted against the limit when it was submitted.
+	admitted := isDelayed(v) && !hasEffects(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs()
+	if p.timers.Bytes() > limit && !protocol.Undoing(v) && !admitted {
+		c.executor.shed(p, v, "more than %d MiB of transactions wait here for other services or for their time, the limit; try again later", limit>>20)
+		return
+	}
+	_, key := protocol.Instance(v)
+	if err := c.loader.errOf(p, key); err != nil && p.instances.Peek(key) == nil && protocol.IsAccepted(v) && !protocol.Undoing(v) {
+		c.executor.rejectOrRetry(p, v, errNotLoaded(v, err))
+		return
+	}
+	t := &timers.Timer{Visit: v, DueMs: c.env.nowMs, Call: &rkcyv1.CallState{SinceMs: c.env.nowMs}}
+	p.suspend(t, &c.out.origin)
+	c.try(p, t)
+}
+
+// retry continues a visit whose pause is over, or that a previous owner has left.
+func (c *caller) retry(p *partition, t *timers.Timer) {
+	nowMs := c.env.nowMs
+	if protocol.IsAccepted(t.Visit) && nowMs-t.DueMs > retryPauseMs { // the partition has had no owner
+		postponeCall(p, t, nowMs)
+	}
+	switch {
+	case p.cancels.applies(t.Visit, nowMs):
+		c.reject(p, t, errCancelled(t.Visit), nil)
+	case nowMs > callDeadline(p, t):
+		c.reject(p, t, errCallGivenUp(p, t), nil)
+	default:
+		c.try(p, t)
+	}
+}
+
+// try requests a call, or ends the step if it needs none.
+func (c *caller) try(p *partition, t *timers.Timer) {
+	v, s := t.Visit, callStep(t.Visit)
+	command := p.concern.Commands.external(v)
+	if command == nil { // a program with another definition has suspended it
+		c.reject(p, t, stepError(txn.Errorf(errcode.Unimplemented, "%s calls no other service any more", s.GetCommand()), s), nil)
+		return
+	}
+	instance := p.instances.Get(t.Key)
+	if instance == nil {
+		if err := errNotLoaded(v, c.loader.errOf(p, t.Key)); protocol.IsAccepted(v) && err.Code == errcode.Unavailable {
+			postponeCall(p, t, c.env.retryTime(1))
+		} else {
+			c.fail(p, t, err)
+		}
+		return
+	}
+	if err := protocol.CheckPrecondition(s, instance.GetVersion()); err != nil && !mayHaveCalled(t) {
+		c.reject(p, t, stepError(err, s), nil)
+		return
+	}
+	switch skip, err := txnplan.Skips(s, v.GetResults()); {
+	case err != nil:
+		c.reject(p, t, stepError(txn.Errorf(errcode.InvalidArgument, "%w", err), s), nil)
+	case skip:
+		c.succeed(p, t, &rkcyv1.StepResult{Version: instance.GetVersion(), Skipped: true})
+	case instance.GetVersion() == 0:
+		c.reject(p, t, stepError(txn.Errorf(errcode.NotFound, "%s %q does not exist", s.GetConcern(), t.Key), s), nil)
+	default:
+		c.request(p, t, command, instance)
+	}
+}
+
+// request adds a call to the batch, unless the crash tracker objects.
+func (c *caller) request(p *partition, t *timers.Timer, command *Command, instance *rkcyv1.Instance) {
+	v := t.Visit
+	switch s, wait := c.crashes.beginCall(p, v); {
+	case s != nil:
+		c.end(p, t)
+		c.executor.deadLetterSuspect(p, s, c.withResult(t, nil))
+		return
+	case wait:
+		p.timers.Schedule(t, c.env.nowMs+suspectCallPauseMs)
+		return
+	}
+	p.timers.Unschedule(t)
+	t.Calling, t.Version = true, instance.GetVersion()
+	p.touched = true // so that the journal confirms the ownership before the call
+	// The format differs from that of the ids of changes, which the same service may receive.
+	key, undoes := fmt.Sprintf("%v.%d", txn.ID(v.GetTxn().GetId()), protocol.StepsOf(v)[0]+1), ""
+	if protocol.Undoing(v) {
+		key, undoes = key+".undo", key
+	}
+	c.out.effects.calls = append(c.out.effects.calls, &Call{
+		Partition: p.tp, Command: command, Headers: v.GetTxn().GetHeaders(), DeadlineMs: callDeadline(p, t),
+		Context: concern.NewCall(c.env.handlerContext(p, v, t.Key, instance.GetRelated()), key, undoes, int(t.Call.GetFailed())+1),
+		part:    p, timer: t, instance: instance, step: callStep(v), results: v.GetResults(),
+	})
+}
+
+// finish handles the result of a call. It ignores a result that no visit waits for any more.
+func (c *caller) finish(r *CallResult) {
+	p, t := r.Call.part, r.Call.timer
+	if c.env.partitions[p.tp] != p || !p.timers.Contains(t) || !t.Calling {
+		return
+	}
+	if c.out.mustPause() {
+		c.deferred = append(c.deferred, r)
+		return
+	}
+	t.Calling, t.Returned = false, true
+	c.crashes.clear(p, t.Visit)
+	if r.Stack != "" {
+		c.env.stats.Panics++
+	}
+	c.out.origin, c.executor.via = t.Origin, nil
+	c.out.origin.Follow(t.Visit)
+	result := &rkcyv1.StepResult{Value: r.value, Version: t.Version}
+	switch {
+	case r.Err != nil && isRejection(r.Err):
+		c.reject(p, t, stepError(r.Err, r.Call.step), nil)
+	case p.cancels.applies(t.Visit, c.env.nowMs):
+		c.reject(p, t, errCancelled(t.Visit), result)
+	case r.Err != nil:
+		c.fail(p, t, stepError(r.Err, r.Call.step))
+	default:
+		c.succeed(p, t, result)
+	}
+	c.executor.drain()
+}
+
+// resumeDeferred handles deferred results until the batch is full.
+func (c *caller) resumeDeferred() {
+	for len(c.deferred) > 0 && !c.out.isFull() {
+		c.finish(shift(&c.deferred))
+	}
+}
+
+// succeed ends the step with a result, and continues the saga.
+func (c *caller) succeed(p *partition, t *timers.Timer, result *rkcyv1.StepResult) {
+	v := t.Visit
+	results := c.executor.resultsFor(v)
+	if !protocol.Undoing(v) {
+		results[protocol.StepsOf(v)[0]] = result
+	}
+	next, err := c.executor.transition(p, v, results, nil)
+	if err != nil {
+		c.reject(p, t, err, result)
+		return
+	}
+	c.end(p, t)
+	c.env.stats.Visits++
+	c.executor.proceed(v, next)
+}
+
+// fail schedules the next call after one whose effect is unknown, or gives the step up.
+func (c *caller) fail(p *partition, t *timers.Timer, err *txn.Error) {
+	t.Call = &rkcyv1.CallState{SinceMs: t.Call.GetSinceMs(), Failed: t.Call.GetFailed() + 1, Error: err.ToProto().GetMessage()}
+	dueMs := c.env.nowMs + min(int64(callPauseMs)<<min(t.Call.GetFailed()-1, 16), maxCallPauseMs)
+	if dueMs > callDeadline(p, t) {
+		c.reject(p, t, errCallGivenUp(p, t), nil)
+		return
+	}
+	p.timers.Schedule(t, dueMs)
+	p.timers.Save(t)
+}
+
+// reject ends the step with an error. The saga is undone, including this step if a call may have had
+// an effect. result is what the call returned, or nil if that is unknown.
+func (c *caller) reject(p *partition, t *timers.Timer, err *txn.Error, result *rkcyv1.StepResult) {
+	c.end(p, t)
+	c.executor.reject(p, c.withResult(t, result), err)
+}
+
+func (c *caller) end(p *partition, t *timers.Timer) {
+	c.crashes.clear(p, t.Visit)
+	p.timers.Remove(t)
+}
+
+// withResult returns the visit of a failed step. If a call may have had an effect, the visit has a result
+// for the step, so that it is compensated. A value that is too large for a record is omitted.
+func (c *caller) withResult(t *timers.Timer, result *rkcyv1.StepResult) *rkcyv1.Visit {
+	v := t.Visit
+	if !mayHaveCalled(t) && result == nil || protocol.Undoing(v) {
+		return v
+	}
+	results := c.executor.resultsFor(v)
+	if proto.Size(v)+proto.Size(result) > c.env.cfg.limits.record {
+		result = nil
+	}
+	results[protocol.StepsOf(v)[0]] = &rkcyv1.StepResult{Value: result.GetValue(), Version: max(t.Version, 1)}
+	return &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: results}
+}
+
+// callStep returns the only step of a visit that calls another service.
+func callStep(v *rkcyv1.Visit) *rkcyv1.Step { return protocol.StepAt(v, protocol.StepsOf(v)[0]) }
+
+// mayHaveCalled reports whether an earlier call of the step may have reached the service.
+func mayHaveCalled(t *timers.Timer) bool { return t.Inherited || t.Call.GetFailed() > 0 }
+
+// callDeadline returns the time after which no call of a step may begin, in Unix ms.
+func callDeadline(p *partition, t *timers.Timer) int64 {
+	if protocol.Undoing(t.Visit) {
+		return never
+	}
+	within := txn.DefaultWithin
+	if c := p.concern.Commands.external(t.Visit); c != nil {
+		within = c.External.Within
+	}
+	deadline := t.Call.GetSinceMs() + within.Milliseconds()
+	if protocol.IsAccepted(t.Visit) {
+		return deadline
+	}
+	return min(deadline, protocol.DeadlineMs(t.Visit))
+}
+
+// postponeCall moves the next call of accepted work to a later time in Unix ms. The deadline of the
+// step moves with it, because the other service is not to blame.
+func postponeCall(p *partition, t *timers.Timer, dueMs int64) {
+	t.Call = proto.CloneOf(t.Call)
+	t.Call.SinceMs += dueMs - t.DueMs
+	p.timers.Schedule(t, dueMs)
+	p.timers.Save(t)
+}
+
+func errCallGivenUp(p *partition, t *timers.Timer) *txn.Error {
+	s, last := callStep(t.Visit), "the processor that asked is gone"
+	if t.Call.GetFailed() > 0 {
+		last = t.Call.GetError()
+	}
+	return stepError(txn.Errorf(errcode.Unavailable, "%s was given up after %v and %d failed calls: %s", s.GetCommand(),
+		time.Duration(callDeadline(p, t)-t.Call.GetSinceMs())*time.Millisecond, t.Call.GetFailed(), last), s)
+}

@@ -1,0 +1,281 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// recordAfterCrashes is how many owners in a row must die before a partition records its attempts.
+	// After one crash it does not, so an ordinary failover runs at full speed.
+	recordAfterCrashes = 2
+	// maxVisitAttempts is how many attempts of a visit may fail to return before it is dead-lettered.
+	maxVisitAttempts = 2
+	// maxCallAttempts is the same for external calls. It is one more because the first attempt runs
+	// concurrently with other calls.
+	maxCallAttempts = 3
+	// maxSuspects bounds the suspects of a partition, and so the size of a checkpoint.
+	maxSuspects = 64
+	// stableAfterMs is how long an owner must survive after it has caught up for the crash count to be reset.
+	stableAfterMs = 3000
+	// suspectLifeMs is how long a suspect is remembered if its visit does not run again.
+	suspectLifeMs = 3_600_000
+	// attemptsPerBatch bounds the recorded attempts in a batch, so that slow progress is still committed.
+	attemptsPerBatch = 32
+	// suspectCallPauseMs is how long an external call waits before it asks again for its turn.
+	suspectCallPauseMs = 100
+)
+
+// suspectID identifies a visit across owners and wait-die restarts.
+type suspectID struct {
+	txn   txn.ID
+	visit uint32 // index in the plan
+	undo  bool
+}
+
+func suspectOf(v *rkcyv1.Visit) suspectID {
+	return suspectID{txn.ID(v.GetTxn().GetId()), uint32(protocol.PlanIndex(v)), protocol.Undoing(v)} //nolint:gosec // few visits
+}
+
+// suspect is a visit whose handler was started and has not been seen to return.
+type suspect struct {
+	suspectID
+	attempts uint32
+	lastMs   int64 // start of the last attempt, Unix ms
+
+	// The other fields are not stored.
+
+	// calling is set while this owner's external call is in progress.
+	calling bool
+	// deadBefore, if not 0, says that the visit is dead-lettered in a batch with a lower number.
+	deadBefore uint64
+}
+
+// suspectList is the crash history of a partition. Checkpoints persist it.
+type suspectList struct {
+	// crashes counts the owners that have died in a row.
+	crashes uint32
+	// stableMs is when crashes is reset, in Unix ms.
+	stableMs int64
+	list     []suspect
+}
+
+func (l *suspectList) find(v *rkcyv1.Visit) *suspect {
+	if len(l.list) == 0 {
+		return nil
+	}
+	id := suspectOf(v)
+	if i := slices.IndexFunc(l.list, func(s suspect) bool { return s.suspectID == id }); i >= 0 {
+		return &l.list[i]
+	}
+	return nil
+}
+
+// dropCalls drops the external calls in progress, and reports whether there were any. It is called when
+// a living owner gives up the partition, which proves that they have not killed it.
+func (l *suspectList) dropCalls() bool {
+	n := len(l.list)
+	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return s.calling })
+	return len(l.list) < n
+}
+
+// dropDeadLettered drops the suspects that a committed batch has dead-lettered.
+func (l *suspectList) dropDeadLettered(batch uint64) {
+	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return s.deadBefore != 0 && s.deadBefore <= batch+1 })
+}
+
+// crashTracker finds the visits whose handler kills the process or never returns. After repeated
+// crashes it records each attempt in a checkpoint before the handler runs, so the next owner knows
+// which visit was running. See docs/design/handler-failures.md.
+type crashTracker struct {
+	env *environment
+	out *output
+
+	// recording makes all partitions record their attempts. One with too many crashes suffices, because its
+	// input can cause a local visit in any other.
+	recording bool
+	// attempt is the last one that began.
+	attempt attempt
+	// pauseCallsMs is until when new external calls wait for the call of a suspect, in Unix ms.
+	pauseCallsMs int64
+}
+
+// attempt is a run of the handlers of a visit.
+type attempt struct {
+	part  *partition
+	visit *rkcyv1.Visit
+	// recorded is set if the attempt is in a checkpoint. The engine then holds Config.Exclusive.
+	recorded bool
+}
+
+func needsRecording(p *partition) bool { return p.suspects.crashes >= recordAfterCrashes }
+
+func (c *crashTracker) adopt(p *partition) { c.recording = c.recording || needsRecording(p) }
+
+// updateRecording stops the recording once no partition needs it.
+func (c *crashTracker) updateRecording() {
+	c.recording = c.recording && slices.ContainsFunc(c.env.sorted, needsRecording)
+}
+
+// save writes a copy of the last checkpoint with the current suspects, and waits for it.
+func (c *crashTracker) save(p *partition) {
+	last := &p.checkpoints.last
+	last.Sequence++
+	last.Crashes, last.suspects = p.suspects.crashes, slices.Clone(p.suspects.list)
+	p.checkpoints.suspectsSequence = last.Sequence
+	p.state.CountCheckpoint()
+	c.env.cfg.SaveCheckpoint(p.tp, *last)
+}
+
+// addAttempt durably counts an attempt of a visit.
+func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
+	l := &p.suspects
+	s := l.find(v)
+	if s == nil {
+		l.list = append(l.list[max(len(l.list)-maxSuspects+1, 0):], suspect{suspectID: suspectOf(v)})
+		s = &l.list[len(l.list)-1]
+	}
+	s.attempts, s.lastMs, s.calling = s.attempts+1, c.env.nowMs, calling
+	c.out.bytes += c.env.cfg.limits.full() / attemptsPerBatch
+	c.save(p)
+}
+
+// clear durably records that the handler of a visit has returned.
+func (c *crashTracker) clear(p *partition, v *rkcyv1.Visit) {
+	if s := p.suspects.find(v); s != nil && s.deadBefore == 0 {
+		id := s.suspectID
+		p.suspects.list = slices.DeleteFunc(p.suspects.list, func(s suspect) bool { return s.suspectID == id })
+		c.save(p)
+	}
+}
+
+// convict marks a suspect as dead-lettered by the batch being built. It stays until that batch is committed.
+func (c *crashTracker) convict(s *suspect) *suspect {
+	s.deadBefore = c.out.number + 1
+	return s
+}
+
+// beginAttempt is called before the handlers of a visit run. If the visit has had too many attempts, it
+// returns the suspect, which the caller dead-letters. Otherwise endAttempt must follow.
+func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *suspect) {
+	c.attempt = attempt{part: p, visit: v}
+	s := p.suspects.find(v)
+	if s == nil && !c.recording || isPlainRead(v) {
+		return nil
+	}
+	if s != nil {
+		c.excuseCalls()
+		if s.attempts >= maxVisitAttempts {
+			return c.convict(s)
+		}
+	}
+	c.env.cfg.Exclusive.Lock()
+	c.attempt.recorded = true
+	c.addAttempt(p, v, false)
+	return nil
+}
+
+func (c *crashTracker) endAttempt() {
+	if a := c.attempt; a.recorded {
+		c.clear(a.part, a.visit)
+		c.env.cfg.Exclusive.Unlock()
+	}
+}
+
+// abandonAttempt counts the running attempt, whose handler has timed out.
+func (c *crashTracker) abandonAttempt() {
+	if a := c.attempt; a.recorded {
+		c.env.cfg.Exclusive.Unlock()
+	} else {
+		c.addAttempt(a.part, a.visit, false)
+	}
+}
+
+// excuseCalls takes back the repeated attempts of external calls, because a visit explains the last crash.
+func (c *crashTracker) excuseCalls() {
+	for _, p := range c.env.sorted {
+		changed := false
+		for t := range p.timers.All() {
+			if t.Call == nil {
+				continue
+			}
+			if s := p.suspects.find(t.Visit); s != nil && s.attempts > 1 {
+				s.attempts, changed = 1, true
+			}
+		}
+		if changed {
+			c.save(p)
+		}
+	}
+}
+
+// discard is called before a living worker drops the engine.
+func (c *crashTracker) discard() {
+	for _, p := range c.env.sorted {
+		if p.suspects.dropCalls() {
+			c.save(p)
+		}
+	}
+}
+
+// beginCall is called before an external call. exhausted is as for beginAttempt. If wait is set, the
+// call has to ask again after suspectCallPauseMs.
+func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *suspect, wait bool) {
+	if !c.recording {
+		return nil, false
+	}
+	s := p.suspects.find(v)
+	calls, repeating := c.recordedCalls()
+	switch {
+	case s != nil && s.attempts >= maxCallAttempts:
+		return c.convict(s), false
+	case s != nil && calls > 0, repeating, calls >= maxSuspects/2, s == nil && c.env.nowMs < c.pauseCallsMs:
+		if s != nil { // a suspect runs alone, so new calls must not starve it
+			c.pauseCallsMs = c.env.nowMs + 2*suspectCallPauseMs
+		}
+		return nil, true
+	}
+	c.addAttempt(p, v, true)
+	return nil, false
+}
+
+// recordedCalls returns how many recorded calls are in progress, and whether one of them was a suspect before.
+func (c *crashTracker) recordedCalls() (n int, repeating bool) {
+	for _, p := range c.env.sorted {
+		for _, s := range p.suspects.list {
+			if s.calling {
+				n, repeating = n+1, repeating || s.attempts > 1
+			}
+		}
+	}
+	return n, repeating
+}
+
+// review drops old suspects, and resets the crash count once the owner has proved stable.
+func (c *crashTracker) review(p *partition) {
+	l, nowMs := &p.suspects, c.env.nowMs
+	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return !s.calling && nowMs-s.lastMs > suspectLifeMs })
+	switch {
+	case l.crashes == 0:
+	case p.hasBacklog() || l.stableMs == 0:
+		l.stableMs = nowMs + stableAfterMs
+	case nowMs < l.stableMs:
+	case hasInheritedCalls(p):
+		l.stableMs = nowMs + stableAfterMs
+	default:
+		l.crashes, p.touched = 0, true
+	}
+}
+
+// hasInheritedCalls reports whether an external call that may have killed the previous owner has yet to return.
+func hasInheritedCalls(p *partition) bool {
+	for t := range p.timers.All() {
+		if t.Inherited && !t.Returned && (t.Calling || p.suspects.find(t.Visit) != nil) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,152 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// message is a decoded record of a process topic. At most one of visit, marker and other is set.
+type message struct {
+	part   *partition
+	record record.Record
+
+	visit *rkcyv1.Visit
+	// rawTxn is the serialized transaction of visit. It may be nil.
+	rawTxn []byte
+	marker *rkcyv1.Marker
+	// other is a record of any other kind.
+	other *rkcyv1.ProcessRecord
+	// err is set if the record is invalid. If visit is set too, its transaction has to be aborted.
+	err error
+
+	// duplicate is set if the partition has accepted the record before. It is then not decoded.
+	duplicate bool
+	// lookup is set if the idempotency key of visit was looked up in the database.
+	lookup *KeyLookup
+	// submission is set in the last message of a submission.
+	submission *Submission
+	// declined is set if the submission has to go through the log instead.
+	declined bool
+}
+
+// decoder decodes and validates the records of process topics.
+type decoder struct {
+	env   *environment
+	names wire.Names
+	// free has messages for reuse.
+	free []*message
+}
+
+// decode returns the message of a record, or nil if the engine does not own its partition.
+func (d *decoder) decode(r record.Record) *message {
+	p := d.env.partition(r.Topic, r.Partition)
+	if p == nil {
+		return nil
+	}
+	var m *message
+	if n := len(d.free); n > 0 {
+		m, d.free = d.free[n-1], d.free[:n-1]
+	} else {
+		m = &message{}
+	}
+	m.part, m.record, m.duplicate = p, r, p.inbound.isDuplicate(&r)
+	if m.duplicate {
+		return m
+	}
+	m.err = d.decodeValue(m)
+	if n, limit := len(r.Key)+len(r.Value), d.env.cfg.limits.message(); n > limit && m.err == nil {
+		m.err = fmt.Errorf("the process record has %d bytes; at most %d are allowed", n, limit)
+	}
+	return m
+}
+
+// recycle takes back a message that is no longer referenced.
+func (d *decoder) recycle(m *message) {
+	*m = message{}
+	d.free = append(d.free, m)
+}
+
+func (d *decoder) decodeValue(m *message) error {
+	pr, rawTxn, err := wire.ProcessRecord(m.record.Value, &d.names)
+	if err != nil {
+		return fmt.Errorf("not a process record: %w", err)
+	}
+	switch k := pr.GetKind().(type) {
+	case *rkcyv1.ProcessRecord_Visit:
+		m.visit, m.rawTxn = k.Visit, rawTxn
+		return d.checkVisit(m)
+	case *rkcyv1.ProcessRecord_Marker:
+		m.marker = k.Marker
+		_, err = protocol.IDFromBytes(k.Marker.GetTxnId())
+		return err
+	case *rkcyv1.ProcessRecord_Outcome:
+	case *rkcyv1.ProcessRecord_Cancel:
+		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
+	case *rkcyv1.ProcessRecord_Retry:
+		_, err = protocol.IDFromBytes(k.Retry.GetTxnId())
+	case *rkcyv1.ProcessRecord_Related:
+		if c, name := k.Related.GetConcern(), m.part.concern.Name(); c != name {
+			err = fmt.Errorf("a relation to %s on a topic of %s", c, name)
+		} else {
+			err = txnplan.CheckKey(k.Related.GetParent())
+		}
+	case *rkcyv1.ProcessRecord_PositionRequest:
+		_, err = protocol.IDFromBytes(k.PositionRequest.GetId())
+	default:
+		return errors.New("a process record of a kind that is not known here")
+	}
+	m.other = pr
+	return err
+}
+
+func (d *decoder) checkVisit(m *message) error {
+	v := m.visit
+	if err := checkWire(v.GetTxn()); err != nil {
+		if !isFirstVisit(v) {
+			m.visit = nil // this program does not understand its earlier effects, so it must not abort it
+		}
+		return err
+	}
+	if err := protocol.CheckVisit(v); err != nil {
+		return err
+	}
+	d.env.remapParticipants(v)
+	return d.checkPartition(m.part, v)
+}
+
+// checkPartition returns an error if a visit has arrived at a partition that does not own its instance.
+func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
+	router := d.env.cfg.Router
+	concern, key := protocol.Instance(v)
+	if v.GetCheckIdempotency() {
+		concern, key = router.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
+	}
+	if concern != p.concern.Name() {
+		return fmt.Errorf("a visit to %s %q on a topic of %s", concern, key, p.concern.Name())
+	}
+	topic, partition, err := router.Route(concern, key)
+	if err == nil && topic == p.tp.Topic && partition != p.tp.Partition {
+		return fmt.Errorf("a visit to %s %q, which is at home in partition %d, has come to partition %d", concern, key, partition, p.tp.Partition)
+	}
+	return nil
+}
+
+// checkWire returns an error if a transaction needs a later version of the protocol than this program has.
+func checkWire(t *rkcyv1.Transaction) error {
+	if err := protocol.CheckWire(t); err != nil && !failpoint.Off(failpoint.WireCheck) {
+		return err
+	}
+	return nil
+}
+
+// isFirstVisit reports whether nothing of the transaction can have run before v.
+func isFirstVisit(v *rkcyv1.Visit) bool {
+	return v.GetVisit() == 0 && v.GetAttempt() <= 1 && len(v.GetParticipants()) == 0 && len(v.GetResults()) == 0
+}

@@ -1,0 +1,206 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// maxInputBytes is the size of the input records at which a batch is full.
+const maxInputBytes = 16 << 20
+
+// dispatcher queues the input records, drops duplicates, and passes each message to the component
+// that handles its kind.
+type dispatcher struct {
+	env      *environment
+	out      *output
+	decoder  *decoder
+	keys     *keyCoordinator
+	parents  *parentUpdater
+	executor *executor
+
+	// queue has the decoded messages that have not been processed yet.
+	queue []*message
+	// records and bytes measure the input of the batch being built.
+	records, bytes int
+	// accepted has the submissions that the batch being built has processed.
+	accepted []*Submission
+	// declined has the submissions to return to the caller.
+	declined []*Submission
+	// inner is a buffer for the inner records of a submission.
+	inner []record.Record
+	// fenced is Input.Fenced.
+	fenced map[uint64]bool
+}
+
+func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission) {
+	for i := range records {
+		r := &records[i]
+		p := d.env.partition(r.Topic, r.Partition)
+		// Most duplicates are copies of submissions. Their last inner record advances the offset.
+		if p == nil || r.Next() == r.Offset && p.inbound.isDuplicate(r) {
+			continue
+		}
+		d.queue = append(d.queue, d.decoder.decode(*r))
+		d.bytes += len(r.Value)
+	}
+	for _, s := range submissions {
+		d.enqueueSubmission(s)
+	}
+}
+
+// processQueue processes queued messages until the batch is full.
+func (d *dispatcher) processQueue() {
+	within := false // an aggregated record, whose messages share an offset
+	for n, m := range d.queue {
+		if d.out.isFull() && !within {
+			d.queue = slices.Delete(d.queue, 0, n)
+			return
+		}
+		d.process(m)
+		d.records++
+		switch s := m.submission; {
+		case s == nil:
+		case m.declined:
+			d.declined = append(d.declined, s)
+		default:
+			d.accepted = append(d.accepted, s)
+		}
+		within = m.record.Next() == m.record.Offset
+		d.decoder.recycle(m)
+	}
+	d.queue = d.queue[:0]
+}
+
+// endBatch returns the number of records and the submissions that the batch has consumed.
+func (d *dispatcher) endBatch() (records int, accepted []*Submission) {
+	records, accepted = d.records, d.accepted
+	d.records, d.bytes, d.accepted = 0, 0, nil
+	return records, accepted
+}
+
+// process handles one message, and all the local work that follows from it.
+func (d *dispatcher) process(m *message) {
+	p := m.part
+	if !isDirect(&m.record) {
+		if m.record.Offset < p.next {
+			return // fetched before the partition was restored
+		}
+		p.next, p.offset = m.record.Next(), m.record.Offset
+	}
+	switch {
+	case p.concern.Retired != nil:
+		p.touched = true
+		d.forwardRetired(p, m.record)
+		return
+	case !d.accept(m):
+		return
+	}
+	d.enter(m)
+	if !d.env.cfg.readEpochsOff {
+		d.out.observeReadEpoch(max(m.visit.GetReadEpoch(), m.marker.GetReadEpoch()))
+	}
+	wait := d.out.mustPause() || len(p.deferred) > 0
+	switch {
+	case isDirect(&m.record) && (wait || d.wouldOvertake(m) && !d.env.cfg.overtakingOff):
+		d.divertToLog(m)
+	case wait && m.err == nil, !d.apply(m):
+		d.deferMessage(m)
+	}
+	d.leave()
+}
+
+// enter makes m the current message.
+func (d *dispatcher) enter(m *message) {
+	m.part.touched = true
+	d.out.origin, d.executor.via, d.env.current = origin.Of(&m.record), m.part, m
+}
+
+// leave finishes the local work that the current message has caused.
+func (d *dispatcher) leave() {
+	d.executor.drain()
+	d.env.current = nil
+}
+
+// accept reports whether a message is to be processed. It dead-letters those that can be neither
+// processed nor safely dropped.
+func (d *dispatcher) accept(m *message) bool {
+	p := m.part
+	v, lost := duplicate, (*gap)(nil)
+	if !m.duplicate {
+		v, lost = p.inbound.receive(&m.record, maxEdges, maxRanges)
+	}
+	if v == duplicate {
+		d.env.stats.Duplicates++
+		return false
+	}
+	p.touched, d.out.origin = true, origin.Origin{}
+	if lost != nil {
+		empty := record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: m.record.Offset, Time: m.record.Time}
+		d.out.deadLetterRecord(p, &empty, rkcyv1.Disposition_DISPOSITION_LOST,
+			fmt.Sprintf("%v from %s were not processed because the log lost the first of them", lost, d.env.writerName(lost.writer)))
+	}
+	switch {
+	case v == early:
+		d.env.stats.Early++
+	case v == uncertain && isDirect(&m.record):
+		m.declined = true
+	case v == uncertain:
+		d.out.deadLetterRecord(p, &m.record, rkcyv1.Disposition_DISPOSITION_UNCERTAIN, fmt.Sprintf(
+			"request %d of edge %016x may be a duplicate: the partition has evicted what it knew about it", m.record.Sequence, m.record.Writer))
+	}
+	return v == accepted
+}
+
+// apply handles an accepted message. It returns false if the batch has filled up first; it must
+// then be called again for the rest.
+func (d *dispatcher) apply(m *message) (done bool) {
+	p, x := m.part, d.executor
+	switch {
+	case m.err != nil:
+		d.out.deadLetterRecord(p, &m.record, dispositionOf(m), m.err.Error())
+		if m.visit != nil {
+			x.rejectInvalid(p, m.visit, m.err)
+		}
+	case m.marker != nil:
+		d.env.stats.Markers++
+		return x.resolveLocks(p, m.marker)
+	case m.other != nil:
+		return d.applyOther(p, m.other)
+	case d.isFenced(m.visit):
+		x.reject(p, m.visit, txn.Errorf(errcode.Unavailable,
+			"the edge that submitted it was fenced: it did not acknowledge a version of the platform in time; nothing took effect"))
+	default:
+		x.arrive(p, m.visit)
+	}
+	return true
+}
+
+func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done bool) {
+	switch k := r.GetKind().(type) {
+	case *rkcyv1.ProcessRecord_Outcome:
+		return d.keys.complete(p, k.Outcome)
+	case *rkcyv1.ProcessRecord_Cancel:
+		d.executor.cancel(p, k.Cancel)
+	case *rkcyv1.ProcessRecord_Retry:
+		d.executor.retryStuck(p, k.Retry)
+	case *rkcyv1.ProcessRecord_Related:
+		d.parents.apply(p, k.Related)
+	case *rkcyv1.ProcessRecord_PositionRequest:
+		d.out.replyPosition(p, k.PositionRequest)
+	}
+	return true
+}
+
+// isFenced reports whether v submits a new transaction from a fenced edge.
+func (d *dispatcher) isFenced(v *rkcyv1.Visit) bool {
+	if len(d.fenced) == 0 || !d.fenced[v.GetTxn().GetReplyTo().GetEdge()] {
+		return false
+	}
+	return v.GetVisit() == 0 && v.GetAttempt() == 1 && (v.GetTxn().GetIdempotency() == nil || v.GetCheckIdempotency())
+}

@@ -1,0 +1,117 @@
+package idempotency
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// runningOverhead is the memory that a running record needs besides its key, in bytes.
+const runningOverhead = 400
+
+// Running holds the idempotency records of the unfinished transactions that a partition
+// coordinates, and writes them to the state log. Records must not be modified once they are added.
+type Running struct {
+	partition record.TopicPartition
+	log       *statelog.Log
+	byKey     map[string]*runningRecord
+	bytes     int64
+	// fresh lists the records that the batch being built has added. Most transactions end in
+	// the same batch, so their records are never written.
+	fresh []*runningRecord
+}
+
+type runningRecord struct {
+	// record is nil after End.
+	record *rkcyv1.IdempotencyRecord
+	digest Digest
+	// saved is set once the record is in the state log.
+	saved bool
+}
+
+// NewRunning returns an empty set.
+func NewRunning(partition record.TopicPartition, log *statelog.Log) *Running {
+	return &Running{partition: partition, log: log, byKey: map[string]*runningRecord{}}
+}
+
+func stateKey(key string) string { return string(rune(statelog.KindIdempotency)) + key }
+
+// Keys returns the keys of all records, sorted.
+func (r *Running) Keys() []string { return slices.Sorted(maps.Keys(r.byKey)) }
+
+// Bytes returns the estimated memory of all records.
+func (r *Running) Bytes() int64 { return r.bytes }
+
+// Find returns the record of a key, or nil.
+func (r *Running) Find(key string) *rkcyv1.IdempotencyRecord {
+	if one := r.byKey[key]; one != nil {
+		return one.record
+	}
+	return nil
+}
+
+// Begin adds the record of a new key, whose digest is d.
+func (r *Running) Begin(rec *rkcyv1.IdempotencyRecord, d Digest) {
+	one := &runningRecord{record: rec, digest: d}
+	r.add(one)
+	r.fresh = append(r.fresh, one)
+}
+
+// Restore adds a record from the state log.
+func (r *Running) Restore(rec *rkcyv1.IdempotencyRecord) {
+	r.add(&runningRecord{record: rec, digest: DigestOf(rec.GetKey()), saved: true})
+}
+
+func (r *Running) add(one *runningRecord) {
+	key, before := one.record.GetKey(), len(r.byKey)
+	if r.byKey[key] = one; len(r.byKey) == before {
+		invariant.Fail(r.partition, "two transactions run with idempotency key %q", key)
+	}
+	r.bytes += int64(len(key) + runningOverhead)
+}
+
+// Replace replaces the record with the same key.
+func (r *Running) Replace(rec *rkcyv1.IdempotencyRecord) {
+	one := r.mustFind(rec.GetKey())
+	one.record = rec
+	r.save(one)
+}
+
+// End removes the record of a key, and returns the digest of the key.
+func (r *Running) End(key string) Digest {
+	one := r.mustFind(key)
+	delete(r.byKey, key)
+	r.bytes -= int64(len(key) + runningOverhead)
+	if one.record = nil; one.saved {
+		r.log.Set(stateKey(key), nil)
+	}
+	return one.digest
+}
+
+// SaveFresh ends a batch: it writes the records that were added in it and are still running.
+func (r *Running) SaveFresh() {
+	for _, one := range r.fresh {
+		if one.record != nil && !one.saved {
+			r.save(one)
+		}
+	}
+	clear(r.fresh)
+	r.fresh = r.fresh[:0]
+}
+
+func (r *Running) mustFind(key string) *runningRecord {
+	one := r.byKey[key]
+	if one == nil {
+		invariant.Fail(r.partition, "no transaction runs with idempotency key %q", key)
+	}
+	return one
+}
+
+func (r *Running) save(one *runningRecord) {
+	one.saved = true
+	r.log.Set(stateKey(one.record.GetKey()), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: one.record}})
+}

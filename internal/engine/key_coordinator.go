@@ -1,0 +1,345 @@
+package engine
+
+import (
+	"bytes"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// maxOutcomeBytes is the size of the largest response that is stored for retries.
+	maxOutcomeBytes = 256 << 10
+	// maxWaitingRetries is the number of retries that may wait for one transaction.
+	maxWaitingRetries = 100
+
+	// Records that the database already has stay in memory for recentTime, as long as they
+	// fill less than 1/recentShare of the partition's limit. That saves lookups for quick
+	// retries, and for new keys that were delayed or come from a slow clock.
+	recentTime  = 30 * time.Second
+	recentShare = 8
+)
+
+// partitionKeys holds the idempotency records of the keys that a partition coordinates. When a
+// transaction ends, its record moves from running to completed, and from there to the database.
+type partitionKeys struct {
+	running   *idempotency.Running
+	completed *idempotency.Store
+	// scanMs is when the filter of completed was last rebuilt, in Unix ms.
+	scanMs int64
+}
+
+func (k *partitionKeys) bytes() int64 { return k.running.Bytes() + k.completed.Bytes() }
+
+// keyCoordinator makes sure that only one transaction runs for each idempotency key, and gives its
+// response to the retries.
+type keyCoordinator struct {
+	env *environment
+	out *output
+}
+
+// keyDatabase is the part of a Database that has the idempotency records.
+type keyDatabase interface {
+	LoadKeys(keys []string, window time.Duration) KeyLookup
+}
+
+// lookUp evicts completed records, and then queries the database once for the keys among messages that
+// it may have. Records are evicted nowhere else, so the result holds until the next call.
+func (k *keyCoordinator) lookUp(messages []*message, db keyDatabase) {
+	cfg := &k.env.cfg
+	for _, p := range k.env.sorted {
+		applied := p.instances.Applied()
+		if cfg.evictUnflushedKeys {
+			applied = p.changes
+		}
+		p.keys.completed.Evict(applied, k.env.nowMs-recentTime.Milliseconds(), cfg.IdempotencyBytes/recentShare)
+	}
+	var keys []string
+	var result *KeyLookup
+	for _, m := range messages {
+		m.lookup = nil
+		if m.err != nil || !m.visit.GetCheckIdempotency() || m.part.concern.Retired != nil {
+			continue
+		}
+		if key := m.visit.GetTxn().GetIdempotency().GetKey(); m.part.keys.completed.NeedsLookup(key) {
+			if result == nil {
+				result = &KeyLookup{}
+			}
+			keys, m.lookup = append(keys, key), result
+		}
+	}
+	if result != nil {
+		k.env.stats.KeyLookups += uint64(len(keys))
+		*result = db.LoadKeys(keys, cfg.IdempotencyWindow())
+	}
+}
+
+// find returns the record of a key, or nil if the key is new.
+func (k *keyCoordinator) find(p *partition, key string, digest idempotency.Digest) (*rkcyv1.IdempotencyRecord, *txn.Error) {
+	if rec := p.keys.running.Find(key); rec != nil {
+		return rec, nil
+	}
+	rec, err := p.keys.completed.Find(digest)
+	if err != nil {
+		return nil, txn.Errorf(errcode.DataLoss, "idempotency key %q: %w", key, err)
+	}
+	if rec != nil || !p.keys.completed.NeedsLookup(key) || k.env.cfg.keyLookupsOff {
+		return rec, nil
+	}
+	lookup := k.env.current.lookup
+	switch {
+	case lookup == nil:
+		return nil, txn.Errorf(errcode.Unavailable, "idempotency key %q has not been looked up; retry with the same key", key)
+	case lookup.Err != nil:
+		// An earlier request with this key may have taken effect.
+		return nil, txn.AsError(lookup.Err).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+	case lookup.Found[key] != nil:
+		return lookup.Found[key], nil
+	}
+	if ms, ok := idempotency.Timestamp(key); ok && ms < lookup.Since.UnixMilli() {
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; check whether the request took effect, then use a new key",
+			key, time.UnixMilli(ms).UTC().Format(time.RFC3339), lookup.Since.UTC().Format(time.RFC3339)).
+			With(errdetail.Outcome, errdetail.OutcomeUnknown)
+	}
+	return nil, nil
+}
+
+// check handles a visit that checks an idempotency key. If the transaction may run, check returns its
+// first visit. Otherwise it responds, now or later, and returns nil.
+func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Visit) {
+	t := v.GetTxn()
+	want := t.GetIdempotency()
+	digest := idempotency.DigestOf(want.GetKey())
+	rec, err := k.find(p, want.GetKey(), digest)
+	known := bytes.Equal(rec.GetTxnId(), t.GetId()) || slices.ContainsFunc(rec.GetWaiters(), func(w *rkcyv1.WaitingRetry) bool {
+		return bytes.Equal(w.GetTxnId(), t.GetId())
+	})
+	if known {
+		k.env.stats.Duplicates++
+		return nil
+	}
+	p.touched = true
+	switch {
+	case err != nil:
+		k.reject(p, v, err)
+	case want.GetProbe() && (rec == nil || bytes.Equal(rec.GetFingerprint(), want.GetFingerprint())):
+		k.out.reply(t.GetReplyTo(), probeResponse(rec, t.GetId()), nil)
+	case rec == nil:
+		return k.begin(p, v, digest)
+	default:
+		k.repeat(p, v, rec)
+	}
+	return nil
+}
+
+// begin records a new key and returns the first visit of its transaction, or nil if it is rejected.
+func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency.Digest) *rkcyv1.Visit {
+	t, accepted := v.GetTxn(), protocol.IsAccepted(v)
+	want := t.GetIdempotency()
+	switch limit := k.env.cfg.IdempotencyBytes; {
+	case accepted && k.mayHaveExpired(t):
+		k.reject(p, v, txn.Errorf(errcode.FailedPrecondition,
+			"the request was submitted at %s, so the record of an earlier one with idempotency key %q may have expired; check whether that took effect, then redrive or discard the dead letter",
+			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
+		return nil
+	case !accepted && t.GetDeadlineMs() < k.env.nowMs:
+		k.respondError(v, errDeadline(v))
+		return nil
+	case p.keys.bytes() > limit:
+		k.env.stats.Shed++
+		k.reject(p, v, txn.Errorf(errcode.ResourceExhausted,
+			"more than %d MiB of idempotency records wait for their transactions or for the database, the limit of a partition; try again later", limit>>20))
+		return nil
+	}
+	p.keys.running.Begin(&rkcyv1.IdempotencyRecord{
+		Key: want.GetKey(), Fingerprint: want.GetFingerprint(), Signature: want.GetSignature(), TxnId: t.GetId(), Accepted: accepted,
+	}, digest)
+	// Reserve room for the state record, which flush writes even if the batch is full.
+	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) + fieldOverhead + statelog.RecordOverhead
+	return &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt()}
+}
+
+// repeat handles a request whose key has a record.
+func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.IdempotencyRecord) {
+	t := v.GetTxn()
+	switch want := t.GetIdempotency(); {
+	case !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
+		k.respondError(v, txn.Errorf(errcode.InvalidArgument,
+			"idempotency key %q was used with another request; use a new key for a new request", want.GetKey()).With(errdetail.Field, "idempotency_key"))
+	case rec.GetOutcome() != nil:
+		k.env.stats.Repeats++
+		k.out.respond(v, retryResponse(rec, t.GetId()))
+	case protocol.IsAccepted(v) && !rec.GetAccepted(): // by waiting it would share a failure that an outage causes
+		k.checkLater(p, v)
+	case len(rec.GetWaiters()) >= maxWaitingRetries:
+		k.env.stats.Shed++
+		k.respondError(v, txn.Errorf(errcode.ResourceExhausted, "%d repeats of the request wait for its outcome; try again later", maxWaitingRetries))
+	default:
+		k.env.stats.Repeats++
+		rec = proto.CloneOf(rec)
+		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
+		p.keys.running.Replace(rec)
+	}
+}
+
+func (k *keyCoordinator) respondError(v *rkcyv1.Visit, err *txn.Error) {
+	k.out.respond(v, protocol.Reject(v, err).Response)
+}
+
+// reject responds to a request whose key cannot be checked or stored. Accepted work is retried, or
+// becomes a dead letter if that would not help.
+func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	if protocol.IsAccepted(v) {
+		if protocol.MayRunAgain(err.ToProto()) {
+			k.checkLater(p, v)
+			return
+		}
+		m := k.env.current
+		k.out.deadLetterRecord(m.part, &m.record, dispositionOf(m), err.Message)
+	}
+	k.respondError(v, err)
+}
+
+// checkLater makes accepted work check its key again after a pause.
+func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
+	if p.cancels.applies(v, k.env.nowMs) {
+		k.respondError(v, errCancelled(v))
+		return
+	}
+	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), CheckIdempotency: true, Tries: v.GetTries() + 1}
+	p.suspend(&timers.Timer{Visit: again, DueMs: k.env.retryTime(again.GetTries())}, &k.out.origin)
+}
+
+// mayHaveExpired reports whether t has taken so long to reach its coordinator that the record of an
+// earlier request, made within half of the idempotency window before t, could be gone.
+// For keys with a timestamp, find makes an exact check instead.
+func (k *keyCoordinator) mayHaveExpired(t *rkcyv1.Transaction) bool {
+	_, exact := idempotency.Timestamp(t.GetIdempotency().GetKey())
+	return !exact && k.env.nowMs-t.GetSubmitTimeMs() > k.env.cfg.IdempotencyWindow().Milliseconds()/2
+}
+
+// retryResponse returns the stored response, addressed to a retry.
+func retryResponse(rec *rkcyv1.IdempotencyRecord, retryID []byte) *rkcyv1.Response {
+	r := proto.CloneOf(rec.GetOutcome())
+	r.OriginalTxnId, r.TxnId, r.Signature = rec.GetTxnId(), retryID, rec.GetSignature()
+	return r
+}
+
+// probeResponse returns the response to a probe for an idempotency record, which may be nil.
+func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Response {
+	if rec == nil {
+		return &rkcyv1.Response{TxnId: probeID, Error: txn.Errorf(errcode.NotFound, "the probe found no idempotency record").ToProto()}
+	}
+	return &rkcyv1.Response{TxnId: probeID, OriginalTxnId: rec.GetTxnId(), Signature: rec.GetSignature()}
+}
+
+// sendOutcome reports the end of a transaction to the coordinator of its key, if it has one.
+func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) {
+	coordinator := t.GetIdempotency().GetCoordinator()
+	if coordinator == nil {
+		return
+	}
+	o := &rkcyv1.Outcome{Key: t.GetIdempotency().GetKey(), Response: r}
+	if p := k.env.partitions[tpOf(coordinator)]; p != nil && k.complete(p, o) {
+		return
+	}
+	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: o}})
+}
+
+// complete records how a transaction ended, and responds to the retries that wait for it. It returns
+// false if the batch has filled up first; the remaining retries stay in the record.
+func (k *keyCoordinator) complete(p *partition, o *rkcyv1.Outcome) bool {
+	running, response := p.keys.running, o.GetResponse()
+	rec := running.Find(o.GetKey())
+	if rec == nil || !bytes.Equal(rec.GetTxnId(), response.GetTxnId()) {
+		return true // a read can run twice; its first outcome counts
+	}
+	p.touched = true
+	done := &rkcyv1.IdempotencyRecord{Key: rec.GetKey(), Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(), Outcome: response}
+	for i, w := range rec.GetWaiters() {
+		if k.out.mustPause() {
+			rest := proto.CloneOf(rec)
+			rest.Waiters = rest.GetWaiters()[i:]
+			running.Replace(rest)
+			return false
+		}
+		k.out.reply(w.GetReplyTo(), retryResponse(done, w.GetTxnId()), nil)
+	}
+	if protocol.MayRunAgain(response.GetError()) {
+		running.End(rec.GetKey())
+		return true
+	}
+	if mayBeLarge(response) && proto.Size(response) > maxOutcomeBytes {
+		done.Outcome = &rkcyv1.Response{TxnId: rec.GetTxnId(), Error: txn.Errorf(errcode.FailedPrecondition,
+			"the request took effect, but its answer was larger than %d bytes and was not kept for a repeat", maxOutcomeBytes).ToProto()}
+	}
+	if response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
+		running.Replace(done) // the saga ends a second time, and completed records are immutable
+		return true
+	}
+	size, err := p.keys.completed.Add(running.End(rec.GetKey()), done)
+	if err != nil {
+		invariant.Fail(p.tp, "the record of idempotency key %q cannot be serialized: %v", rec.GetKey(), err)
+	}
+	if k.out.bytes += size; p.keys.completed.Full() {
+		k.finishBlock(p)
+	}
+	return true
+}
+
+// flush adds the idempotency records of p to the batch that is being finished.
+func (k *keyCoordinator) flush(p *partition) {
+	p.keys.running.SaveFresh()
+	k.finishBlock(p)
+}
+
+// finishBlock emits the open block of completed records as the partition's next change.
+func (k *keyCoordinator) finishBlock(p *partition) {
+	block := p.keys.completed.Finish(p.changes+1, k.env.nowMs, k.env.cfg.IdempotencyWindow().Milliseconds())
+	if block == nil {
+		return
+	}
+	p.changes++
+	k.out.effects.Changes = append(k.out.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, block))
+	if !k.env.cfg.keyBoundsOff {
+		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
+	}
+}
+
+// mayBeLarge reports whether r could exceed maxOutcomeBytes. It is cheaper than proto.Size.
+func mayBeLarge(r *rkcyv1.Response) bool {
+	const resultOverhead = 32
+	size := 0
+	for _, result := range r.GetResults() {
+		size += len(result.GetValue()) + resultOverhead
+	}
+	return r.GetError() != nil || size > maxOutcomeBytes/2
+}
+
+// blockRecord returns the storage record for a block. No instance key contains NUL.
+// The number is part of the key because the keys in an aggregated record must differ.
+func blockRecord(topic string, partition int32, number uint64, block *rkcyv1.IdempotencyBlock) record.Record {
+	return record.Record{
+		Topic: topic, Partition: partition, Sequence: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),
+		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block})),
+	}
+}
+
+func boundsRecord(b *rkcyv1.IdempotencyBounds) *rkcyv1.StateRecord {
+	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyBounds{IdempotencyBounds: b}}
+}

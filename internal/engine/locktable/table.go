@@ -1,0 +1,355 @@
+// Package locktable holds the locks on the instances of one partition, and the visits that wait
+// for them.
+//
+// An isolated transaction locks each instance that it visits until a marker resolves the lock. An
+// exclusive lock carries a write intent: the change that a commit applies. Conflicts are decided by
+// wait-die; see Queue.
+//
+// A Table writes its locks and waiters to the state log, and pins their instances in the cache.
+package locktable
+
+import (
+	"iter"
+	"math"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Lock is the lock of one transaction on one instance.
+type Lock struct {
+	// Age includes the id of the transaction.
+	Age protocol.Age
+	// Attempt and Visit identify the visit that acquired the lock.
+	Attempt, Visit uint32
+	Key            string
+	Write          bool
+	// Change is what a commit writes. It is nil for a shared lock. Call Table.Update after replacing it.
+	Change *rkcyv1.Change
+
+	// bytes is the size of the lock. In the last lock of a transaction, total is the sum over all of them.
+	bytes, total int
+	// fresh is set until the end of the batch that acquired the lock. Most locks are released before
+	// then, and never become state records.
+	fresh bool
+	// seenMs is when Overdue first saw the lock, in Unix ms, or 0.
+	seenMs int64
+}
+
+// Intent returns the instance that a commit writes. It returns nil if l is nil or shared.
+func (l *Lock) Intent() *rkcyv1.Instance {
+	if l == nil {
+		return nil
+	}
+	return l.Change.GetAfter()
+}
+
+// SetIntent replaces the instance that a commit writes.
+func (l *Lock) SetIntent(intent *rkcyv1.Instance) {
+	l.Change = proto.CloneOf(l.Change)
+	l.Change.After = intent
+}
+
+// Bytes returns the size that was last passed to Update or Restore.
+func (l *Lock) Bytes() int { return l.bytes }
+
+func (l *Lock) stateKey() string {
+	return statelog.VisitKey(statelog.KindLock, l.Age.ID, l.Attempt, l.Visit)
+}
+
+// Slot has the holders and waiters of one instance. It exists while there are any.
+type Slot struct {
+	key   string
+	queue Queue[*Waiter]
+	// waiterBytes is the size of the waiting visits.
+	waiterBytes int64
+}
+
+// Key returns the key of the instance.
+func (s *Slot) Key() string { return s.key }
+
+// Ready reports whether the first waiter can proceed.
+func (s *Slot) Ready() bool { return s.queue.Ready() }
+
+// Table is the lock table of one partition.
+type Table struct {
+	partition record.TopicPartition
+	log       *statelog.Log
+	instances *cache.Table
+
+	// slots is by instance key.
+	slots map[string]*Slot
+	// locks has the locks of each transaction, in the order of their acquisition.
+	locks map[txn.ID][]*Lock
+	// fresh lists the locks that the batch being built has acquired.
+	fresh []*Lock
+	// waiterBytes is the size of all waiting visits.
+	waiterBytes int64
+	// expiryMs is a lower bound for the deadlines of the waiters, in Unix ms.
+	expiryMs int64
+}
+
+// New returns an empty table.
+func New(partition record.TopicPartition, log *statelog.Log, instances *cache.Table) *Table {
+	return &Table{
+		partition: partition, log: log, instances: instances,
+		slots: map[string]*Slot{}, locks: map[txn.ID][]*Lock{}, expiryMs: math.MaxInt64,
+	}
+}
+
+// Holders returns the number of transactions that have locks.
+func (t *Table) Holders() int { return len(t.locks) }
+
+// Slots returns the number of instances that have holders or waiters.
+func (t *Table) Slots() int { return len(t.slots) }
+
+// Held reports whether any transaction has locked an instance.
+func (t *Table) Held(key string) bool {
+	s := t.slots[key]
+	return s != nil && s.queue.Held()
+}
+
+// Of returns the locks of a transaction.
+func (t *Table) Of(id txn.ID) []*Lock { return t.locks[id] }
+
+// BytesOf returns the total size of the locks of a transaction.
+func (t *Table) BytesOf(id txn.ID) int {
+	if all := t.locks[id]; len(all) > 0 {
+		return all[len(all)-1].total
+	}
+	return 0
+}
+
+// Find returns the lock of a transaction on an instance, or nil.
+func (t *Table) Find(id txn.ID, key string) *Lock {
+	if t.slots[key] == nil {
+		return nil // avoids a search through thousands of locks of a large transaction
+	}
+	for _, l := range t.locks[id] {
+		if l.Key == key {
+			return l
+		}
+	}
+	return nil
+}
+
+// Exclusive returns the exclusive lock on an instance, or nil.
+func (t *Table) Exclusive(key string) *Lock {
+	if s := t.slots[key]; s != nil {
+		for _, h := range s.queue.holders {
+			if h.Write {
+				return t.Find(h.Age.ID, key)
+			}
+		}
+	}
+	return nil
+}
+
+// Locks returns all locks, in any order.
+func (t *Table) Locks() iter.Seq[*Lock] {
+	return func(yield func(*Lock) bool) {
+		for _, locks := range t.locks {
+			for _, l := range locks {
+				if !yield(l) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Ask decides whether a visit may run, has to wait, or has to restart. It changes nothing.
+func (t *Table) Ask(v *rkcyv1.Visit, key string, write bool) Decision {
+	if s := t.slots[key]; s != nil {
+		return s.queue.Ask(requestOf(v, write))
+	}
+	return Granted
+}
+
+func requestOf(v *rkcyv1.Visit, write bool) Request {
+	return Request{
+		Age: protocol.AgeOf(v.GetTxn()), Write: write, HoldsOther: len(v.GetParticipants()) > 0,
+		SingleRead: !write && len(v.GetTxn().GetVisits()) == 1,
+	}
+}
+
+// AssertCompatible asserts that no other transaction has a lock that conflicts with a visit.
+func (t *Table) AssertCompatible(v *rkcyv1.Visit, key string, write bool) {
+	if s := t.slots[key]; s != nil && s.queue.conflicts(requestOf(v, write)) {
+		invariant.Fail(t.partition, "transaction %s accesses instance %q, on which another has a conflicting lock", txn.ID(v.GetTxn().GetId()), key)
+	}
+}
+
+// Acquire locks an instance for a visit that has run, or upgrades the transaction's lock. change is
+// nil if the visit has only read. The caller must then call Update.
+func (t *Table) Acquire(v *rkcyv1.Visit, key string, change *rkcyv1.Change) *Lock {
+	age := protocol.AgeOf(v.GetTxn())
+	l := t.Find(age.ID, key)
+	if l == nil {
+		l = &Lock{Age: age, Attempt: v.GetAttempt(), Visit: v.GetVisit(), Key: key, fresh: true}
+		t.add(l)
+		t.fresh = append(t.fresh, l)
+	}
+	if change != nil {
+		l.Write, l.Change = true, change
+	}
+	t.slot(key).queue.Grant(Request{Age: age, Write: change != nil})
+	return l
+}
+
+// Update records that a lock has changed and now has a size in bytes. It returns the room that the
+// batch has to reserve for SaveFresh.
+func (t *Table) Update(l *Lock, bytes int) (reserve int) {
+	growth := t.resize(l, bytes)
+	if l.fresh {
+		return max(growth, 0)
+	}
+	t.save(l)
+	return 0
+}
+
+// SaveFresh ends a batch: it writes the locks that were acquired in it and are still held.
+func (t *Table) SaveFresh() {
+	for _, l := range t.fresh {
+		if l.fresh {
+			l.fresh = false
+			t.save(l)
+		}
+	}
+	clear(t.fresh)
+	t.fresh = t.fresh[:0]
+}
+
+// Restore adds a lock of a previous owner. sizeOf returns its size in bytes.
+func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.Change) int) {
+	id := txn.ID(r.GetTxnId())
+	l := &Lock{
+		Age: protocol.Age{SubmitMs: r.GetSubmitTimeMs(), ID: id}, Attempt: r.GetAttempt(), Visit: r.GetVisit(), Key: r.GetKey(),
+		Write: r.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
+	}
+	if r.GetIntent() != nil {
+		l.Change = &rkcyv1.Change{
+			Key: l.Key, After: r.GetIntent(), TxnId: id[:], Attempt: l.Attempt, Visit: l.Visit,
+			EffectiveTimeMs: r.GetEffectiveTimeMs(), Before: r.Before, Events: r.GetEvents(),
+		}
+	}
+	t.add(l)
+	t.resize(l, sizeOf(l.Key, l.Change))
+	t.slot(l.Key).queue.Grant(Request{Age: l.Age, Write: l.Write})
+	if l.Write {
+		t.instances.AddIntent(l.Key, id)
+	}
+}
+
+// Release releases the locks of one attempt of a transaction. It calls resolve before each one. If
+// that returns false, the lock and all later ones stay, and Release returns false. The caller must wake
+// the slots of the released locks.
+func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Slot) bool) (done bool) {
+	done = true
+	var kept []*Lock
+	for _, l := range t.locks[id] {
+		s := t.slots[l.Key]
+		if l.Attempt == attempt && done {
+			done = resolve(l, s)
+		}
+		if l.Attempt != attempt || !done {
+			kept = append(kept, l)
+			continue
+		}
+		if s == nil || !s.queue.Release(id) {
+			invariant.Fail(t.partition, "transaction %s has a lock on instance %q, but is not among its holders", id, l.Key)
+		}
+		if !l.fresh {
+			t.log.Set(l.stateKey(), nil)
+			t.instances.RemoveIntent(l.Key, id)
+		}
+		l.fresh = false
+	}
+	delete(t.locks, id)
+	for _, l := range kept {
+		t.add(l)
+		l.total += l.bytes
+	}
+	return done
+}
+
+// Overdue returns the number of locks that earlier calls first saw at least limit ago, and among them
+// the one with the lowest transaction id.
+func (t *Table) Overdue(nowMs int64, limit time.Duration) (first *Lock, count int) {
+	for l := range t.Locks() {
+		if l.seenMs == 0 {
+			l.seenMs = nowMs
+		}
+		if nowMs-l.seenMs < limit.Milliseconds() {
+			continue
+		}
+		if count++; first == nil || slices.Compare(l.Age.ID[:], first.Age.ID[:]) < 0 {
+			first = l
+		}
+	}
+	return first, count
+}
+
+func (t *Table) add(l *Lock) {
+	l.total = t.BytesOf(l.Age.ID)
+	t.locks[l.Age.ID] = append(t.locks[l.Age.ID], l)
+}
+
+func (t *Table) resize(l *Lock, bytes int) (growth int) {
+	growth, l.bytes = bytes-l.bytes, bytes
+	all := t.locks[l.Age.ID]
+	all[len(all)-1].total += growth
+	return growth
+}
+
+func (t *Table) save(l *Lock) {
+	if l.Write {
+		t.instances.AddIntent(l.Key, l.Age.ID)
+	}
+	t.log.Set(l.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{
+		TxnId: l.Age.ID[:], Attempt: l.Attempt, Visit: l.Visit, Key: l.Key, Access: accessOf(l.Write), Intent: l.Intent(),
+		SubmitTimeMs: l.Age.SubmitMs, EffectiveTimeMs: l.Change.GetEffectiveTimeMs(), Before: l.Change.GetBefore(), Events: l.Change.GetEvents(),
+	}}})
+}
+
+func accessOf(write bool) rkcyv1.Access {
+	if write {
+		return rkcyv1.Access_ACCESS_WRITE
+	}
+	return rkcyv1.Access_ACCESS_READ
+}
+
+// slot returns the slot of an instance, which it creates if necessary.
+func (t *Table) slot(key string) *Slot {
+	s := t.slots[key]
+	if s == nil {
+		s = &Slot{key: key}
+		t.slots[key] = s
+		t.instances.Pin(key)
+	}
+	return s
+}
+
+// Contains reports whether a slot is still in use.
+func (t *Table) Contains(s *Slot) bool { return t.slots[s.key] == s }
+
+// Free removes a slot if it has neither holders nor waiters.
+func (t *Table) Free(s *Slot) {
+	if !s.queue.Empty() || !t.Contains(s) {
+		return
+	}
+	if s.waiterBytes != 0 {
+		invariant.Fail(t.partition, "instance %q has no waiters, but %d bytes of them", s.key, s.waiterBytes)
+	}
+	delete(t.slots, s.key)
+	t.instances.Unpin(s.key)
+}

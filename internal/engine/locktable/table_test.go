@@ -1,0 +1,100 @@
+package locktable
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func newTable() *Table {
+	var tp record.TopicPartition
+	return New(tp, statelog.New(tp), cache.NewTable(tp))
+}
+
+// visit returns a visit of the transaction with age n, whose deadline is n seconds.
+func visit(n int) *rkcyv1.Visit {
+	id := age(n).ID
+	return &rkcyv1.Visit{Attempt: 1, Txn: &rkcyv1.Transaction{Id: id[:], SubmitTimeMs: int64(n), DeadlineMs: int64(n) * 1000}}
+}
+
+func lock(table *Table, n int, key string) *Lock {
+	l := table.Acquire(visit(n), key, &rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Version: 7}})
+	table.Update(l, 10)
+	return l
+}
+
+func releaseAll(*Lock, *Slot) bool { return true }
+
+func TestLockWithinOneBatchIsNotPersisted(t *testing.T) {
+	table := newTable()
+	lock(table, 1, "a")
+	table.Release(age(1).ID, 1, releaseAll)
+	if table.SaveFresh(); table.log.Dirty() || table.Holders() != 0 {
+		t.Errorf("%d holders, state log dirty: %v", table.Holders(), table.log.Dirty())
+	}
+}
+
+func TestRestoredLockKeepsIntentAndBlocks(t *testing.T) {
+	table, id := newTable(), age(1).ID
+	key := lock(table, 1, "a").stateKey()
+	table.SaveFresh()
+	next := newTable()
+	next.Restore(table.log.Get(key).GetLock(), func(string, *rkcyv1.Change) int { return 10 })
+	if got := next.Exclusive("a").Intent().GetVersion(); got != 7 || next.BytesOf(id) != 10 || next.Ask(visit(2), "a", false) != Wait {
+		t.Errorf("intent of version %d and %d bytes, or a reader does not wait", got, next.BytesOf(id))
+	}
+	if next.instances.View().Lookup("a", true, []txn.ID{id}).Wait == nil {
+		t.Error("a session does not wait for the intent")
+	}
+	if invariant.Catch(func() { next.AssertCompatible(visit(2), "a", false) }) == nil {
+		t.Error("a read past the lock violates no invariant")
+	}
+}
+
+func TestReleaseCanBeResumed(t *testing.T) {
+	table, id := newTable(), age(1).ID
+	for _, key := range []string{"a", "b", "c"} {
+		lock(table, 1, key)
+	}
+	table.SaveFresh()
+	if table.Release(id, 2, releaseAll); len(table.Of(id)) != 3 {
+		t.Error("the marker of another attempt has released locks")
+	}
+	if table.Release(id, 1, func(l *Lock, _ *Slot) bool { return l.Key != "b" }) || table.Held("a") || !table.Held("c") || table.BytesOf(id) != 20 {
+		t.Errorf("after a pause at b: %d locks of %d bytes", len(table.Of(id)), table.BytesOf(id))
+	}
+	if !table.Release(id, 1, releaseAll) || table.Holders() != 0 || table.log.Len() != 0 {
+		t.Errorf("%d holders and %d state records are left", table.Holders(), table.log.Len())
+	}
+}
+
+func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
+	table := newTable()
+	lock(table, 9, "a")
+	var slot *Slot
+	for i, n := range []int{2, 1, 3, 4} {
+		slot = table.Enqueue(&Waiter{Sequence: uint64(i), Visit: visit(n), Key: "a", Write: true})
+	}
+	var order []int64
+	end := func(w *Waiter, _ *Slot) { order = append(order, w.Visit.GetTxn().GetSubmitTimeMs()) }
+	table.Expire(2500, func() bool { return len(order) == 1 }, end)
+	if table.ExpiryMs() >= 2500 {
+		t.Error("a paused Expire is not due again")
+	}
+	table.Expire(2500, func() bool { return false }, end)
+	table.Cancel(age(4).ID, end)
+	if table.ExpiryMs() != 3000 || table.Next(slot) != nil {
+		t.Errorf("next expiry at %d, or a waiter passed the lock", table.ExpiryMs())
+	}
+	table.Release(age(9).ID, 1, releaseAll)
+	end(table.Next(slot), slot)
+	if table.Free(slot); !slices.Equal(order, []int64{2, 1, 4, 3}) || table.Slots() != 0 || table.WaiterBytes() != 0 || table.log.Len() != 0 {
+		t.Errorf("order %v; %d slots, %d bytes and %d state records are left", order, table.Slots(), table.WaiterBytes(), table.log.Len())
+	}
+}

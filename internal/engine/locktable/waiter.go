@@ -1,0 +1,147 @@
+package locktable
+
+import (
+	"cmp"
+	"iter"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Waiter is a visit that waits for a lock.
+type Waiter struct {
+	// Sequence orders the waiters of a partition by arrival.
+	Sequence uint64
+	Visit    *rkcyv1.Visit
+	// Key is the key of the locked instance.
+	Key   string
+	Write bool
+	// Placeholder is set if wait-die aborted the transaction here. Visit is then the first visit of its
+	// next attempt, which starts when the placeholder's turn comes.
+	Placeholder bool
+	// Err is set if a restored visit is invalid for this program.
+	Err    error
+	Origin origin.Origin
+
+	bytes int64
+}
+
+func (w *Waiter) stateKey() string {
+	kind := byte(statelog.KindWaiter)
+	if w.Placeholder { // its visit may later wait under the same attempt and index
+		kind = statelog.KindPlaceholder
+	}
+	return statelog.VisitKey(kind, txn.ID(w.Visit.GetTxn().GetId()), w.Visit.GetAttempt(), w.Visit.GetVisit())
+}
+
+// Enqueue adds a waiter and returns its slot.
+func (t *Table) Enqueue(w *Waiter) *Slot {
+	t.log.Set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
+		Sequence: w.Sequence, Visit: w.Visit, Key: w.Key, Access: accessOf(w.Write), Placeholder: w.Placeholder,
+	}}})
+	return t.RestoreWaiter(w)
+}
+
+// RestoreWaiter is like Enqueue for a waiter that is already in the state log. Restore the locks
+// first, and then the waiters in order.
+func (t *Table) RestoreWaiter(w *Waiter) *Slot {
+	s, r := t.slot(w.Key), requestOf(w.Visit, w.Write)
+	r.Placeholder = w.Placeholder
+	s.queue.Enqueue(r, w)
+	w.bytes = int64(proto.Size(w.Visit))
+	t.waiterBytes += w.bytes
+	s.waiterBytes += w.bytes
+	t.expiryMs = min(t.expiryMs, protocol.DeadlineMs(w.Visit))
+	return s
+}
+
+// Next removes and returns the first waiter of a slot if it can proceed. Otherwise it returns nil.
+func (t *Table) Next(s *Slot) *Waiter {
+	w, ok := s.queue.Next()
+	if !ok {
+		return nil
+	}
+	t.forget(s, w.Value)
+	return w.Value
+}
+
+// Cancel removes the waiters of a transaction, except compensations, and calls end for each. The
+// caller must wake their slots.
+func (t *Table) Cancel(id txn.ID, end func(*Waiter, *Slot)) {
+	for _, s := range t.slots {
+		for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return w.Age.ID == id && !protocol.Undoing(w.Value.Visit) }) {
+			t.forget(s, w.Value)
+			end(w.Value, s)
+		}
+	}
+}
+
+// ExpiryMs returns a time in Unix ms before which Expire has nothing to do.
+func (t *Table) ExpiryMs() int64 { return t.expiryMs }
+
+// Expire removes the waiters whose deadline is before nowMs in order of arrival, and calls end for each.
+// It stops early when pause returns true. The caller must wake the slots.
+func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Slot)) {
+	t.expiryMs = math.MaxInt64
+	var late []*Waiter
+	for w := range t.Waiters() {
+		if deadline := protocol.DeadlineMs(w.Visit); deadline < nowMs {
+			late = append(late, w)
+		} else {
+			t.expiryMs = min(t.expiryMs, deadline)
+		}
+	}
+	slices.SortFunc(late, func(a, b *Waiter) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	ended, slots := map[*Waiter]bool{}, map[*Slot]bool{}
+	for _, w := range late {
+		if pause() {
+			t.expiryMs = nowMs - 1
+			break
+		}
+		s := t.slots[w.Key]
+		ended[w], slots[s] = true, true
+		t.forget(s, w)
+		end(w, s)
+	}
+	for s := range slots { // one pass for each queue, however many of its waiters have expired
+		s.queue.Remove(func(w Waiting[*Waiter]) bool { return ended[w.Value] })
+	}
+}
+
+// Waiters returns all waiters, in any order.
+func (t *Table) Waiters() iter.Seq[*Waiter] {
+	return func(yield func(*Waiter) bool) {
+		for _, s := range t.slots {
+			for _, w := range s.queue.waiters {
+				if !yield(w.Value) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// WaiterBytes returns the size of all waiting visits.
+func (t *Table) WaiterBytes() int64 { return t.waiterBytes }
+
+// WaiterBytesOn returns the size of the visits that wait for an instance.
+func (t *Table) WaiterBytesOn(key string) int64 {
+	if s := t.slots[key]; s != nil {
+		return s.waiterBytes
+	}
+	return 0
+}
+
+// forget deletes the state record of a waiter and stops counting its size.
+func (t *Table) forget(s *Slot, w *Waiter) {
+	t.waiterBytes -= w.bytes
+	s.waiterBytes -= w.bytes
+	t.log.Set(w.stateKey(), nil)
+}

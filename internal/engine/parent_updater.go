@@ -1,0 +1,128 @@
+package engine
+
+import (
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/relations"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// parentUpdater keeps the copies that parents have of their children up to date; see package relations.
+type parentUpdater struct {
+	env *environment
+	out *output
+}
+
+// send sends the updates of a commit to their parents, and returns the partitions that they go to.
+// Updates always go through the log, because earlier ones may still be there. Markers for those
+// partitions have to follow them, so that a visit which waits for the parent's lock sees the update.
+func (u *parentUpdater) send(updates []*rkcyv1.Related) (partitions []record.TopicPartition) {
+	for _, r := range updates {
+		topic, partition, err := u.env.cfg.Router.Route(r.GetConcern(), r.GetParent())
+		if err != nil {
+			u.env.cfg.Logger.Error("a relation leads nowhere", "concern", r.GetConcern(), "error", err)
+			continue
+		}
+		u.out.send(topic, partition, []byte(r.GetParent()), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}})
+		partitions = append(partitions, record.TopicPartition{Topic: topic, Partition: partition})
+	}
+	return partitions
+}
+
+// apply applies an update to its parent, and to the write intent on the parent if there is one. A parent
+// that does not exist ignores it.
+func (u *parentUpdater) apply(p *partition, r *rkcyv1.Related) {
+	if l := p.locks.Exclusive(r.GetParent()); l.Intent().GetVersion() > 0 {
+		if intent, changed := u.updated(p, l.Intent(), r); changed {
+			l.SetIntent(intent)
+			u.out.updateLock(p, l)
+		}
+	}
+	parent := p.instances.Get(r.GetParent())
+	if parent == nil { // the database is unavailable
+		p.relations.AddUndelivered(r)
+		return
+	}
+	p.relations.RemoveUndelivered(r) // an older update for the same child
+	if parent.GetVersion() > 0 {
+		if after, changed := u.updated(p, parent, r); changed {
+			u.store(p, after, r)
+		}
+	}
+}
+
+// store makes after the state of a parent. It writes a change only once the unwritten updates are as
+// large as the parent; until then each update is a state record.
+func (u *parentUpdater) store(p *partition, after *rkcyv1.Instance, r *rkcyv1.Related) {
+	cfg := &u.env.cfg
+	ofParent, total := p.relations.UnwrittenBytesWith(r)
+	due := cfg.EagerParents || ofParent >= sizeAtMost(after) || total > cfg.limits.record
+	if due && fits(after, cfg.limits.after()) { // a row from the database can have any size
+		u.out.write(p, &rkcyv1.Change{Key: r.GetParent(), After: after, EffectiveTimeMs: u.env.nowMs}, u.out.readEpoch)
+		return
+	}
+	p.relations.AddUnwritten(r)
+	p.instances.Put(r.GetParent(), after)
+}
+
+// updated returns a parent with an update applied. If the parent would become too large to be written,
+// it dead-letters the update instead.
+func (u *parentUpdater) updated(p *partition, parent *rkcyv1.Instance, r *rkcyv1.Related) (after *rkcyv1.Instance, changed bool) {
+	after, changed = relations.Apply(parent, r)
+	limit, children := u.env.cfg.limits.record, len(after.GetRelated())
+	if !changed || children < len(parent.GetRelated()) || fits(after, limit) {
+		return after, changed
+	}
+	n := proto.Size(after)
+	u.env.cfg.Logger.Error("an instance has too many children to know of one more", "concern", r.GetConcern(), "child", r.GetChild().GetConcern(),
+		"bytes", n, "children", children)
+	u.out.addDeadLetter(p, &rkcyv1.DeadLetter{
+		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.offset, Key: []byte(r.GetParent()), TimeMs: u.env.nowMs,
+		Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED,
+		Reason: fmt.Sprintf("with what it knows of %d children %s %q has %d bytes; at most %d are allowed",
+			children, r.GetConcern(), r.GetParent(), n, limit),
+		Value: marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}}),
+	})
+	return parent, false
+}
+
+// redeliver applies the undelivered updates of the parents that are in memory, until the batch is full.
+func (u *parentUpdater) redeliver() {
+	for _, p := range u.env.sorted {
+		for _, parent := range p.relations.UndeliveredParents() {
+			if p.instances.Peek(parent) == nil {
+				continue
+			}
+			for _, r := range p.relations.Undelivered(parent) {
+				if u.out.mustPause() {
+					return
+				}
+				u.apply(p, r)
+			}
+		}
+	}
+}
+
+// missing returns the parents that have to be loaded for redeliver.
+func (u *parentUpdater) missing() (refs []instanceRef) {
+	for _, p := range u.env.sorted {
+		for _, parent := range p.relations.UndeliveredParents() {
+			if p.instances.Peek(parent) == nil {
+				refs = append(refs, instanceRef{p, parent})
+			}
+		}
+	}
+	return refs
+}
+
+// restoreRelated restores a pending update of a parent.
+func (p *partition) restoreRelated(r *rkcyv1.Related) {
+	p.relations.Restore(r)
+	if parent := p.instances.Peek(r.GetParent()); r.GetKnown() && parent.GetVersion() > 0 {
+		after, _ := relations.Apply(parent, r)
+		p.instances.Put(r.GetParent(), after)
+	}
+}

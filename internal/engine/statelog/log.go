@@ -1,0 +1,154 @@
+// Package statelog persists the state of a partition other than its instances: locks, waiters, timers,
+// idempotency records and so on.
+//
+// That state is a map of records. The parts of the engine update it with Log.Set, and the log writes
+// the differences in two stages: to the journal with each batch, and to the state topic with each
+// checkpoint. A record that is set and deleted within one stage is never written there. When most of
+// the state topic is obsolete, a snapshot replaces it. A Reader rebuilds the map.
+package statelog
+
+import (
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// RecordOverhead bounds the bytes that the journal needs for a record besides its key, value and headers.
+const RecordOverhead = 48
+
+// Emit receives a record to write. A nil record is a tombstone.
+type Emit func(key string, record *rkcyv1.StateRecord)
+
+// Log holds the state records of one partition. Records must not be modified once they are set.
+type Log struct {
+	partition record.TopicPartition
+	// live includes the changes of the batch being built.
+	live map[string]*rkcyv1.StateRecord
+	// journal and topic are the two stages.
+	journal, topic stage
+	// topicRecords counts the records in the state topic since the last snapshot, including checkpoints.
+	topicRecords int
+	// batchBytes is the size of the batch being built, to which Set adds. It is nil during a restore.
+	batchBytes *int
+}
+
+// stage tracks how one destination differs from the live records.
+type stage struct {
+	// written has the keys that are live at the destination.
+	written map[string]bool
+	// pending lists the keys that have changed, in the order of their first change.
+	pending   []string
+	isPending map[string]bool
+}
+
+func newStage() stage { return stage{written: map[string]bool{}, isPending: map[string]bool{}} }
+
+func (s *stage) add(key string) {
+	if !s.isPending[key] {
+		s.isPending[key] = true
+		s.pending = append(s.pending, key)
+	}
+}
+
+func (s *stage) clear() {
+	s.pending = s.pending[:0]
+	clear(s.isPending)
+}
+
+// write emits the pending records that the destination needs.
+func (s *stage) write(live map[string]*rkcyv1.StateRecord, emit Emit) {
+	for _, key := range s.pending {
+		switch r := live[key]; {
+		case r != nil:
+			s.written[key] = true
+			emit(key, r)
+		case s.written[key]:
+			delete(s.written, key)
+			emit(key, nil)
+		}
+	}
+	s.clear()
+}
+
+// New returns an empty log for a process partition.
+func New(partition record.TopicPartition) *Log {
+	return &Log{partition: partition, live: map[string]*rkcyv1.StateRecord{}, journal: newStage(), topic: newStage()}
+}
+
+// Meter makes Set add the size of each record to *batchBytes.
+func (l *Log) Meter(batchBytes *int) { l.batchBytes = batchBytes }
+
+// Get returns a record, or nil.
+func (l *Log) Get(key string) *rkcyv1.StateRecord { return l.live[key] }
+
+// Len returns the number of live records.
+func (l *Log) Len() int { return len(l.live) }
+
+// Keys returns the keys of the live records, sorted.
+func (l *Log) Keys() []string { return slices.Sorted(maps.Keys(l.live)) }
+
+// Set sets a record, or deletes it if r is nil.
+func (l *Log) Set(key string, r *rkcyv1.StateRecord) {
+	if l.batchBytes != nil {
+		size := proto.Size(r)
+		if l.journal.isPending[key] { // the batch has only the last record of a key
+			*l.batchBytes += max(size-proto.Size(l.live[key]), 0)
+		} else {
+			*l.batchBytes += size + len(key) + RecordOverhead
+		}
+	}
+	if r == nil {
+		delete(l.live, key)
+	} else {
+		l.live[key] = r
+	}
+	l.journal.add(key)
+}
+
+// Dirty reports whether Set was called since the last Flush.
+func (l *Log) Dirty() bool { return len(l.journal.pending) > 0 }
+
+// Flush emits the records for the journal.
+func (l *Log) Flush(emit Emit) {
+	l.journal.write(l.live, func(key string, r *rkcyv1.StateRecord) {
+		l.topic.add(key)
+		emit(key, r)
+	})
+}
+
+// CountCheckpoint accounts for a checkpoint record in the state topic.
+func (l *Log) CountCheckpoint() { l.topicRecords++ }
+
+// NeedsSnapshot reports whether the state topic has more than limit records, most of them obsolete.
+func (l *Log) NeedsSnapshot(limit int) bool {
+	return l.topicRecords > limit && l.topicRecords > 4*len(l.live)
+}
+
+// Save emits the records for the state topic. It must follow a Flush. If it returns true, the records
+// are a snapshot, and all earlier ones can be deleted.
+func (l *Log) Save(limit int, emit Emit) (snapshot bool) {
+	if l.Dirty() {
+		invariant.Fail(l.partition, "state record %q would reach the state topic before the journal", l.journal.pending[0])
+	}
+	if !l.NeedsSnapshot(limit) {
+		l.topic.write(l.live, func(key string, r *rkcyv1.StateRecord) {
+			l.topicRecords++
+			emit(key, r)
+		})
+		return false
+	}
+	emit(KeySnapshot, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: uint32(len(l.live))}}})
+	clear(l.topic.written)
+	l.topic.clear()
+	for _, key := range l.Keys() {
+		emit(key, l.live[key])
+		l.topic.written[key] = true
+	}
+	l.topicRecords = 1 + len(l.live)
+	return true
+}

@@ -1,0 +1,89 @@
+package statelog
+
+import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+
+// Reader rebuilds a Log from a state partition.
+//
+// The records of a former owner can arrive late, so their order in the partition does not count.
+// Each has a stamp instead, which orders records by owner and then by batch.
+type Reader struct {
+	log *Log
+	// stamps has the highest stamp of each key.
+	stamps map[string]uint64
+	// floor is the stamp of the last complete snapshot.
+	floor uint64
+	// snapshots has the snapshots that have begun, by stamp.
+	snapshots map[uint64]*snapshot
+	// next is the offset after the last record.
+	next int64
+	// truncated is set if records were deleted and no complete snapshot has followed yet.
+	truncated bool
+}
+
+type snapshot struct {
+	records int
+	seen    map[string]bool
+}
+
+// NewReader returns a reader that fills an empty log.
+func NewReader(log *Log) *Reader {
+	return &Reader{log: log, stamps: map[string]uint64{}, snapshots: map[uint64]*snapshot{}}
+}
+
+// Advance must be called for every record of the partition, in order and before Apply.
+func (r *Reader) Advance(offset int64) {
+	r.log.topicRecords++
+	r.truncated, r.next = r.truncated || offset > r.next, offset+1
+}
+
+// Next returns the offset after the last record.
+func (r *Reader) Next() int64 { return r.next }
+
+// Apply applies a record. One without a kind is a tombstone.
+func (r *Reader) Apply(key string, stamp uint64, record *rkcyv1.StateRecord) {
+	if begin := record.GetSnapshot(); begin != nil {
+		if r.snapshots[stamp] == nil {
+			r.snapshots[stamp] = &snapshot{int(begin.GetRecords()), map[string]bool{}}
+		}
+		r.applySnapshot(stamp)
+		return
+	}
+	if stamp >= max(r.floor, r.stamps[key]) {
+		r.stamps[key] = stamp
+		if record.GetKind() == nil {
+			delete(r.log.live, key)
+		} else {
+			r.log.live[key] = record
+		}
+	}
+	if s := r.snapshots[stamp]; s != nil && record.GetKind() != nil {
+		s.seen[key] = true
+		r.applySnapshot(stamp)
+	}
+}
+
+// applySnapshot drops the records that are older than a snapshot, once all of it has been read.
+// That includes records whose tombstones were deleted while the reader was at work.
+func (r *Reader) applySnapshot(stamp uint64) {
+	s := r.snapshots[stamp]
+	if len(s.seen) < s.records || stamp <= r.floor {
+		return
+	}
+	r.floor, r.log.topicRecords, r.truncated = stamp, s.records+1, false
+	for key, keyStamp := range r.stamps {
+		if keyStamp < stamp {
+			delete(r.log.live, key)
+			delete(r.stamps, key)
+		}
+	}
+}
+
+// Complete reports whether the log reflects every record before the offset end.
+func (r *Reader) Complete(end int64) bool { return !r.truncated && r.next >= end }
+
+// Finish makes the log ready for Set.
+func (r *Reader) Finish() {
+	for key := range r.log.live {
+		r.log.journal.written[key], r.log.topic.written[key] = true, true
+	}
+}

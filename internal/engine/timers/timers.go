@@ -1,0 +1,209 @@
+// Package timers holds the visits of one partition that wait for something other than a lock: their
+// start time, the pause before a retry, an external call, or an operator.
+//
+// A Queue writes its timers to the state log. It reads no clock; the engine asks it which timer is next.
+package timers
+
+import (
+	"cmp"
+	"container/heap"
+	"iter"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Timer is a suspended visit.
+type Timer struct {
+	// Sequence orders timers that are due at the same time.
+	Sequence uint64
+	Visit    *rkcyv1.Visit
+	// Key is the key of the instance, or the coordinator key if the visit checks an idempotency key.
+	Key string
+	// DueMs is when the visit resumes, in Unix ms. Change it with Queue.Schedule.
+	DueMs int64
+	// Stuck is set if the visit is a compensation that waits for an operator. It is never due.
+	Stuck bool
+	// Call is set while the step of the visit calls another service.
+	Call *rkcyv1.CallState
+
+	// The remaining fields are not persisted.
+
+	// Err is set if a restored visit is invalid for this program.
+	Err    error
+	Origin origin.Origin
+	// Calling is set while this owner's call is in progress, and Version is that of the instance
+	// that the call was given.
+	Calling bool
+	Version uint64
+	// Inherited is set if a previous owner may have made the call.
+	Inherited bool
+	// Returned is set once a call of this owner has returned.
+	Returned bool
+
+	// bytes is the timer's share of Queue.Bytes.
+	bytes int64
+	// index is the position in the heap, or -1 if the timer is not scheduled.
+	index int
+	// queued is set from Add to Remove.
+	queued bool
+}
+
+func (t *Timer) stateKey() string {
+	return statelog.VisitKey(statelog.KindTimer, txn.ID(t.Visit.GetTxn().GetId()), t.Visit.GetAttempt(), t.Visit.GetVisit())
+}
+
+// isRetry reports whether the timer is the pause before a retry of accepted work.
+func (t *Timer) isRetry() bool {
+	v := t.Visit
+	return protocol.IsAccepted(v) && t.Call == nil && !protocol.Undoing(v) && (v.GetAttempt() > 1 || v.GetTries() > 0)
+}
+
+// Queue holds the timers of one partition.
+type Queue struct {
+	partition record.TopicPartition
+	log       *statelog.Log
+	// all is by state key.
+	all       map[string]*Timer
+	scheduled timerHeap
+	bytes     int64
+}
+
+// New returns an empty queue.
+func New(partition record.TopicPartition, log *statelog.Log) *Queue {
+	return &Queue{partition: partition, log: log, all: map[string]*Timer{}}
+}
+
+// Len returns the number of timers.
+func (q *Queue) Len() int { return len(q.all) }
+
+// Bytes returns the size of the visits that count against the memory limit. Retries of accepted work
+// do not: they cannot be rejected, and an outage must not displace other timers.
+func (q *Queue) Bytes() int64 { return q.bytes }
+
+// All returns all timers, in any order.
+func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }
+
+// Of returns the timers of a transaction, in order of arrival.
+func (q *Queue) Of(id txn.ID) (out []*Timer) {
+	for _, t := range q.all {
+		if txn.ID(t.Visit.GetTxn().GetId()) == id {
+			out = append(out, t)
+		}
+	}
+	slices.SortFunc(out, func(a, b *Timer) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	return out
+}
+
+// Contains reports whether t is in the queue.
+func (q *Queue) Contains(t *Timer) bool { return q.all[t.stateKey()] == t }
+
+// Next returns the scheduled timer that is due first, or nil.
+func (q *Queue) Next() *Timer {
+	if len(q.scheduled) == 0 {
+		return nil
+	}
+	return q.scheduled[0]
+}
+
+// Add adds a timer, and schedules it unless it is stuck.
+func (q *Queue) Add(t *Timer) {
+	q.Restore(t)
+	q.Save(t)
+}
+
+// Restore is like Add for a timer that is already in the state log.
+func (q *Queue) Restore(t *Timer) {
+	if t.queued {
+		invariant.Fail(q.partition, "the timer of transaction %s is added twice", txn.ID(t.Visit.GetTxn().GetId()))
+	}
+	q.all[t.stateKey()] = t
+	if t.queued, t.index, t.bytes = true, -1, 0; !t.isRetry() {
+		t.bytes = int64(proto.Size(t.Visit))
+	}
+	q.bytes += t.bytes
+	if !t.Stuck {
+		heap.Push(&q.scheduled, t)
+	}
+}
+
+// Save writes the current state of a timer to the state log.
+func (q *Queue) Save(t *Timer) {
+	q.assertQueued(t)
+	q.log.Set(t.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
+		Sequence: t.Sequence, Visit: t.Visit, Key: t.Key, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call,
+	}}})
+}
+
+// Remove removes a timer from the queue and the state log.
+func (q *Queue) Remove(t *Timer) {
+	q.Unschedule(t)
+	key := t.stateKey()
+	delete(q.all, key)
+	q.bytes -= t.bytes
+	t.queued = false
+	q.log.Set(key, nil)
+}
+
+// Schedule makes a timer due at a time in Unix ms. The new time survives a takeover only after Save.
+func (q *Queue) Schedule(t *Timer, dueMs int64) {
+	q.assertQueued(t)
+	if t.DueMs = dueMs; t.index >= 0 {
+		heap.Fix(&q.scheduled, t.index)
+	} else {
+		heap.Push(&q.scheduled, t)
+	}
+}
+
+// Unschedule keeps a timer from becoming due until Schedule. The next owner schedules it again.
+func (q *Queue) Unschedule(t *Timer) {
+	q.assertQueued(t)
+	if t.index >= 0 {
+		heap.Remove(&q.scheduled, t.index)
+	}
+}
+
+func (q *Queue) assertQueued(t *Timer) {
+	if !t.queued {
+		invariant.Fail(q.partition, "the timer of transaction %s is used after its removal", txn.ID(t.Visit.GetTxn().GetId()))
+	}
+}
+
+// timerHeap is ordered by due time and then by arrival.
+type timerHeap []*Timer
+
+func (h timerHeap) Len() int { return len(h) }
+
+func (h timerHeap) Less(i, j int) bool {
+	if h[i].DueMs != h[j].DueMs {
+		return h[i].DueMs < h[j].DueMs
+	}
+	return h[i].Sequence < h[j].Sequence
+}
+
+func (h timerHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
+}
+
+func (h *timerHeap) Push(x any) {
+	t := x.(*Timer) //nolint:forcetypeassert // only timers are pushed
+	t.index = len(*h)
+	*h = append(*h, t)
+}
+
+func (h *timerHeap) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	last.index = -1
+	return last
+}
