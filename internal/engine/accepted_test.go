@@ -16,7 +16,7 @@ import (
 const week = 7 * 24 * time.Hour
 
 // checkAccepted fails if an outage has ended accepted work in a simulation.
-func (s *sim) checkAccepted() (faults []error) {
+func (s *sim) checkAccepted() (errs []error) {
 	for _, x := range s.order {
 		failure := x.response.GetError()
 		switch code := failure.GetCode(); {
@@ -25,10 +25,10 @@ func (s *sim) checkAccepted() (faults []error) {
 			// It is a retry of a saga that kept effects, so it must get that saga's response.
 		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay was given up"): // the provider's outage
 		case code == errcode.Unavailable, code == errcode.DeadlineExceeded, code == errcode.ResourceExhausted:
-			faults = append(faults, fmt.Errorf("%v was accepted, and failed: %v", x.id, failure))
+			errs = append(errs, fmt.Errorf("%v was accepted, and failed: %v", x.id, failure))
 		}
 	}
-	return faults
+	return errs
 }
 
 // outage lets hours pass with several takeovers, and fails if a transaction ends meanwhile.
@@ -40,7 +40,7 @@ func (x *table) outage(s *simTxn, configure func(*Config)) {
 		}
 		x.rest()
 		x.rest() // loads what the timers have asked for
-		if s.answers > 0 {
+		if s.responses > 0 {
 			x.t.Fatalf("the transaction ended during the outage: %v", s.response)
 		}
 		x.now = x.now.Add(time.Hour)
@@ -169,7 +169,7 @@ func TestAcceptedWorkIsCancelled(t *testing.T) {
 
 func TestAcceptedCallOutlastsOutage(t *testing.T) {
 	x := newTable(t)
-	x.provider.answer = func(concern.Call) error { return txn.Errorf(errcode.Unavailable, "not now") }
+	x.provider.respond = func(concern.Call) error { return txn.Errorf(errcode.Unavailable, "not now") }
 	s := x.submitAs(request{accepted: true, saga: true}, "alpha/k0 Append", "beta/k0 Pay")
 	x.rest()
 	if len(x.provider.calls) == 0 {
@@ -177,7 +177,7 @@ func TestAcceptedCallOutlastsOutage(t *testing.T) {
 	}
 	x.now = x.now.Add(week)
 	x.takeOver("beta")
-	x.provider.answer, x.unreadable = nil, "beta"
+	x.provider.respond, x.unreadable = nil, "beta"
 	x.outage(s, func(*Config) {})
 	x.unreadable = ""
 	x.restAll()

@@ -42,7 +42,7 @@ func (x *table) keys() (keys []string) {
 func TestExternalCall(t *testing.T) {
 	x := newTable(t)
 	failures := 3
-	x.provider.answer = func(c concern.Call) error {
+	x.provider.respond = func(c concern.Call) error {
 		if x.paths("alpha/k0", x.txns[c.TxnID()]) != 1 || x.part("beta").locks.Slots() > 0 {
 			t.Error("the step before has not run, or something is held")
 		}
@@ -111,7 +111,7 @@ func TestExternalCallFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)
 			s := x.submitAs(request{saga: true}, reservePayConfirm...)
-			x.provider.answer = func(call concern.Call) error {
+			x.provider.respond = func(call concern.Call) error {
 				if call.Undoes() != "" {
 					if call.Undoes() != s.id.String()+".2" {
 						t.Errorf("undoes %s", call.Undoes())
@@ -146,7 +146,7 @@ func TestExternalCallFails(t *testing.T) {
 }
 
 // An answer that no record can take is given back.
-func TestExternalAnswerIsTooLarge(t *testing.T) {
+func TestExternalResultIsTooLarge(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "beta/k0 Pay", "alpha/k0 Append <0")
 	x.work("beta")
@@ -171,16 +171,16 @@ func TestExternalAnswerIsTooLarge(t *testing.T) {
 // stuck, until somebody asks for another try.
 func TestExternalCompensation(t *testing.T) {
 	x := newTable(t)
-	away, refuse := 50, 10
-	x.provider.answer = func(c concern.Call) error {
+	unavailable, reject := 50, 10
+	x.provider.respond = func(c concern.Call) error {
 		switch {
 		case c.Undoes() == "":
 			return nil
-		case away > 0:
-			away--
+		case unavailable > 0:
+			unavailable--
 			return txn.Errorf(errcode.Unavailable, "away")
-		case refuse > 0:
-			refuse--
+		case reject > 0:
+			reject--
 			return txn.Errorf(errcode.FailedPrecondition, "no")
 		}
 		return nil
@@ -188,13 +188,13 @@ func TestExternalCompensation(t *testing.T) {
 	s := x.submitAs(request{saga: true}, "beta/k0 Pay", "alpha/k0 Refuse")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
-	if away+refuse > 0 {
-		t.Errorf("%d and %d answers are left", away, refuse)
+	if unavailable+reject > 0 {
+		t.Errorf("%d and %d answers are left", unavailable, reject)
 	}
 	x.wantPaid(s, true)
 	x.takeOver("beta")
 	x.retry(s)
-	s.answers = 0
+	s.responses = 0
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
 	x.wantPaid(s, false)

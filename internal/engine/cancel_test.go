@@ -30,10 +30,10 @@ func TestCancel(t *testing.T) {
 		"parked": {func(x *table) *simTxn {
 			x.send(time.Hour, "alpha/k0 Append", "beta/k1 Append <0")
 			x.work("alpha")
-			held := x.hide("beta")
+			hidden := x.hide("beta")
 			s := x.send(time.Hour, two...)
 			x.work("alpha")
-			x.show(held)
+			x.show(hidden)
 			x.cancel(s)
 			return s
 		}, errcode.Cancelled},
@@ -52,16 +52,16 @@ func TestCancel(t *testing.T) {
 			x.send(time.Hour, "beta/k0 Append", "alpha/k1 Append <0")
 			x.work("beta")
 			x.show(next)
-			held := x.hide("alpha")
+			hidden := x.hide("alpha")
 			x.work("beta") // parks, as the older one may
 			x.cancel(s)
-			x.show(held)
+			x.show(hidden)
 			return s
 		}, errcode.Cancelled},
 		"a ghost": {func(x *table) *simTxn {
 			x.send(time.Hour, "beta/k0 Append", "alpha/k1 Append <0")
 			x.work("beta")
-			held := x.hide("alpha")
+			hidden := x.hide("alpha")
 			s := x.send(time.Hour, two...) // the younger one
 			x.work("alpha")
 			x.work("beta")
@@ -69,7 +69,7 @@ func TestCancel(t *testing.T) {
 				x.t.Fatal("it did not die")
 			}
 			x.cancel(s)
-			x.show(held)
+			x.show(hidden)
 			return s
 		}, errcode.Cancelled},
 		"its last visit came first": {func(x *table) *simTxn {
@@ -174,7 +174,7 @@ func TestCancel(t *testing.T) {
 // not remembered.
 func TestCancelThatCameTooLate(t *testing.T) {
 	x := newTable(t)
-	x.tell(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
+	x.sendToBoth(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
 		Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: x.now.UnixMilli() - 1},
 	}})
 	x.rest()

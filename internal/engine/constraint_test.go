@@ -99,7 +99,7 @@ func TestUniqueValueIsTaken(t *testing.T) {
 		if m := a.GetError().GetMessage(); !strings.Contains(m, `name "anna" is taken`) {
 			k.t.Errorf("the message is %q", m)
 		}
-		if en := k.part("parent").instances.Peek("p2"); en != nil && en.GetVersion() != 0 {
+		if rec := k.part("parent").instances.Peek("p2"); rec != nil && rec.GetVersion() != 0 {
 			k.t.Error("it is in memory")
 		}
 		for _, r := range k.log[tpOfTopic("storage.parent")] {
@@ -128,7 +128,7 @@ func TestUniqueValueWantedByMany(t *testing.T) {
 			k.rest()
 			won := -1
 			for i, id := range ids {
-				switch a := k.answer(id); {
+				switch a := k.response(id); {
 				case a.GetError() == nil && won < 0:
 					won = i
 				case a.GetError() == nil:

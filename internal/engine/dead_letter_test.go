@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// quarantined returns what is in the error topic of a Concern.
-func (x *table) quarantined(concern string) (out []*rkcyv1.DeadLetter) {
+// deadLetters returns what is in the error topic of a Concern.
+func (x *table) deadLetters(concern string) (out []*rkcyv1.DeadLetter) {
 	x.t.Helper()
 	for _, r := range x.read(record.TopicPartition{Topic: x.served[processTopic(concern)].Topics.DeadLetter}, 0) {
 		q := &rkcyv1.DeadLetter{}
@@ -26,9 +26,9 @@ func (x *table) quarantined(concern string) (out []*rkcyv1.DeadLetter) {
 	return out
 }
 
-func (x *table) wantFates(concern string, want ...rkcyv1.Disposition) []*rkcyv1.DeadLetter {
+func (x *table) wantDispositions(concern string, want ...rkcyv1.Disposition) []*rkcyv1.DeadLetter {
 	x.t.Helper()
-	all := x.quarantined(concern)
+	all := x.deadLetters(concern)
 	var got []rkcyv1.Disposition
 	for _, q := range all {
 		got = append(got, q.GetDisposition())
@@ -41,12 +41,12 @@ func (x *table) wantFates(concern string, want ...rkcyv1.Disposition) []*rkcyv1.
 
 // A panic in the middle of an isolated transaction keeps all of it, since
 // nothing took effect.
-func TestQuarantineKeepsTransaction(t *testing.T) {
+func TestDeadLetterKeepsTransaction(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Panic", "alpha/k1 Append <0")
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
-	q := x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]
+	q := x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]
 	if id, err := protocol.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id || len(q.GetTxn().GetSteps()) != 3 {
 		t.Errorf("the record has %v", q.GetTxn())
 	}
@@ -58,7 +58,7 @@ func TestQuarantineKeepsTransaction(t *testing.T) {
 }
 
 // Of a saga that had done something nothing is kept that could do it twice.
-func TestQuarantineOfSagas(t *testing.T) {
+func TestDeadLettersOfSagas(t *testing.T) {
 	x := newTable(t)
 	first := x.submitAs(request{saga: true}, "alpha/k0 Panic noundo")
 	x.restAll()
@@ -67,10 +67,10 @@ func TestQuarantineOfSagas(t *testing.T) {
 	x.restAll()
 	x.submitAs(request{saga: true}, "alpha/k0 Append noundo", "beta/k0 Panic noundo")
 	x.restAll()
-	if q := x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]; q.GetTxn() == nil {
+	if q := x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]; q.GetTxn() == nil {
 		t.Error("a saga that had done nothing is not kept")
 	}
-	for _, q := range x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE) {
+	for _, q := range x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE) {
 		if q.GetTxn() != nil {
 			t.Errorf("%v is kept", q.GetTxn())
 		}
@@ -78,7 +78,7 @@ func TestQuarantineOfSagas(t *testing.T) {
 	// The compensation panics, again and again.
 	x.submitAs(request{saga: true}, "alpha/k1 Append undo=Panic", "beta/k0 Refuse")
 	x.restAll()
-	all := x.quarantined("alpha")[1:]
+	all := x.deadLetters("alpha")[1:]
 	if len(all) < 2 {
 		t.Fatalf("%d panics of a compensation", len(all))
 	}
@@ -89,7 +89,7 @@ func TestQuarantineOfSagas(t *testing.T) {
 	}
 }
 
-func TestQuarantineOfRecords(t *testing.T) {
+func TestDeadLettersOfRecords(t *testing.T) {
 	x := newTable(t)
 	topic := processTopic("alpha")
 	x.append([]record.Record{
@@ -100,7 +100,7 @@ func TestQuarantineOfRecords(t *testing.T) {
 	v := proto.CloneOf(x.lastVisit("beta"))
 	x.append([]record.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 	x.restAll()
-	x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
+	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
 }
 
 // elsewhere is a router by which the instances of beta are at home where nobody is.
@@ -117,15 +117,15 @@ func (e elsewhere) Route(concern, key string) (string, int32, error) {
 // A saga whose visit has come to a place where it cannot run is undone, not cut off.
 func TestMisplacedSagaIsUndone(t *testing.T) {
 	x := newTable(t)
-	home := x.engines["beta"].engine.env.cfg.Router
+	coordinator := x.engines["beta"].engine.env.cfg.Router
 	x.engines["beta"].engine.env.cfg.Router = elsewhere{}
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append")
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
-	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING)
+	x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING)
 	x.wantFree()
-	x.engines["beta"].engine.env.cfg.Router = home
+	x.engines["beta"].engine.env.cfg.Router = coordinator
 
 	// So is one whose compensation has come there: it is sent home.
 	s = x.submitAs(request{saga: true}, "beta/k0 Append", "alpha/k0 Refuse <0")
@@ -133,11 +133,11 @@ func TestMisplacedSagaIsUndone(t *testing.T) {
 	x.work("alpha")
 	x.engines["beta"].engine.env.cfg.Router = elsewhere{}
 	x.work("beta")
-	x.engines["beta"].engine.env.cfg.Router = home
-	if s.answers != 0 {
+	x.engines["beta"].engine.env.cfg.Router = coordinator
+	if s.responses != 0 {
 		t.Fatalf("answered: %v", s.response)
 	}
-	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
+	x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
 	// Its home by the router of then.
 	for _, r := range x.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
 		r.Partition = 0

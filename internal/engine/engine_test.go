@@ -155,21 +155,21 @@ func (x *table) deliver(v *rkcyv1.Visit) {
 		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 }
 
-// tell appends a record to the process partitions of both Concerns.
-func (x *table) tell(r *rkcyv1.ProcessRecord) {
+// sendToBoth appends a record to the process partitions of both Concerns.
+func (x *table) sendToBoth(r *rkcyv1.ProcessRecord) {
 	for _, c := range simConcerns {
 		x.append([]record.Record{{Topic: processTopic(c), Value: x.marshal(r)}})
 	}
 }
 
 func (x *table) cancel(s *simTxn) {
-	x.tell(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
+	x.sendToBoth(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
 		Cancel: &rkcyv1.Cancel{TxnId: s.id[:], ExpiresMs: x.now.Add(2 * time.Hour).UnixMilli()},
 	}})
 }
 
 func (x *table) retry(s *simTxn) {
-	x.tell(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: s.id[:]}}})
+	x.sendToBoth(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: s.id[:]}}})
 }
 
 // again delivers the record at the end of the process log of a Concern once
@@ -309,14 +309,14 @@ func (x *table) batchOf(concern string, n int) {
 
 func wantCode(t *testing.T, s *simTxn, code errcode.Code) {
 	t.Helper()
-	if s.answers != 1 || s.response.GetError().GetCode() != code {
-		t.Errorf("%d answers, %v; want %v", s.answers, s.response, code)
+	if s.responses != 1 || s.response.GetError().GetCode() != code {
+		t.Errorf("%d answers, %v; want %v", s.responses, s.response, code)
 	}
 }
 
 // A visit that cannot be worked on ends its transaction, which holds something
 // elsewhere.
-func TestFaultyVisitEndsItsTransaction(t *testing.T) {
+func TestInvalidVisitAbortsItsTransaction(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Minute, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
@@ -339,7 +339,7 @@ func TestFaultyVisitEndsItsTransaction(t *testing.T) {
 
 // A parked visit whose command the program that takes over does not have, or
 // that it cannot work on for another reason, is answered when its turn comes.
-func TestParkedVisitOfAnotherProgram(t *testing.T) {
+func TestWaiterOfAnotherProgram(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*rkcyv1.SuspendedVisit)
 		want   errcode.Code
@@ -411,7 +411,7 @@ func TestStateRecordsAreCheckedOnReading(t *testing.T) {
 }
 
 // What is parked ends at its deadline, also after a takeover; others stay.
-func TestParkedExpire(t *testing.T) {
+func TestWaitersExpire(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
 		holder := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
@@ -425,7 +425,7 @@ func TestParkedExpire(t *testing.T) {
 		x.now = x.now.Add(1500 * time.Millisecond)
 		x.work("alpha")
 		wantCode(t, late[1], errcode.DeadlineExceeded)
-		if late[0].answers != 0 {
+		if late[0].responses != 0 {
 			t.Error("ended too early")
 		}
 		if p := x.part("alpha"); p.locks.ExpiryMs() <= x.now.UnixMilli() || p.locks.ExpiryMs() > x.now.Add(time.Second).UnixMilli() {
@@ -434,7 +434,7 @@ func TestParkedExpire(t *testing.T) {
 		x.now = x.now.Add(time.Minute)
 		x.work("alpha")
 		wantCode(t, late[0], errcode.DeadlineExceeded)
-		if stays.answers != 0 {
+		if stays.responses != 0 {
 			t.Error("ended before its deadline")
 		}
 		x.rest()
@@ -533,8 +533,8 @@ func TestLoneReadsLeaveNothing(t *testing.T) {
 	for _, step := range []string{"alpha/k0 Look", "alpha/k9 Look", "alpha/k0 read"} {
 		s := x.send(time.Hour, step)
 		x.rest()
-		if s.answers != 1 {
-			t.Errorf("%s: %d answers", step, s.answers)
+		if s.responses != 1 {
+			t.Errorf("%s: %d answers", step, s.responses)
 		}
 	}
 	for _, r := range x.read(record.TopicPartition{Topic: "state.alpha"}, 0) {

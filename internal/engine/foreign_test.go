@@ -73,9 +73,9 @@ func TestColumnsOfOtherPrograms(t *testing.T) {
 
 		// While the database is away, the last known name counts.
 		name("emil", true)
-		k.away = true
+		k.unavailable = true
 		want("dora", "2")
-		k.away, k.now = false, k.now.Add(refreshPause)
+		k.unavailable, k.now = false, k.now.Add(refreshPause)
 		k.run(0, touch("2"))
 		want("emil", "2")
 

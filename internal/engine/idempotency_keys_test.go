@@ -21,7 +21,7 @@ func (x *table) evictKeys() {
 	x.flushKeys()
 	x.now = x.now.Add(recentTime + time.Second)
 	x.restAll()
-	x.wantEntries(0)
+	x.wantIdempotencyRecords(0)
 }
 
 func TestRetryFindsEvictedRecord(t *testing.T) {

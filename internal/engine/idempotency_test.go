@@ -23,8 +23,8 @@ var keyed = request{key: "order-1", print: "a"}
 // wantRepeat checks that s was answered once, with the outcome of first.
 func wantRepeat(t *testing.T, s, first *simTxn) {
 	t.Helper()
-	if s.answers != 1 || first.response == nil {
-		t.Errorf("%d answers; the first: %v", s.answers, first.response)
+	if s.responses != 1 || first.response == nil {
+		t.Errorf("%d answers; the first: %v", s.responses, first.response)
 		return
 	}
 	want := proto.CloneOf(first.response)
@@ -34,7 +34,7 @@ func wantRepeat(t *testing.T, s, first *simTxn) {
 	}
 }
 
-func (x *table) wantEntries(n int) {
+func (x *table) wantIdempotencyRecords(n int) {
 	x.t.Helper()
 	have := x.part("alpha").keys
 	if got := len(have.running.Keys()) + have.completed.Len(); got != n || (n == 0) != (have.bytes() == 0) {
@@ -70,7 +70,7 @@ func TestRepeatsThatRunAgain(t *testing.T) {
 					x.restAll()
 					wantCode(t, first, c.want)
 					wantRepeat(t, repeat, first)
-					x.wantEntries(0)
+					x.wantIdempotencyRecords(0)
 					if takeOver {
 						x.takeOver("alpha")
 						x.takeOver("beta")
@@ -143,7 +143,7 @@ func TestRepeatsOfAStuckSaga(t *testing.T) {
 }
 
 // A claimed transaction that has to start again ends once for its home.
-func TestClaimedTransactionDies(t *testing.T) {
+func TestKeyedTransactionRestarts(t *testing.T) {
 	x := newTable(t)
 	steps := []string{"alpha/k0 Append", "beta/k0 Append <0"}
 	older := x.send(time.Hour, "alpha/k1 Append", "beta/k0 Append <0")
@@ -167,7 +167,7 @@ func TestClaimedTransactionDies(t *testing.T) {
 }
 
 // While the database lags, a partition at its limit rejects new keys and forgets nothing.
-func TestEntriesAreBounded(t *testing.T) {
+func TestIdempotencyRecordsAreBounded(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.IdempotencyBytes = 1
 	first := x.submitAs(keyed, "alpha/k0 Append")
@@ -211,8 +211,8 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 	if late.response.GetOriginalTxnId() == nil {
 		t.Error("the first is not named")
 	}
-	if repeat.answers != 1 {
-		t.Errorf("%d answers", repeat.answers)
+	if repeat.responses != 1 {
+		t.Errorf("%d answers", repeat.responses)
 	}
 	x.wantPaths(first, 1, "alpha/k0")
 	if n := x.part("alpha").keys.completed.Bytes(); n > maxOutcomeBytes {
@@ -221,7 +221,7 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 }
 
 // A claim whose deadline has passed leaves no entry.
-func TestClaimAfterItsDeadline(t *testing.T) {
+func TestKeyCheckAfterDeadline(t *testing.T) {
 	x := newTable(t)
 	r := keyed
 	r.timeout = time.Second
@@ -229,14 +229,14 @@ func TestClaimAfterItsDeadline(t *testing.T) {
 	x.now = x.now.Add(time.Minute)
 	x.restAll()
 	wantCode(t, s, errcode.DeadlineExceeded)
-	x.wantEntries(0)
+	x.wantIdempotencyRecords(0)
 	s = x.submitAs(r, "alpha/k0 Append")
 	x.restAll()
 	wantCode(t, s, 0)
 }
 
 // The first visit of a claimed transaction leads nowhere, or is delayed.
-func TestClaimedTransactionEndsElsewhere(t *testing.T) {
+func TestKeyedTransactionEndsElsewhere(t *testing.T) {
 	x := newTable(t)
 	x.noRoute = "gamma"
 	first := x.submitAs(keyed, "alpha/k0 Append", "gamma/k0 Append <0")
@@ -250,7 +250,7 @@ func TestClaimedTransactionEndsElsewhere(t *testing.T) {
 	x.rest()
 	repeat = x.submitAs(r, "alpha/k0 Append")
 	x.rest()
-	if first.answers+repeat.answers > 0 {
+	if first.responses+repeat.responses > 0 {
 		t.Error("ended too early")
 	}
 	x.takeOver("alpha")
@@ -323,9 +323,9 @@ func TestRepeats(t *testing.T) {
 					for _, s := range []*simTxn{repeat, late, stranger, lateStranger} {
 						x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 					}
-					x.wantEntries(1)
+					x.wantIdempotencyRecords(1)
 					x.forget()
-					x.wantEntries(0)
+					x.wantIdempotencyRecords(0)
 					x.wantFree()
 					fresh := x.submitAs(other, "alpha/k1 Append")
 					x.restAll()
@@ -345,15 +345,15 @@ func TestOutcomeStays(t *testing.T) {
 	wantCode(t, first, 0)
 	x.send(time.Hour, "alpha/k0 Append")
 	x.restAll()
-	x.deliver(&rkcyv1.Visit{Txn: x.claimOf(first), Attempt: 1})
+	x.deliver(&rkcyv1.Visit{Txn: x.keyedTransaction(first), Attempt: 1})
 	x.restAll()
 	repeat := x.submitAs(keyed, "alpha/k0 Look")
 	x.restAll()
 	wantRepeat(t, repeat, first)
 }
 
-// claimOf returns the transaction of the last claim in the log of alpha.
-func (x *table) claimOf(s *simTxn) *rkcyv1.Transaction {
+// keyedTransaction returns the transaction of the last claim in the log of alpha.
+func (x *table) keyedTransaction(s *simTxn) *rkcyv1.Transaction {
 	x.t.Helper()
 	for _, r := range x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0) {
 		p := &rkcyv1.ProcessRecord{}
@@ -368,7 +368,7 @@ func (x *table) claimOf(s *simTxn) *rkcyv1.Transaction {
 
 // An entry of what still runs outlives its window: those who wait for it would
 // never be answered, and a repeat would run beside the first.
-func TestRunningEntryIsNotForgotten(t *testing.T) {
+func TestRunningIdempotencyRecordOutlivesWindow(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
 		x.idempotency.customWindow = time.Minute
@@ -385,20 +385,20 @@ func TestRunningEntryIsNotForgotten(t *testing.T) {
 			}
 			x.rest()
 		}
-		x.wantEntries(1)
+		x.wantIdempotencyRecords(1)
 		late := x.submitAs(r, "alpha/k0 Append")
 		x.restAll()
 		wantCode(t, first, 0)
 		wantRepeat(t, repeat, first)
 		wantRepeat(t, late, first)
 		x.forget()
-		x.wantEntries(0)
+		x.wantIdempotencyRecords(0)
 		x.wantFree()
 	}
 }
 
 // Entries that came and went leave nothing behind one that stays.
-func TestDroppedEntriesTakeNoMemory(t *testing.T) {
+func TestDroppedIdempotencyRecordsTakeNoMemory(t *testing.T) {
 	x := newTable(t)
 	first := x.submitAs(keyed, "alpha/k0 Append")
 	x.restAll()
@@ -409,7 +409,7 @@ func TestDroppedEntriesTakeNoMemory(t *testing.T) {
 		x.work("alpha")
 		wantCode(t, s, errcode.Cancelled)
 	}
-	x.wantEntries(1)
+	x.wantIdempotencyRecords(1)
 	if n := len(x.part("alpha").keys.running.Keys()); n > 0 {
 		t.Errorf("%d records of cancelled transactions are left", n)
 	}
@@ -422,7 +422,7 @@ func TestDroppedEntriesTakeNoMemory(t *testing.T) {
 
 // Only so many can wait for one outcome; each of them makes the entry's record
 // longer.
-func TestWaitersAreBounded(t *testing.T) {
+func TestWaitingRetriesAreBounded(t *testing.T) {
 	x := newTable(t)
 	r := keyed
 	r.notBefore = x.now.Add(time.Minute)
@@ -446,9 +446,9 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		x := newTable(t)
 		w := x.engines["beta"]
-		home := record.TopicPartition{Topic: processTopic("beta"), Partition: 1}
-		x.partitions, x.home = 2, 1
-		w.owns = append(w.owns, home)
+		coordinator := record.TopicPartition{Topic: processTopic("beta"), Partition: 1}
+		x.partitions, x.coordinator = 2, 1
+		w.owns = append(w.owns, coordinator)
 		x.takeOver("beta")
 		x.send(time.Hour, "beta/k0 Look")
 		x.work("beta") // at hand now
@@ -461,7 +461,7 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 		read := x.submitAs(r, "beta/k0 Look")
 		e := w.engine
 		e.begin(x.now, nil)
-		for _, rec := range x.read(home, 0) {
+		for _, rec := range x.read(coordinator, 0) {
 			e.dispatcher.process(e.decoder.decode(rec))
 		}
 		w.flight = e.finish(true)
@@ -496,7 +496,7 @@ func TestOneKeyInTwoConcerns(t *testing.T) {
 		wantRepeat(t, repeat, first)
 		x.wantPaths(first, 1, "beta/k0")
 		x.wantPaths(stranger, 0, "alpha/k0")
-		x.wantEntries(1)
+		x.wantIdempotencyRecords(1)
 	}
 
 	x := newTable(t)

@@ -22,18 +22,18 @@ import (
 // kin is a log on which parents and children are driven by hand. Every Concern
 // has one partition.
 type kin struct {
-	t          *testing.T
-	served     map[string]*Concern
-	log        map[record.TopicPartition][]record.Record
-	committed  map[record.TopicPartition]int64
-	database   map[string]*rkcyv1.Instance // concern/key
-	watermarks map[record.TopicPartition]int64
-	engines    map[string]*Engine // by Concern
-	answers    map[txn.ID][]*rkcyv1.Response
-	now        time.Time
-	clock      int
+	t         *testing.T
+	served    map[string]*Concern
+	log       map[record.TopicPartition][]record.Record
+	committed map[record.TopicPartition]int64
+	database  map[string]*rkcyv1.Instance // concern/key
+	applied   map[record.TopicPartition]int64
+	engines   map[string]*Engine // by Concern
+	responses map[txn.ID][]*rkcyv1.Response
+	now       time.Time
+	clock     int
 	// away: the database cannot be asked.
-	away bool
+	unavailable bool
 	// together: one engine has all Concerns, so that visits do not hop.
 	together bool
 	// config is what handlers see.
@@ -122,8 +122,8 @@ func newKin(t *testing.T, together bool) *kin {
 	k := &kin{
 		t: t, served: map[string]*Concern{}, log: map[record.TopicPartition][]record.Record{},
 		committed: map[record.TopicPartition]int64{}, database: map[string]*rkcyv1.Instance{},
-		watermarks: map[record.TopicPartition]int64{}, engines: map[string]*Engine{},
-		answers: map[txn.ID][]*rkcyv1.Response{}, now: time.UnixMilli(1_000_000), together: together,
+		applied: map[record.TopicPartition]int64{}, engines: map[string]*Engine{},
+		responses: map[txn.ID][]*rkcyv1.Response{}, now: time.UnixMilli(1_000_000), together: together,
 	}
 	for _, d := range kinDefinitions() {
 		set, err := NewCommandSet(d)
@@ -172,7 +172,7 @@ func (k *kin) takeOver(concerns ...string) {
 		}
 		k.engines[c] = fresh[shared]
 		s := k.served["process."+c]
-		r := newRestorer(newPartition(tpOfTopic(s.Topics.Process), s), uint64(k.watermarks[tpOfTopic(s.Topics.Storage)])) //nolint:gosec // positive
+		r := newRestorer(newPartition(tpOfTopic(s.Topics.Process), s), uint64(k.applied[tpOfTopic(s.Topics.Storage)])) //nolint:gosec // positive
 		for _, rec := range k.log[tpOfTopic(s.Topics.State)] {
 			k.must(r.AddState(rec))
 		}
@@ -211,7 +211,7 @@ func (k *kin) work(concern string, crash bool) bool {
 		}
 	}
 	load := func(p *partition, key string) {
-		if k.away {
+		if k.unavailable {
 			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
 			return
 		}
@@ -267,7 +267,7 @@ func (k *kin) append(r record.Record) {
 	if r.Topic == "response" {
 		a := &rkcyv1.Response{}
 		k.must(proto.Unmarshal(r.Value, a))
-		k.answers[txn.ID(a.GetTxnId())] = append(k.answers[txn.ID(a.GetTxnId())], a)
+		k.responses[txn.ID(a.GetTxnId())] = append(k.responses[txn.ID(a.GetTxnId())], a)
 	}
 }
 
@@ -291,17 +291,17 @@ func (k *kin) persist() {
 	k.t.Helper()
 	for topic, s := range k.served {
 		storage := tpOfTopic(s.Topics.Storage)
-		for _, r := range k.log[storage][k.watermarks[storage]:] {
+		for _, r := range k.log[storage][k.applied[storage]:] {
 			c := &rkcyv1.Change{}
 			k.must(proto.Unmarshal(r.Value, c))
 			at := s.Commands.Definition.Name + "/" + c.GetKey()
 			if delete(k.database, at); c.GetAfter().GetVersion() > 0 {
 				k.database[at] = c.GetAfter()
 			}
-			k.watermarks[storage] = r.Offset + 1
+			k.applied[storage] = r.Offset + 1
 		}
 		e := k.engines[s.Commands.Definition.Name]
-		e.advance(tpOfTopic(topic), uint64(k.watermarks[storage])) //nolint:gosec // positive
+		e.advance(tpOfTopic(topic), uint64(k.applied[storage])) //nolint:gosec // positive
 		e.env.cache.Evict()
 	}
 }
@@ -376,13 +376,13 @@ func (k *kin) submitSteps(steps ...txn.TypedStep[*person]) txn.ID {
 	return k.submit(tied(steps...))
 }
 
-// answer returns the answer to a transaction, which has one.
-func (k *kin) answer(id txn.ID) *rkcyv1.Response {
+// response returns the answer to a transaction, which has one.
+func (k *kin) response(id txn.ID) *rkcyv1.Response {
 	k.t.Helper()
-	if n := len(k.answers[id]); n != 1 {
+	if n := len(k.responses[id]); n != 1 {
 		k.t.Fatalf("transaction %v has %d answers", id, n)
 	}
-	return k.answers[id][0]
+	return k.responses[id][0]
 }
 
 // run runs steps to their end, and checks how they ended: 0 is well.
@@ -395,7 +395,7 @@ func (k *kin) run(code errcode.Code, steps ...txn.TypedStep[*person]) *rkcyv1.Re
 
 func (k *kin) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 	k.t.Helper()
-	a := k.answer(id)
+	a := k.response(id)
 	if a.GetError().GetCode() != code {
 		k.t.Fatalf("transaction %v ended in %v, want %v", id, a.GetError(), code)
 	}

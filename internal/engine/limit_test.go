@@ -19,7 +19,7 @@ import (
 )
 
 // What waits behind a hold is bounded, and what leaves makes room.
-func TestParkedIsBounded(t *testing.T) {
+func TestLockWaitersAreBounded(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
 	holder := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
@@ -28,7 +28,7 @@ func TestParkedIsBounded(t *testing.T) {
 	second := x.send(time.Hour, "alpha/k0 Append")
 	x.work("alpha")
 	wantCode(t, second, errcode.ResourceExhausted)
-	if first.answers != 0 || x.part("alpha").locks.WaiterBytes() == 0 {
+	if first.responses != 0 || x.part("alpha").locks.WaiterBytes() == 0 {
 		t.Fatalf("the first did not park: %v", first.response)
 	}
 	x.rest()
@@ -40,26 +40,26 @@ func TestParkedIsBounded(t *testing.T) {
 }
 
 // One instance that everybody wants leaves room for those who wait for others.
-func TestParkedForOneInstance(t *testing.T) {
+func TestWaitersOfOneInstanceAreBounded(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.waitingBytes = 8000
 	x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 	x.work("alpha")
 	last, n := (*simTxn)(nil), 0
-	for ; n < 100 && last.refusal() == ""; n++ {
+	for ; n < 100 && last.errorMessage() == ""; n++ {
 		last = x.send(time.Hour, "alpha/k0 Append")
 		x.work("alpha")
 	}
-	if p := x.part("alpha"); !strings.Contains(last.refusal(), `wait for alpha "k0", the limit for one instance`) || p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
-		t.Errorf("%d parked, %d bytes, then %q", n, p.locks.WaiterBytes(), last.refusal())
+	if p := x.part("alpha"); !strings.Contains(last.errorMessage(), `wait for alpha "k0", the limit for one instance`) || p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
+		t.Errorf("%d parked, %d bytes, then %q", n, p.locks.WaiterBytes(), last.errorMessage())
 	}
 	other := x.send(time.Hour, "alpha/k1 Append")
 	x.rest()
 	wantCode(t, other, 0)
 }
 
-func (s *simTxn) refusal() string {
+func (s *simTxn) errorMessage() string {
 	if s == nil {
 		return ""
 	}
@@ -101,7 +101,7 @@ func TestLimitsAreNamed(t *testing.T) {
 
 // A visit that comes to a partition which is not its instance's would give the
 // instance a second owner.
-func TestMisplacedVisitIsRefused(t *testing.T) {
+func TestMisroutedVisitIsRejected(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k1 Append")
 	v := x.lastVisit("alpha")
@@ -171,7 +171,7 @@ func TestInstanceLimitIsExact(t *testing.T) {
 
 // What a transaction changes in one partition is committed at once, so it is bounded. Up to there
 // nothing that is committed is larger than a record of a journal may be.
-func TestHeldBytesAreBounded(t *testing.T) {
+func TestLockBytesAreBounded(t *testing.T) {
 	def := enginetest.ListDefinition("alpha")
 	for i := range def.Commands {
 		if def.Commands[i].Name == "Append" {

@@ -320,13 +320,13 @@ func (m *Mover) errGap(partition int, g *gap) error {
 
 // moveBlock distributes the records of an unflushed block over the new partitions.
 func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
-	entries, err := idempotency.Entries(block)
+	records, err := idempotency.Entries(block)
 	if err != nil {
 		return fmt.Errorf("storage topic %s: %w", m.move.From.Storage, err)
 	}
 	builders := make([]idempotency.Builder, m.move.Partitions)
-	for _, en := range entries {
-		if err := builders[m.partition(protocol.CoordinatorKey(en.GetKey()))].Add(idempotency.DigestOf(en.GetKey()), en); err != nil {
+	for _, rec := range records {
+		if err := builders[m.partition(protocol.CoordinatorKey(rec.GetKey()))].Add(idempotency.DigestOf(rec.GetKey()), rec); err != nil {
 			return err
 		}
 	}

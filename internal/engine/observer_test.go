@@ -78,7 +78,7 @@ func TestTracesTravelInTheLog(t *testing.T) {
 }
 
 // A parked visit goes on in its own trace, not in that of who lets it.
-func TestParkedVisitsKeepTheirTrace(t *testing.T) {
+func TestWaitersKeepTheirTrace(t *testing.T) {
 	x := newTable(t)
 	x.sendTraced(nil)
 	x.work(simConcerns[0]) // it holds the first instance

@@ -58,14 +58,14 @@ func TestPreconditionOfOneOfSeveralInstances(t *testing.T) {
 
 // One that waits for a hold is compared with what the holder leaves, not with
 // what was there when it came.
-func TestPreconditionBehindAHold(t *testing.T) {
+func TestPreconditionAfterLockWait(t *testing.T) {
 	x := newTable(t)
 	holder := x.send(0, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
 	old := x.submitAs(request{require: atVersion(1)}, "alpha/k0 Append")
 	next := x.submitAs(request{require: atVersion(2)}, "alpha/k0 Append")
 	x.work("alpha")
-	if old.answers+next.answers != 0 {
+	if old.responses+next.responses != 0 {
 		t.Fatal("they do not wait")
 	}
 	x.rest()
@@ -123,7 +123,7 @@ func TestPreconditionOfWhatIsNotThere(t *testing.T) {
 			x.rest()
 			if c.has != "" {
 				wantUnmet(t, s, c.has)
-			} else if s.response.GetError().GetCode() == errcode.FailedPrecondition || s.answers != 1 {
+			} else if s.response.GetError().GetCode() == errcode.FailedPrecondition || s.responses != 1 {
 				t.Errorf("%v", s.response)
 			}
 			x.wantFree()
@@ -143,7 +143,7 @@ func TestPreconditionOfASaga(t *testing.T) {
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	undone := x.submitAs(request{saga: true, require: atVersion(3)}, "alpha/k0 Append", "beta/k0 Refuse <0")
 	x.restAll()
-	if s.answers != 1 || undone.answers != 1 || undone.response.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaCompensated {
+	if s.responses != 1 || undone.responses != 1 || undone.response.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaCompensated {
 		t.Errorf("%v", undone.response)
 	}
 	x.wantPaths(undone, 0, "alpha/k0", "beta/k0")

@@ -46,12 +46,12 @@ func TestRelationsAtRandom(t *testing.T) {
 				case 10:
 					k.work(kinConcerns[rng.IntN(len(kinConcerns))], true)
 				case 11:
-					k.away = !k.away
+					k.unavailable = !k.unavailable
 				default:
 					k.work(kinConcerns[rng.IntN(len(kinConcerns))], false)
 				}
 			}
-			k.away = false
+			k.unavailable = false
 			k.consistent()
 			k.free()
 			if t.Failed() {

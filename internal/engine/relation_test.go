@@ -20,7 +20,7 @@ func TestParentKnowsChildren(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		k.run(0, create("parent", "p1", "anna", ""))
 		k.run(0, create("parent", "p2", "bert", ""))
-		told := func() int {
+		updates := func() int {
 			n := len(k.log[tpOfTopic("storage.parent")])
 			for _, r := range k.log[tpOfTopic("state.parent")] {
 				if r.Key[0] == statelog.KindRelated && r.Value != nil {
@@ -47,9 +47,9 @@ func TestParentKnowsChildren(t *testing.T) {
 			{"to one that was deleted", func() { k.run(0, do("child", "c1", "Move", &person{Concern: "p2"})) }, "", "", 0},
 			{"before there was a parent", func() { k.run(0, create("parent", "p9", "carl", "")) }, "", "", 1},
 		} {
-			before := told()
+			before := updates()
 			c.do()
-			if n := told() - before; n != c.changes {
+			if n := updates() - before; n != c.changes {
 				k.t.Errorf("%s: %d changes of parents, want %d", c.what, n, c.changes)
 			}
 			for range 2 { // from memory, and from the database
@@ -113,7 +113,7 @@ func TestOneOfManyChildrenChanges(t *testing.T) {
 
 // A parent with its own change in flight learns of children all the same, in
 // the value that is committed and in the one that is prepared.
-func TestParentIsHeldWhileChildrenChange(t *testing.T) {
+func TestParentIsLockedWhileChildrenChange(t *testing.T) {
 	for name, c := range map[string]struct {
 		ends     string // name of the child that the transaction makes; "x" exists
 		code     errcode.Code
@@ -145,7 +145,7 @@ func TestParentIsHeldWhileChildrenChange(t *testing.T) {
 			}
 			read := k.submitSteps(do("parent", "p1", "Show", &person{}))
 			k.rest()
-			if len(k.answers[read]) > 0 {
+			if len(k.responses[read]) > 0 {
 				t.Error("a read does not wait for who changes the parent")
 			}
 			late.Offset = 0
@@ -217,7 +217,7 @@ func TestLimitOfChildren(t *testing.T) {
 			k.rest()
 			made := 0
 			for _, id := range ids {
-				switch a := k.answer(id); a.GetError().GetCode() {
+				switch a := k.response(id); a.GetError().GetCode() {
 				case 0:
 					made++
 				case errcode.FailedPrecondition:
@@ -253,7 +253,7 @@ func TestParentDeletedWhileChildIsMade(t *testing.T) {
 				}
 			}
 			k.rest()
-			a, g := k.answer(add).GetError().GetCode(), k.answer(gone).GetError().GetCode()
+			a, g := k.response(add).GetError().GetCode(), k.response(gone).GetError().GetCode()
 			if a == 0 && g != errcode.FailedPrecondition || g == 0 && a != errcode.NotFound || a != 0 && g != 0 {
 				k.t.Errorf("adding ended in %v, deleting in %v", a, g)
 			}
@@ -278,7 +278,7 @@ func TestParentOutOfReach(t *testing.T) {
 			t.Fatal("the parents are in memory")
 		}
 		// The children are at hand, since they are not persisted yet.
-		k.away = true
+		k.unavailable = true
 		for _, step := range []txn.TypedStep[*person]{
 			do("child", "c1", "Move", &person{Concern: "p1"}), rename("child", "c1", "y"), rename("child", "c1", "z"),
 			do("child", "c2", "Move", &person{Concern: "p1"}), do("child", "c2", "Move", &person{Concern: "p2"}),
@@ -293,7 +293,7 @@ func TestParentOutOfReach(t *testing.T) {
 			t.Fatalf("%d children are untold, want 3", n)
 		}
 		k.run(errcode.Unavailable, do("parent", "p1", "Show", &person{}))
-		k.away = false
+		k.unavailable = false
 		if takeOver {
 			k.takeOver("parent")
 		}
@@ -329,7 +329,7 @@ func TestTooManyChildren(t *testing.T) {
 }
 
 // Whatever batch is lost, and whoever takes over when: it comes out the same.
-func TestRelationsAndFaults(t *testing.T) {
+func TestRelationsSurviveFaults(t *testing.T) {
 	scenarios := map[string]struct {
 		run  func(k *kin) []txn.ID
 		want string // parents know
@@ -417,7 +417,7 @@ func TestRelatedRecordOfElsewhere(t *testing.T) {
 
 // What a parent is told of a child reaches it in the order in which it came to be, also
 // where the parent was not in memory at first and is later.
-func TestParentIsToldInOrder(t *testing.T) {
+func TestParentIsUpdatedInOrder(t *testing.T) {
 	for what, c := range map[string]struct {
 		next txn.TypedStep[*person]
 		want string
@@ -461,7 +461,7 @@ func TestRelationWithinAConcern(t *testing.T) {
 		id := k.submitSteps(
 			do("child", "c2", txn.CommandCreate, &person{Key: "c2", Command: "y", Compensation: "c1"}),
 			do("parent", "p1", "Touch", &person{Payload: []byte("!")}), rename("child", "c2", "z"))
-		for len(k.answers[id]) == 0 {
+		for len(k.responses[id]) == 0 {
 			k.work("child", false)
 			k.work("parent", false)
 		}

@@ -47,9 +47,9 @@ func numbered(prefix string, n int) []string {
 	return keys
 }
 
-func (x *table) restorer(concern string, partition int32, watermark uint64) *Restorer {
+func (x *table) restorer(concern string, partition int32, applied uint64) *Restorer {
 	tp := record.TopicPartition{Topic: processTopic(concern), Partition: partition}
-	return newRestorer(newPartition(tp, x.served[tp.Topic]), watermark)
+	return newRestorer(newPartition(tp, x.served[tp.Topic]), applied)
 }
 
 // Many changes of few instances take the memory of few.

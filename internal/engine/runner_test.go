@@ -105,7 +105,7 @@ func TestConditions(t *testing.T) {
 
 // A visit all of whose steps are skipped shares its instance with others that
 // only read, and changes nothing.
-func TestSkippedVisitSharesItsHold(t *testing.T) {
+func TestSkippedVisitTakesSharedLock(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
 		s := x.send(time.Hour, "alpha/k0 Append", "alpha/k1 Append !0", "beta/k0 Append <1")
@@ -125,7 +125,7 @@ func TestSkippedVisitSharesItsHold(t *testing.T) {
 		x.work("beta")
 		x.work("alpha")
 		wantCode(t, reader, 0)
-		if writer.answers > 0 {
+		if writer.responses > 0 {
 			t.Error("a shared hold keeps nobody out")
 		}
 		x.show(next)
@@ -204,11 +204,11 @@ func TestUnknownFieldsOfClients(t *testing.T) {
 // While the database is away, what gets a new key is created, at once, hopping, delayed or
 // after a takeover. Under another key somebody has to know that there is none, and in a unique
 // field that nobody has the value; who is refused is told so.
-func TestCreateWhileTheDatabaseIsAway(t *testing.T) {
+func TestCreateWhileDatabaseIsUnavailable(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		k.run(0, create("child", "taken", "", ""))
 		k.persist()
-		k.away = true
+		k.unavailable = true
 		var ids []txn.ID
 		var keys []string
 		for _, delay := range []time.Duration{0, time.Minute} {
@@ -242,7 +242,7 @@ func TestCreateWhileTheDatabaseIsAway(t *testing.T) {
 			}
 		}
 		// The key is there now, like any other.
-		k.away = false
+		k.unavailable = false
 		k.persist()
 		k.run(errcode.AlreadyExists, create("child", keys[0], "", ""))
 		k.run(errcode.AlreadyExists, create("parent", keys[1], "", ""))

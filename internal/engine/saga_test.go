@@ -187,7 +187,7 @@ func TestSagaWaitsAndNeverDies(t *testing.T) {
 
 // A parked visit of a saga goes back when its deadline passes or it is
 // cancelled; a parked undo knows neither.
-func TestSagaEndsWhileParked(t *testing.T) {
+func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 	for name, code := range map[string]errcode.Code{"deadline": errcode.DeadlineExceeded, "cancel": errcode.Cancelled} {
 		for _, undoing := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, undoing), func(t *testing.T) {
@@ -244,9 +244,9 @@ func TestSagaEndsWhileParked(t *testing.T) {
 // A database that is away does not count as a refusal.
 func TestUnavailableIsNoTry(t *testing.T) {
 	x := newTable(t)
-	away := 3 * compensationTries
+	unavailable := 3 * compensationTries
 	x.unwilling = func(txn.ID) error {
-		if away--; away >= 0 {
+		if unavailable--; unavailable >= 0 {
 			return txn.Errorf(errcode.Unavailable, "away")
 		}
 		return nil
@@ -274,8 +274,8 @@ func TestUndoSkipsWhatNeedsNone(t *testing.T) {
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append noundo <0", "alpha/k1 Look", "beta/k1 Refuse <1")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
-	if told := s.response.GetError().GetDetails(); told[errdetail.Kept] != "2" || told[errdetail.Step] != "4" {
-		t.Errorf("it tells %v", told)
+	if details := s.response.GetError().GetDetails(); details[errdetail.Kept] != "2" || details[errdetail.Step] != "4" {
+		t.Errorf("it tells %v", details)
 	}
 	x.wantPaths(s, 0, "alpha/k0")
 	x.wantPaths(s, 1, "beta/k0")
@@ -283,8 +283,8 @@ func TestUndoSkipsWhatNeedsNone(t *testing.T) {
 	s = x.submitAs(request{saga: true}, "alpha/k0 Append noundo", "beta/k1 Refuse <0")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, "")
-	if told := s.response.GetError().GetDetails(); told[errdetail.Kept] != "1" || told[errdetail.Step] != "2" {
-		t.Errorf("it tells %v", told)
+	if details := s.response.GetError().GetDetails(); details[errdetail.Kept] != "1" || details[errdetail.Step] != "2" {
+		t.Errorf("it tells %v", details)
 	}
 }
 
@@ -322,7 +322,7 @@ func TestSagaIsStuck(t *testing.T) {
 	x.rest()
 	var pauses []int64
 	for x.part("alpha").timers.Next() != nil {
-		if s.answers > 0 {
+		if s.responses > 0 {
 			t.Fatal("answered while it is tried")
 		}
 		due := x.part("alpha").timers.Next().DueMs
@@ -355,31 +355,31 @@ func TestSagaIsStuck(t *testing.T) {
 	x.takeOver("alpha")
 	x.cancel(s) // is not for what is stuck
 	x.restAll()
-	if s.answers != 1 || len(x.part("alpha").timers.Of(s.id)) != 1 {
-		t.Fatalf("%d answers, %d stuck", s.answers, len(x.part("alpha").timers.Of(s.id)))
+	if s.responses != 1 || len(x.part("alpha").timers.Of(s.id)) != 1 {
+		t.Fatalf("%d answers, %d stuck", s.responses, len(x.part("alpha").timers.Of(s.id)))
 	}
 
 	// A retry that does not help: stuck again, after ten tries more.
 	x.undos = nil
 	x.retry(s)
 	x.restAll()
-	if len(x.undos) != compensationTries || s.answers != 2 {
-		t.Errorf("%d tries, %d answers", len(x.undos), s.answers)
+	if len(x.undos) != compensationTries || s.responses != 2 {
+		t.Errorf("%d tries, %d answers", len(x.undos), s.responses)
 	}
 	willing = true
 	x.takeOver("alpha")
 	x.retry(s)
 	x.retry(s) // twice is as good
 	x.restAll()
-	if s.answers != 3 || s.last.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaCompensated {
-		t.Errorf("%d answers, %v", s.answers, s.last)
+	if s.responses != 3 || s.last.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaCompensated {
+		t.Errorf("%d answers, %v", s.responses, s.last)
 	}
 	x.wantPaths(s, 0, "alpha/k0")
 	x.forget()
 	x.wantFree()
 	x.retry(s)
 	x.restAll()
-	if s.answers != 3 {
+	if s.responses != 3 {
 		t.Error("a retry of what has ended was answered")
 	}
 }
@@ -517,7 +517,7 @@ func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 	saga := x.submitAs(request{saga: true}, "beta/k1 Append", "alpha/k1 Append <0")
 	x.work("beta")
 	x.work("alpha") // parks, although more than the limit is parked
-	if saga.answers > 0 {
+	if saga.responses > 0 {
 		t.Fatalf("the saga was shed: %v", saga.response)
 	}
 	records := []record.Record{}

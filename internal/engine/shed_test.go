@@ -12,7 +12,7 @@ import (
 // While the database has none of it, what was changed stays in memory up to the
 // bound, and then new writes are shed; reads, and what has begun, go on. Without
 // the bound, memory grows with what is written.
-func TestOverlayIsBounded(t *testing.T) {
+func TestUnflushedChangesAreBounded(t *testing.T) {
 	const bound = 4096
 	for _, off := range []bool{false, true} {
 		t.Run(fmt.Sprint("switched off: ", off), func(t *testing.T) {
@@ -62,7 +62,7 @@ func TestOverlayIsBounded(t *testing.T) {
 
 // A few instances that change again and again take no more memory for it, however long the
 // database is away.
-func TestHotInstancesWhileTheDatabaseIsAway(t *testing.T) {
+func TestHotInstancesWhileDatabaseIsUnavailable(t *testing.T) {
 	k := newKin(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	for range 1500 {

@@ -19,8 +19,8 @@ type simProvider struct {
 	payments map[string]*simPayment // by idempotency key
 	late     []string               // keys of payments on their way
 	// answer, where set, says how a call ends, in the order of the calls.
-	answer func(concern.Call) error
-	calls  []concern.Call
+	respond func(concern.Call) error
+	calls   []concern.Call
 }
 
 type simPayment struct {
@@ -37,8 +37,8 @@ func (s *sim) payments() []concern.Command {
 			External: &concern.External{Call: func(ctx concern.Call, instance, _ proto.Message) (proto.Message, error) {
 				instance.(*list).Paths = nil // must have no effect
 				s.provider.calls = append(s.provider.calls, ctx)
-				if s.provider.answer != nil {
-					if err := s.provider.answer(ctx); err != nil {
+				if s.provider.respond != nil {
+					if err := s.provider.respond(ctx); err != nil {
 						return nil, err
 					}
 				}
@@ -136,7 +136,7 @@ func (s *sim) stray(all bool) {
 }
 
 // checkPayments verifies that who has what he paid for has paid, once, and nobody else has.
-func (s *sim) checkPayments() (faults []error) {
+func (s *sim) checkPayments() (errs []error) {
 	paid := map[txn.ID]int{}
 	for _, key := range slices.Sorted(maps.Keys(s.provider.payments)) {
 		if p := s.provider.payments[key]; p.paid && !p.refunded {
@@ -151,10 +151,10 @@ func (s *sim) checkPayments() (faults []error) {
 			}
 		}
 		if paid[x.id] != want {
-			faults = append(faults, fmt.Errorf("%v has paid %d times, not %d: %v", x.id, paid[x.id], want, x.response.GetError()))
+			errs = append(errs, fmt.Errorf("%v has paid %d times, not %d: %v", x.id, paid[x.id], want, x.response.GetError()))
 		}
 	}
-	return faults
+	return errs
 }
 
 // undidPayment reports whether a saga went back over a payment.

@@ -26,24 +26,24 @@ func (x *simTxn) ran(command string) bool {
 // checkKeys verifies what idempotency keys promise: of the transactions with
 // one key, one at most took effect; others got its outcome, or ran after it had
 // ended without effect, or were refused since they are another request.
-func (s *sim) checkKeys() (faults []error) {
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+func (s *sim) checkKeys() (errs []error) {
+	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	first := map[string]*simTxn{} // by key: who committed
 	for _, x := range s.order {
 		original, err := protocol.IDFromBytes(x.response.GetOriginalTxnId())
 		switch {
 		case err != nil && x.key != "" && x.response.GetError() == nil:
 			if was := first[x.key]; was != nil {
-				fault("%v and %v both committed with key %s", was.id, x.id, x.key)
+				report("%v and %v both committed with key %s", was.id, x.id, x.key)
 			}
 			first[x.key] = x
 		case err == nil:
 			of := s.txns[original]
 			if of.key != x.key || of.print != x.print || of == x {
-				fault("%v (key %s %s) got the answer of %v (key %s %s)", x.id, x.key, x.print, of.id, of.key, of.print)
+				report("%v (key %s %s) got the answer of %v (key %s %s)", x.id, x.key, x.print, of.id, of.key, of.print)
 			}
 			if len(x.parts) > 0 {
-				fault("%v is a repeat of %v and took effect", x.id, of.id)
+				report("%v is a repeat of %v and took effect", x.id, of.id)
 			}
 			want := proto.CloneOf(x.response)
 			want.TxnId, want.OriginalTxnId = original[:], nil
@@ -51,31 +51,31 @@ func (s *sim) checkKeys() (faults []error) {
 				want.ReadEpoch = r.GetReadEpoch() // it may have been answered behind another one
 				return proto.Equal(r, want)
 			}) {
-				fault("%v, a repeat of %v, got %v and not %v", x.id, of.id, x.response, of.response)
+				report("%v, a repeat of %v, got %v and not %v", x.id, of.id, x.response, of.response)
 			}
 		}
 	}
 	for _, x := range s.keyed {
 		was := first[x.key]
-		if was == nil || was == x || x.submitted <= was.answered || s.lookupFailed(x) {
+		if was == nil || was == x || x.submitted <= was.responseClock || s.lookupFailed(x) {
 			continue
 		}
 		if (x.accepted || !x.notBefore.IsZero()) && x.response.GetError().GetCode() == errcode.Cancelled {
 			continue // cancelled while it waited to repeat a failed lookup
 		}
 		if x.print != was.print && x.response.GetError().GetCode() != errcode.InvalidArgument {
-			fault("%v has the key %s of another request, and got %v", x.id, x.key, x.response)
+			report("%v has the key %s of another request, and got %v", x.id, x.key, x.response)
 		}
 		if x.print == was.print && x.response.GetOriginalTxnId() == nil {
-			fault("%v came after %v, with the same key, and got %v", x.id, was.id, x.response)
+			report("%v came after %v, with the same key, and got %v", x.id, was.id, x.response)
 		}
 	}
-	return faults
+	return errs
 }
 
 // checkSagas verifies that each saga did all, or undid what it did, in reverse.
-func (s *sim) checkSagas() (faults []error) {
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+func (s *sim) checkSagas() (errs []error) {
+	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	for _, x := range s.order {
 		if !x.saga || x.response.GetOriginalTxnId() != nil {
 			continue
@@ -85,31 +85,31 @@ func (s *sim) checkSagas() (faults []error) {
 		for _, p := range x.parts {
 			change := count(p.after, x.id) - count(p.before, x.id)
 			if !sameBut(p.before, p.after, x.id) {
-				fault("visit %d of saga %v made %v of %v", p.visit, x.id, p.after, p.before)
+				report("visit %d of saga %v made %v of %v", p.visit, x.id, p.after, p.before)
 			}
 			if p.visit < n {
 				if change <= 0 || len(done) > 0 && done[len(done)-1].visit >= p.visit {
-					fault("visit %d of saga %v changed %s by %d, after %d visits", p.visit, x.id, p.at, change, len(done))
+					report("visit %d of saga %v changed %s by %d, after %d visits", p.visit, x.id, p.at, change, len(done))
 				}
 				done = append(done, p)
 				continue
 			}
 			if len(done) == 0 || done[len(done)-1].visit != 2*n-1-p.visit {
-				fault("visit %d of saga %v undoes out of order", p.visit, x.id)
+				report("visit %d of saga %v undoes out of order", p.visit, x.id)
 				continue
 			}
 			last := done[len(done)-1]
 			if change != count(last.before, x.id)-count(last.after, x.id) {
-				fault("visit %d of saga %v changed %s by %d", p.visit, x.id, p.at, change)
+				report("visit %d of saga %v changed %s by %d", p.visit, x.id, p.at, change)
 			}
 			done = done[:len(done)-1]
 		}
 		if x.response.GetError() != nil {
 			if len(done) > 0 {
-				fault("saga %v ended with %v, and %d visits are not undone", x.id, x.response.GetError(), len(done))
+				report("saga %v ended with %v, and %d visits are not undone", x.id, x.response.GetError(), len(done))
 			}
 			if was := len(x.parts) > 0 || s.undidPayment(x.id); was != (x.response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaCompensated) {
-				fault("saga %v was undone: %v, and tells %v", x.id, was, x.response.GetError())
+				report("saga %v was undone: %v, and tells %v", x.id, was, x.response.GetError())
 			}
 			continue
 		}
@@ -128,15 +128,15 @@ func (s *sim) checkSagas() (faults []error) {
 				}
 			}
 			if got != want {
-				fault("visit %d of saga %v appended %d times, not %d", i, x.id, got, want)
+				report("visit %d of saga %v appended %d times, not %d", i, x.id, got, want)
 			}
 		}
 	}
-	return faults
+	return errs
 }
 
 // checkSeen verifies that a saga, which waits for no hold, reads what had been answered before it.
-func (s *sim) checkSeen() (faults []error) {
+func (s *sim) checkSeen() (errs []error) {
 	for _, x := range s.order {
 		if !x.saga || x.response.GetError() != nil || x.response.GetOriginalTxnId() != nil {
 			continue
@@ -149,13 +149,13 @@ func (s *sim) checkSeen() (faults []error) {
 			states := s.history[step.Concern+"/"+step.Key]
 			seen := slices.IndexFunc(states, func(st state) bool { return st.is != nil && proto.Equal(st.is, got) })
 			for _, later := range states[seen+1:] {
-				if w := s.txns[later.by]; seen >= 0 && w != nil && w.answered < x.submitted {
-					faults = append(faults, fmt.Errorf("saga %v read %s/%s without what %v had done before", x.id, step.Concern, step.Key, w.id))
+				if w := s.txns[later.by]; seen >= 0 && w != nil && w.responseClock < x.submitted {
+					errs = append(errs, fmt.Errorf("saga %v read %s/%s without what %v had done before", x.id, step.Concern, step.Key, w.id))
 				}
 			}
 		}
 	}
-	return faults
+	return errs
 }
 
 // count returns how often a transaction is in a list.

@@ -29,17 +29,17 @@ import (
 // in that order, one after another, on a plain map, the transactions return
 // what clients have got and leave what the database has.
 func (s *sim) check() error {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+	var errs []error
+	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	for _, x := range s.order {
-		if x.answers != 1 && (x.answers == 0 || !x.lone()) {
-			fault("%v has %d answers", x.id, x.answers)
+		if x.responses != 1 && (x.responses == 0 || !x.lone()) {
+			report("%v has %d answers", x.id, x.responses)
 		} else if x.response.GetError() == nil && (x.ran("Refuse") || x.ran("Panic")) {
-			fault("%v committed although a handler refused", x.id)
+			report("%v committed although a handler refused", x.id)
 		}
 	}
-	if len(faults) == 0 {
-		faults = slices.Concat(s.checkSequences(), s.checkKeys(), s.checkSagas(), s.checkSeen(), s.checkPayments(), s.checkAccepted())
+	if len(errs) == 0 {
+		errs = slices.Concat(s.checkSequences(), s.checkKeys(), s.checkSagas(), s.checkSeen(), s.checkPayments(), s.checkAccepted())
 	}
 	for _, again := range []bool{false, true} {
 		for _, w := range s.workers {
@@ -48,13 +48,13 @@ func (s *sim) check() error {
 			}
 			for _, p := range w.engine.env.sorted {
 				if p.locks.Slots() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
-					fault("%v: %d slots, %d holds, %d live state records are left (restored: %v)", p.tp, p.locks.Slots(), p.locks.Holders(), liveState(p), again)
+					report("%v: %d slots, %d holds, %d live state records are left (restored: %v)", p.tp, p.locks.Slots(), p.locks.Holders(), liveState(p), again)
 				}
 			}
 		}
 	}
-	if len(faults) > 0 {
-		return errors.Join(faults...)
+	if len(errs) > 0 {
+		return errors.Join(errs...)
 	}
 	if _, err := s.serialize(true); err != nil {
 		return fmt.Errorf("with cuts: %w", err)
@@ -70,7 +70,7 @@ func (s *sim) check() error {
 // reads and real time, or says that there is none. With cuts, a snapshot may lie between any two
 // transactions with different ones; then real time counts for those that write only, since a single
 // read may pass an instance that another transaction holds.
-func (s *sim) serialize(cuts bool) ([]*simTxn, error) {
+func (s *sim) serialize(readEpochs bool) ([]*simTxn, error) {
 	before := map[*simTxn]map[*simTxn]bool{} // what must come before a transaction
 	edge := func(a, b *simTxn) {
 		if a == nil || b == nil || a == b {
@@ -85,7 +85,7 @@ func (s *sim) serialize(cuts bool) ([]*simTxn, error) {
 			before[x] = map[*simTxn]bool{}
 		}
 		for i, p := range x.parts {
-			p.answered = x.answered // nobody hears of it before
+			p.responseClock = x.responseClock // nobody hears of it before
 			done = append(done, &p.simTxn)
 			before[&p.simTxn] = map[*simTxn]bool{}
 			if i > 0 {
@@ -134,7 +134,7 @@ func (s *sim) serialize(cuts bool) ([]*simTxn, error) {
 	for _, a := range done {
 		for _, b := range done {
 			writes := a.wrote && b.wrote
-			if a.answered < b.submitted && (writes || !cuts) || cuts && writes && a.cut < b.cut {
+			if a.responseClock < b.submitted && (writes || !readEpochs) || readEpochs && writes && a.readEpoch < b.readEpoch {
 				edge(a, b)
 			}
 		}
@@ -187,7 +187,7 @@ func circle(before map[*simTxn]map[*simTxn]bool, waits map[*simTxn]int) (ids []s
 			return ids[from:]
 		}
 		at[x] = len(ids)
-		ids = append(ids, fmt.Sprintf("%v (%d to %d)", x.id, x.submitted, x.answered))
+		ids = append(ids, fmt.Sprintf("%v (%d to %d)", x.id, x.submitted, x.responseClock))
 		for _, b := range inOrder(before[x]) {
 			if left[b] {
 				x = b
@@ -283,7 +283,7 @@ func runSeed(t *testing.T, seed uint64, prepare func(*sim)) (s *sim, err error) 
 	defer func() {
 		if r := recover(); r != nil {
 			switch r := r.(type) {
-			case simFault:
+			case simFailure:
 				err = r.error
 			case *invariant.Violation:
 				err = fmt.Errorf("%w\n%s", r, debug.Stack())
@@ -391,9 +391,9 @@ func TestSimulationFinds(t *testing.T) {
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
 		"missing holds":                        func(s *sim) { s.plain, s.locksOff = true, true },
-		"reads that wait for no hold":          func(s *sim) { s.readsPastHolds = true },
+		"reads that wait for no hold":          func(s *sim) { s.readsPastLocks = true },
 		"reads that wait for no commit":        func(s *sim) { s.readsPastCommits = true },
-		"missing entries":                      func(s *sim) { s.entriesOff = true },
+		"missing entries":                      func(s *sim) { s.runningKeysOff = true },
 		"checkpoints in group offsets":         func(s *sim) { s.offsetsOnly = true },
 		"epochs without compare-and-set":       func(s *sim) { s.bidsOff = true },
 		"keys that are not looked up":          func(s *sim) { s.idempotency.lookupsOff = true },
@@ -408,10 +408,10 @@ func TestSimulationFinds(t *testing.T) {
 		"messages that come too early":         func(s *sim) { s.gapsOff = true },
 		"false acknowledgements are trusted":   func(s *sim) { s.env.trustAcks = true },
 		"writers are forgotten after 48 hours": func(s *sim) { s.longRun(true); s.env.forgetWriters = true },
-		"answers before messages":              func(s *sim) { s.plain, s.readers, s.earlyAnswers, s.indirect = true, true, true, true },
+		"answers before messages":              func(s *sim) { s.plain, s.readers, s.earlyResponses, s.indirect = true, true, true, true },
 		"reads that overtake markers":          func(s *sim) { s.plain, s.readers, s.overtakingOff = true, true, true },
 		"cuts that are not passed on":          func(s *sim) { s.readEpochsOff = true },
-		"cuts that ignore holds":               func(s *sim) { s.heldOff = true },
+		"cuts that ignore holds":               func(s *sim) { s.positionsIgnoreLocks = true },
 		"state without stamps":                 func(s *sim) { s.stampsOff = true },
 		"calls before the commit":              func(s *sim) { s.earlyCalls = true },
 		"calls of who is gone":                 func(s *sim) { s.forgetful = true },

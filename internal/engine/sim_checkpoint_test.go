@@ -87,10 +87,10 @@ func (s *sim) placeBid(b *Bid, calm bool) bool {
 
 // changeJournal does what worker.changeJournal does.
 func (s *sim) changeJournal(w *simWorker) {
-	if w.flight != nil || len(w.restoring) > 0 || w.generation != s.generation || !s.settle(w) {
+	if w.flight != nil || len(w.restoring) > 0 || w.generation != s.generation || !s.flush(w) {
 		return
 	}
-	s.claim(w)
+	s.acquireJournal(w)
 	for i, b := range w.engine.JournalBids(JournalPosition{w.writer, w.journal, w.next}) {
 		if !s.placeBid(b, false) {
 			s.crash(w)

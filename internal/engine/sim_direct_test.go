@@ -19,11 +19,11 @@ func (s *sim) checkDirect(records []record.Record) {
 	if s.moving.on { // it looks at the topics of one generation
 		return
 	}
-	var answers []record.Record
+	var responses []record.Record
 	for _, r := range records {
-		answers = append(answers, r.Split()...)
+		responses = append(responses, r.Split()...)
 	}
-	for _, r := range answers {
+	for _, r := range responses {
 		response := &rkcyv1.Response{}
 		s.unmarshal(r.Value, response)
 		x := s.txns[txn.ID(response.GetTxnId())]
@@ -49,7 +49,7 @@ func (s *sim) checkDirectRead(id txn.ID, concern, key string) {
 		if p == nil || w.generation != s.generation {
 			continue // not the owner: its lease has ended
 		}
-		if s.readsPastHolds {
+		if s.readsPastLocks {
 			p.instances.RemoveIntent(key, id)
 		}
 		session := !s.readsPastCommits || p.locks.Find(id, key) != nil

@@ -106,9 +106,9 @@ func (s *sim) restartEdge() {
 func (s *sim) outage() {
 	s.giveUp(true)
 	s.rebalance(true)
-	away := time.Duration(49+s.rng.IntN(60*24)) * time.Hour
-	s.say("outage of %v", away)
-	s.now = s.now.Add(away)
+	unavailable := time.Duration(49+s.rng.IntN(60*24)) * time.Hour
+	s.say("outage of %v", unavailable)
+	s.now = s.now.Add(unavailable)
 	s.restartEdge()
 	s.rebalance(true)
 }

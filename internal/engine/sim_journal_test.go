@@ -24,11 +24,11 @@ type simOutbox struct {
 // simItem is a record on its way, or, without a topic, the end of a batch.
 type simItem struct {
 	record.Record
-	answer bool
-	bulk   bool   // for a state or storage topic: answers need not wait for it
-	batch  *Batch // of which this is the end
-	from   int64  // the journal's offset behind that batch
-	last   map[record.TopicPartition]int64
+	response bool
+	bulk     bool   // for a state or storage topic: answers need not wait for it
+	batch    *Batch // of which this is the end
+	from     int64  // the journal's offset behind that batch
+	last     map[record.TopicPartition]int64
 }
 
 // counts reports whether a record of a writer at the end of a journal counts.
@@ -84,7 +84,7 @@ func (s *sim) land(w *simWorker, calm bool) (lost bool) {
 	}
 	s.checkDirect(b.Responses)
 	w.engine.commit()
-	s.heed(b)
+	s.acknowledge(b)
 	w.calls = append(w.calls, b.calls...)
 	s.dispatch(w, b)
 	if calm {
@@ -103,7 +103,7 @@ func (s *sim) dispatch(w *simWorker, b *Batch) {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last})
 	}
 	for _, r := range b.Responses {
-		w.out.items = append(w.out.items, simItem{Record: r, answer: true, last: last})
+		w.out.items = append(w.out.items, simItem{Record: r, response: true, last: last})
 	}
 	w.out.items = append(w.out.items, simItem{batch: b, from: w.next, last: last})
 }
@@ -119,8 +119,8 @@ func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
 		for j := 0; j < i; j++ {
 			first, it := &o.items[j], &o.items[i]
 			same := first.Topic == it.Topic && first.Partition == it.Partition
-			message := !first.answer && !first.bulk && first.batch == nil
-			if same || it.batch != nil || it.answer && message && !s.earlyAnswers {
+			message := !first.response && !first.bulk && first.batch == nil
+			if same || it.batch != nil || it.response && message && !s.earlyResponses {
 				i = j
 				break
 			}
@@ -132,7 +132,7 @@ func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
 			if w != nil && !o.broken {
 				s.arrived(w, item)
 			}
-		case item.answer && o.broken:
+		case item.response && o.broken:
 		case n > 0 && s.rng.IntN(40) == 0:
 			s.say("%s[%d] could not be written; later records may arrive", item.Topic, item.Partition)
 			o.broken = true
@@ -189,14 +189,14 @@ func (s *sim) rebalance(all bool) {
 
 // release ends the work on all partitions of a worker in order, so that nobody needs its journal.
 func (s *sim) release(w *simWorker) {
-	if s.settle(w) {
+	if s.flush(w) {
 		s.writeCheckpoints(w, w.engine.FinalCheckpoints(w.owns))
 		s.say("partitions released in order")
 	}
 }
 
-// settle saves the state of a worker and delivers all its effects. It reports whether that succeeded.
-func (s *sim) settle(w *simWorker) bool {
+// flush saves the state of a worker and delivers all its effects. It reports whether that succeeded.
+func (s *sim) flush(w *simWorker) bool {
 	if w.writer == 0 {
 		return false
 	}
@@ -291,7 +291,7 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
 	served := s.served[r.tp.Topic]
 	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: r.tp.Partition}
-	restorer := newRestorer(newPartition(r.tp, served), s.watermarks[storage].Number)
+	restorer := newRestorer(newPartition(r.tp, served), s.applied[storage].Number)
 	s.readState(restorer)
 	c := restorer.checkpoint
 	if s.offsetsOnly {
@@ -313,12 +313,12 @@ func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
 		s.readState(restorer)
 	}
 	if w.writer == 0 {
-		s.claim(w)
+		s.acquireJournal(w)
 	}
 	if served.Retired == nil {
 		state := restorer.p.stateTP()
 		s.must(restorer.checkComplete(state, s.end(state)))
-		for _, rec := range s.read(storage, s.watermarks[storage].Next) {
+		for _, rec := range s.read(storage, s.applied[storage].Next) {
 			s.must(restorer.AddChange(rec))
 		}
 		if got := restorer.p.changes; got != c.Changes && !s.offsetsOnly {
@@ -328,10 +328,10 @@ func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
 	r.restorer, r.from = restorer, c
 }
 
-// claim gives a worker the journal of its first partition.
-func (s *sim) claim(w *simWorker) {
-	home := w.owns[0]
-	w.journal = record.TopicPartition{Topic: s.served[home.Topic].Topics.Journal, Partition: home.Partition}
+// acquireJournal gives a worker the journal of its first partition.
+func (s *sim) acquireJournal(w *simWorker) {
+	coordinator := w.owns[0]
+	w.journal = record.TopicPartition{Topic: s.served[coordinator.Topic].Topics.Journal, Partition: coordinator.Partition}
 	s.writers++
 	w.writer = uint64(s.now.Unix())<<32 | s.writers<<1 //nolint:gosec // positive
 	s.journals[w.journal] = append(s.journals[w.journal], journaled{kind: 'c', writer: w.writer})

@@ -109,8 +109,8 @@ func (x *table) flushKeys() {
 	for _, c := range simConcerns {
 		for i := range x.partitions {
 			tp := record.TopicPartition{Topic: "storage." + c, Partition: i}
-			for _, r := range x.read(tp, x.watermarks[tp].Next) {
-				if r.Sequence != x.watermarks[tp].Number+1 {
+			for _, r := range x.read(tp, x.applied[tp].Next) {
+				if r.Sequence != x.applied[tp].Number+1 {
 					continue
 				}
 				change := &rkcyv1.Change{}
@@ -119,10 +119,10 @@ func (x *table) flushKeys() {
 				} else {
 					x.database[c+"/"+change.GetKey()] = change.GetAfter()
 				}
-				x.watermarks[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+				x.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range x.workers {
-				w.engine.advance(record.TopicPartition{Topic: processTopic(c), Partition: i}, x.watermarks[tp].Number)
+				w.engine.advance(record.TopicPartition{Topic: processTopic(c), Partition: i}, x.applied[tp].Number)
 			}
 		}
 	}

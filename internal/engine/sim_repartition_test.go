@@ -74,7 +74,7 @@ func (s *sim) countOf(storage, concern string) int32 {
 func (s *sim) persisting(concern string) (string, bool) {
 	for _, f := range s.moving.former[concern] {
 		for i, end := range f.ends {
-			if s.watermarks[record.TopicPartition{Topic: f.storage, Partition: int32(i)}].Next < end {
+			if s.applied[record.TopicPartition{Topic: f.storage, Partition: int32(i)}].Next < end {
 				return f.storage, false
 			}
 		}
@@ -117,15 +117,15 @@ func (s *sim) repartition() {
 		Process: s.topic(c), State: "state." + c + s.suffix(c), Storage: "storage." + c + s.suffix(c), DeadLetter: from.Topics.DeadLetter, Journal: "journal." + c + s.suffix(c),
 	}
 	partitions := int32(1 + s.rng.IntN(4))
-	watermarks := make([]record.AppliedOffset, old.count)
+	applied := make([]record.AppliedOffset, old.count)
 	at := func(topic string, i int32) record.TopicPartition {
 		return record.TopicPartition{Topic: topic, Partition: i}
 	}
 	for i := range old.count {
-		watermarks[i] = s.watermarks[at(old.storage, i)]
+		applied[i] = s.applied[at(old.storage, i)]
 	}
-	settled := s.settleAll()
-	m := NewMover(Move{Concern: c, From: from.Topics, To: to, Partitions: partitions, FromPartitions: old.count}, watermarks)
+	recovered := s.recoverAll()
+	m := NewMover(Move{Concern: c, From: from.Topics, To: to, Partitions: partitions, FromPartitions: old.count}, applied)
 	for i := range old.count {
 		process := at(old.process, i)
 		for _, r := range s.read(at(from.Topics.State, i), 0) {
@@ -141,12 +141,12 @@ func (s *sim) repartition() {
 			}
 			s.must(m.State(r))
 		}
-		for _, r := range s.read(at(old.storage, i), watermarks[i].Next) {
+		for _, r := range s.read(at(old.storage, i), applied[i].Next) {
 			if s.moving.forget != "changes" && (s.moving.forget != "keys" || r.Key[0] != 0) {
 				s.must(m.Change(r))
 			}
 		}
-		for _, r := range s.read(process, settled[process].Next) {
+		for _, r := range s.read(process, recovered[process].Next) {
 			if s.moving.forget != "process" {
 				s.must(m.Process(r))
 			}
@@ -186,9 +186,9 @@ func receivedOf(r record.Record) *rkcyv1.Received {
 	return state.GetReceived()
 }
 
-// settleAll does what Settle does, and returns the checkpoints that begin the new epochs.
-func (s *sim) settleAll() map[record.TopicPartition]Checkpoint {
-	settled := map[record.TopicPartition]Checkpoint{}
+// recoverAll does what Settle does, and returns the checkpoints that begin the new epochs.
+func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
+	recovered := map[record.TopicPartition]Checkpoint{}
 	for _, tp := range s.processPartitions() {
 		topics := s.served[tp.Topic].Topics
 		state := record.TopicPartition{Topic: topics.State, Partition: tp.Partition}
@@ -201,9 +201,9 @@ func (s *sim) settleAll() map[record.TopicPartition]Checkpoint {
 		if !s.placeBid(b, true) {
 			s.fail("%v", b.Err)
 		}
-		settled[tp] = b.First
+		recovered[tp] = b.First
 	}
-	return settled
+	return recovered
 }
 
 func (s *sim) must(err error) {
@@ -220,7 +220,7 @@ func runMoving(t *testing.T, seed uint64, forget string) (moves int, err error) 
 	s.moving.forget = forget
 	defer func() {
 		if r := recover(); r != nil {
-			fault, ok := r.(simFault)
+			fault, ok := r.(simFailure)
 			if !ok {
 				panic(fmt.Sprintf("seed %d: %v", seed, r))
 			}

@@ -89,8 +89,8 @@ func (s *sim) checkSizes(b *Batch, commit []byte) {
 		s.fail("a commit has %d bytes; the limit is %d", len(commit), limits.commit())
 	}
 	for _, list := range [][]record.Record{b.state, b.StateRecords, b.Changes, b.Messages, b.Responses} {
-		for _, packed := range list {
-			for _, r := range packed.Split() { // packs have a limit of their own, which does not shrink
+		for _, aggregated := range list {
+			for _, r := range aggregated.Split() { // packs have a limit of their own, which does not shrink
 				if n := len(r.Key) + len(r.Value); n > limits.record*5/2 {
 					s.fail("a record for %s has %d bytes; the limit is %d", r.Topic, n, limits.record*5/2)
 				}

@@ -140,7 +140,7 @@ func (s *sim) send(x *simTxn) {
 	x.plan = t.GetVisits()
 	s.txns[x.id] = x
 	s.order = append(s.order, x)
-	first := &rkcyv1.Visit{Txn: t, Attempt: 1, ReadEpoch: s.knownCut}
+	first := &rkcyv1.Visit{Txn: t, Attempt: 1, ReadEpoch: s.knownReadEpoch}
 	concern, key := protocol.Instance(first)
 	if x.key != "" {
 		s.keyed = append(s.keyed, x)
@@ -215,8 +215,8 @@ func (s *sim) giveUp(all bool) {
 	}
 }
 
-// heed tells the edge that what came directly with a batch is committed. It may not hear of it.
-func (s *sim) heed(b *Batch) {
+// acknowledge tells the edge that what came directly with a batch is committed. It may not hear of it.
+func (s *sim) acknowledge(b *Batch) {
 	for _, x := range b.Submissions {
 		l := s.lanes[record.TopicPartition{Topic: x.Record.Topic, Partition: x.Record.Partition}]
 		if l.waiting != nil && l.waiting.Writer == x.Record.Writer && l.waiting.Sequence == x.Record.Sequence && s.rng.IntN(5) > 0 {
@@ -248,7 +248,7 @@ func (s *sim) redriveAgain() {
 // tried again.
 func (s *sim) interfere() {
 	if s.rng.IntN(3) == 0 {
-		s.askPosition()
+		s.requestPosition()
 		return
 	}
 	if len(s.order) == 0 || s.plain {
@@ -259,16 +259,16 @@ func (s *sim) interfere() {
 	}
 	x := s.order[max(0, len(s.order)-1-s.rng.IntN(8))]
 	if s.rng.IntN(4) == 0 {
-		s.tellAll(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: x.id[:]}}})
+		s.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: x.id[:]}}})
 		return
 	}
-	s.tellAll(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
+	s.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
 		Cancel: &rkcyv1.Cancel{TxnId: x.id[:], ExpiresMs: s.now.Add(4 * time.Second).UnixMilli()},
 	}})
 }
 
-// tellAll appends a record to every process partition.
-func (s *sim) tellAll(r *rkcyv1.ProcessRecord) {
+// broadcast appends a record to every process partition.
+func (s *sim) broadcast(r *rkcyv1.ProcessRecord) {
 	for _, c := range simConcerns {
 		for p := range s.count(c) {
 			s.append([]record.Record{{Topic: s.topic(c), Partition: p, Value: s.marshal(r)}})
@@ -276,37 +276,37 @@ func (s *sim) tellAll(r *rkcyv1.ProcessRecord) {
 	}
 }
 
-// simAsk is a question for the position of a partition.
-type simAsk struct {
-	tp     record.TopicPartition
-	clock  int
-	answer *rkcyv1.Response
+// simPositionRequest is a question for the position of a partition.
+type simPositionRequest struct {
+	tp       record.TopicPartition
+	clock    int
+	response *rkcyv1.Response
 }
 
-// askPosition tells one partition of a new cut. The others hear of it by what follows.
-func (s *sim) askPosition() {
+// requestPosition tells one partition of a new cut. The others hear of it by what follows.
+func (s *sim) requestPosition() {
 	c := simConcerns[s.rng.IntN(len(simConcerns))]
 	tp := record.TopicPartition{Topic: s.topic(c), Partition: s.rng.Int32N(s.count(c))}
-	s.asks = append(s.asks, simAsk{tp: tp, clock: s.clock})
-	cut := uint64(len(s.asks))
-	ask := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), cut), ReplyTo: &rkcyv1.ReplyTo{}, ReadEpoch: cut}
+	s.positionRequests = append(s.positionRequests, simPositionRequest{tp: tp, clock: s.clock})
+	readEpoch := uint64(len(s.positionRequests))
+	request := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), readEpoch), ReplyTo: &rkcyv1.ReplyTo{}, ReadEpoch: readEpoch}
 	s.give(record.Record{Topic: tp.Topic, Partition: tp.Partition, Value: s.marshal(&rkcyv1.ProcessRecord{
-		Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: ask},
+		Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request},
 	})})
 }
 
 // checkPosition fails if an earlier position should have counted a change that is committed only now.
 func (s *sim) checkPosition(r record.Record, c *rkcyv1.Change) {
-	for i, ask := range s.asks {
-		if ask.answer == nil || tpOf(ask.answer.GetPartition()) != ask.tp || r.Sequence <= ask.answer.GetChanges() ||
-			ask.tp != (record.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
+	for i, request := range s.positionRequests {
+		if request.response == nil || tpOf(request.response.GetPartition()) != request.tp || r.Sequence <= request.response.GetChanges() ||
+			request.tp != (record.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
 			continue
 		}
 		id := txn.ID(c.GetTxnId())
-		if x := s.txns[id]; x.answers > 0 && x.answered < ask.clock {
+		if x := s.txns[id]; x.responses > 0 && x.responseClock < request.clock {
 			s.fail("position %d lacks a change of %v, which was answered before", i+1, id)
 		}
-		if c.GetReadEpoch() <= uint64(i) && (ask.answer.GetLocksResolved() || s.heldOff) {
+		if c.GetReadEpoch() <= uint64(i) && (request.response.GetLocksResolved() || s.positionsIgnoreLocks) {
 			s.fail("position %d lacks a change of %v, which lies before its cut", i+1, id)
 		}
 	}

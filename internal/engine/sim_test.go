@@ -67,23 +67,23 @@ type sim struct {
 
 	// Direct reads checked at responses, and what shows that the check would notice.
 	directReads, directWaits         int
-	readsPastHolds, readsPastCommits bool
+	readsPastLocks, readsPastCommits bool
 	t                                *testing.T
 	rng                              *rand.Rand
 	verbose                          bool
 
-	partitions int32
-	home       int // index of the Concern that remembers idempotency keys
-	keys       int
-	log        map[record.TopicPartition][]record.Record
-	start      map[record.TopicPartition]int64 // log start after DeleteRecords
-	journals   map[record.TopicPartition][]journaled
-	offsets    map[record.TopicPartition]Checkpoint // the group's offsets, as if they held whole checkpoints
-	writers    uint64
-	lanes      map[record.TopicPartition]*simLane // of the edge
-	database   map[string]*rkcyv1.Instance        // concern/key
-	watermarks map[record.TopicPartition]record.AppliedOffset
-	history    map[string][]state // concern/key -> committed states
+	partitions  int32
+	coordinator int // index of the Concern that remembers idempotency keys
+	keys        int
+	log         map[record.TopicPartition][]record.Record
+	start       map[record.TopicPartition]int64 // log start after DeleteRecords
+	journals    map[record.TopicPartition][]journaled
+	offsets     map[record.TopicPartition]Checkpoint // the group's offsets, as if they held whole checkpoints
+	writers     uint64
+	lanes       map[record.TopicPartition]*simLane // of the edge
+	database    map[string]*rkcyv1.Instance        // concern/key
+	applied     map[record.TopicPartition]record.AppliedOffset
+	history     map[string][]state // concern/key -> committed states
 	// feed has the changes of a storage partition, as they were committed.
 	feed map[record.TopicPartition][]*rkcyv1.Change
 	// zombies are effects that their worker has forgotten, and that arrive all the same.
@@ -136,20 +136,20 @@ type sim struct {
 	strays   []*Call // of workers that are gone
 
 	// Mechanisms switched off, to show that their absence is noticed.
-	locksOff, entriesOff, snapshotMarkOff, stampsOff     bool
-	sealOff, orderOff, numbersOff, gapsOff, earlyAnswers bool
+	locksOff, runningKeysOff, snapshotMarkOff, stampsOff   bool
+	sealOff, orderOff, numbersOff, gapsOff, earlyResponses bool
 	// indirect: nothing comes without the log.
-	indirect, overtakingOff             bool
-	readEpochsOff, heldOff, requestsOff bool
-	earlyCalls, forgetful               bool
+	indirect, overtakingOff                          bool
+	readEpochsOff, positionsIgnoreLocks, requestsOff bool
+	earlyCalls, forgetful                            bool
 	// offsetsOnly resumes from the group offset instead of the state partition.
 	offsetsOnly bool
 	// bidsOff makes every bid for an epoch win.
 	bidsOff bool
 	lethal  simLethal
-	// asks have made the cuts 1, 2, …; knownCut is the last that an answer knew.
-	asks     []simAsk
-	knownCut uint64
+	// positionRequests have made the cuts 1, 2, …; knownReadEpoch is the last that an answer knew.
+	positionRequests []simPositionRequest
+	knownReadEpoch   uint64
 	// readers: half of all transactions read one instance, also as sagas, which wait for no hold.
 	readers bool
 }
@@ -189,15 +189,15 @@ type simRestore struct {
 }
 
 type simTxn struct {
-	id        txn.ID
-	steps     []txn.Step
-	inputs    map[int]int // step -> step whose result is its payload
-	submitted int
-	answered  int
-	answers   int
-	response  *rkcyv1.Response // the first answer
-	last      *rkcyv1.Response
-	stuck     []*rkcyv1.Response // answers of a saga before its last
+	id            txn.ID
+	steps         []txn.Step
+	inputs        map[int]int // step -> step whose result is its payload
+	submitted     int
+	responseClock int
+	responses     int
+	response      *rkcyv1.Response // the first answer
+	last          *rkcyv1.Response
+	stuck         []*rkcyv1.Response // answers of a saga before its last
 
 	saga      bool
 	accepted  bool
@@ -207,9 +207,9 @@ type simTxn struct {
 	key       string // idempotency key
 	print     string
 	plan      []*rkcyv1.VisitPlan
-	// cut is the last one before it, where it changed something.
-	cut   uint64
-	wrote bool
+	// readEpoch is the last one before it, where it changed something.
+	readEpoch uint64
+	wrote     bool
 	// Of a saga: what its visits changed, in order.
 	parts []*simPart
 }
@@ -259,7 +259,7 @@ func newSim(t *testing.T, seed uint64) *sim {
 		log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
 		lanes: map[record.TopicPartition]*simLane{}, journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{},
 		feed: map[record.TopicPartition][]*rkcyv1.Change{}, database: map[string]*rkcyv1.Instance{},
-		watermarks: map[record.TopicPartition]record.AppliedOffset{}, served: map[string]*Concern{},
+		applied: map[record.TopicPartition]record.AppliedOffset{}, served: map[string]*Concern{},
 		history: map[string][]state{}, txns: map[txn.ID]*simTxn{}, parts: map[txn.ID]*simPart{}, reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{}, now: time.UnixMilli(1_000_000),
 		provider: simProvider{payments: map[string]*simPayment{}},
 	}
@@ -300,10 +300,10 @@ func newSim(t *testing.T, seed uint64) *sim {
 
 func simKey(k int) string { return fmt.Sprintf("k%d", k) }
 
-// simFault ends a run.
-type simFault struct{ error }
+// simFailure ends a run.
+type simFailure struct{ error }
 
-func (s *sim) fail(format string, args ...any) { panic(simFault{fmt.Errorf(format, args...)}) }
+func (s *sim) fail(format string, args ...any) { panic(simFailure{fmt.Errorf(format, args...)}) }
 
 func (s *sim) marshal(m proto.Message) []byte {
 	raw, err := proto.Marshal(m)
@@ -330,12 +330,12 @@ func (s *sim) Route(concern, key string) (string, int32, error) {
 }
 
 // IdempotencyCoordinator implements txnplan.Router.
-func (s *sim) IdempotencyCoordinator() string { return simConcerns[s.home] }
+func (s *sim) IdempotencyCoordinator() string { return simConcerns[s.coordinator] }
 
 func (s *sim) newEngine() *Engine {
-	overlay := int64(1 << 30)
+	unflushedBytes := int64(1 << 30)
 	if s.rng.IntN(8) == 0 && !s.table {
-		overlay = int64(s.rng.IntN(6000))
+		unflushedBytes = int64(s.rng.IntN(6000))
 	}
 	e := New(Config{
 		limits: s.sizes.limits, sizesOff: s.sizes.off,
@@ -344,7 +344,7 @@ func (s *sim) newEngine() *Engine {
 		IdempotencyWindow: s.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: s.idempotency.lookupsOff, keyBoundsOff: s.idempotency.boundsOff,
 		evictUnflushedKeys: s.idempotency.evictUnflushed, SaveCheckpoint: s.saveCheckpoint,
 	})
-	e.env.retired, e.env.cfg.UnflushedBytes = s.moving.retired, overlay // which may be 0
+	e.env.retired, e.env.cfg.UnflushedBytes = s.moving.retired, unflushedBytes // which may be 0
 	return e
 }
 
@@ -406,16 +406,16 @@ func (s *sim) remember(r record.Record) {
 		if states := s.history[at]; len(states) > 0 {
 			part.before = states[len(states)-1].is
 		}
-		part.id, part.submitted, part.cut, part.wrote = x.id, x.submitted, c.GetReadEpoch(), true
+		part.id, part.submitted, part.readEpoch, part.wrote = x.id, x.submitted, c.GetReadEpoch(), true
 		part.id[0] ^= byte(c.GetVisit() + 1) //nolint:gosec // few visits
 		x.parts = append(x.parts, part)
 		s.parts[part.id] = part
 		st.by = part.id
 	} else if x != nil {
-		if x.wrote && x.cut != c.GetReadEpoch() {
+		if x.wrote && x.readEpoch != c.GetReadEpoch() {
 			s.fail("%v lies on both sides of a cut", x.id)
 		}
-		x.cut, x.wrote = c.GetReadEpoch(), true
+		x.readEpoch, x.wrote = c.GetReadEpoch(), true
 	}
 	s.history[at] = append(s.history[at], st)
 }
@@ -434,9 +434,9 @@ func (s *sim) read(tp record.TopicPartition, from int64) []record.Record {
 func (s *sim) respond(value []byte) {
 	r := &rkcyv1.Response{}
 	s.unmarshal(value, r)
-	s.knownCut = max(s.knownCut, r.GetReadEpoch())
+	s.knownReadEpoch = max(s.knownReadEpoch, r.GetReadEpoch())
 	if r.GetPartition() != nil {
-		s.asks[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].answer = r
+		s.positionRequests[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].response = r
 		return
 	}
 	x := s.txns[txn.ID(r.GetTxnId())]
@@ -456,10 +456,10 @@ func (s *sim) respond(value []byte) {
 	case r.GetError() == nil && r.GetOriginalTxnId() == nil && s.now.Add(s.env.maxSkew).Before(x.notBefore):
 		s.fail("%v ran before its time", x.id)
 	}
-	if x.answers++; x.answers > 1 {
+	if x.responses++; x.responses > 1 {
 		return
 	}
-	x.answered, x.response = s.clock, r
+	x.responseClock, x.response = s.clock, r
 	s.say("answer %v %v", x.id, r.GetError().GetCode())
 }
 
@@ -544,9 +544,9 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 		}
 	}
 	w.direct = nil
-	away := !calm && s.rng.IntN(50) == 0
+	unavailable := !calm && s.rng.IntN(50) == 0
 	load := func(p *partition, key string) {
-		if away || s.unreadable == p.concern.Commands.Definition.Name {
+		if unavailable || s.unreadable == p.concern.Commands.Definition.Name {
 			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
 		} else {
 			e.loader.put(p, key, s.database[p.concern.Commands.Definition.Name+"/"+key])
@@ -569,7 +569,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 			continue
 		}
 		s.dropNumbers(e, in)
-		if s.entriesOff {
+		if s.runningKeysOff {
 			for _, key := range in.part.keys.running.Keys() {
 				in.part.keys.running.End(key)
 			}
@@ -601,7 +601,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	b.Submissions, w.taken = w.taken, nil
 	if b.IsEmpty() && len(b.StateRecords) == 0 {
 		e.commit()
-		s.heed(b)
+		s.acknowledge(b)
 		return false
 	}
 	w.flight = b
@@ -619,12 +619,12 @@ func (s *sim) persist(all bool) {
 		storage, last := s.persisting(c)
 		for p := range s.countOf(storage, c) {
 			tp := record.TopicPartition{Topic: storage, Partition: p}
-			records := s.read(tp, s.watermarks[tp].Next)
+			records := s.read(tp, s.applied[tp].Next)
 			if !all && len(records) > 0 {
 				records = records[:s.rng.IntN(len(records)+1)]
 			}
 			var numbers record.Sequence
-			numbers.Begin(s.watermarks[tp].Number)
+			numbers.Begin(s.applied[tp].Number)
 			for _, r := range records {
 				if !numbers.Take(&r) {
 					continue
@@ -633,7 +633,7 @@ func (s *sim) persist(all bool) {
 				s.unmarshal(r.Value, change)
 				if change.GetIdempotency() != nil {
 					s.storeKeys(tp, change)
-					s.watermarks[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+					s.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 					continue
 				}
 				at := c + "/" + change.GetKey()
@@ -643,13 +643,13 @@ func (s *sim) persist(all bool) {
 					s.fail("%s: version %d follows %d", at, got, before)
 				}
 				s.database[at] = change.GetAfter()
-				s.watermarks[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+				s.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range s.workers {
 				if !last {
 					break
 				}
-				w.engine.advance(record.TopicPartition{Topic: s.topic(c), Partition: p}, s.watermarks[tp].Number)
+				w.engine.advance(record.TopicPartition{Topic: s.topic(c), Partition: p}, s.applied[tp].Number)
 			}
 		}
 	}
@@ -762,7 +762,7 @@ func (s *sim) retryStuck() bool {
 		if s.retried[id]++; s.retried[id] > 5 {
 			s.fail("saga %v stays stuck: %v", id, s.txns[id].last)
 		}
-		s.tellAll(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}})
+		s.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}})
 	}
 	return len(stuck) > 0
 }

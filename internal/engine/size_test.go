@@ -39,8 +39,8 @@ func bulkSteps(from, to int) (steps []string) {
 	return steps
 }
 
-// packUnread aggregates the records that the partition of alpha has not read yet.
-func (x *table) packUnread() {
+// aggregateUnread aggregates the records that the partition of alpha has not read yet.
+func (x *table) aggregateUnread() {
 	p := x.part("alpha")
 	records := x.read(p.tp, p.next)
 	for i := range records {
@@ -136,7 +136,7 @@ func TestAggregatedVisitsSpanBatches(t *testing.T) {
 	for i := range bulkKeys {
 		all = append(all, x.send(0, bulkSteps(i, i+1)...))
 	}
-	x.packUnread()
+	x.aggregateUnread()
 	x.rest()
 	for i, s := range all {
 		x.wantPaths(s, 1, "alpha/"+bulkKey(i))
@@ -194,7 +194,7 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 			Concern: "alpha", Parent: bulkKey(i), Child: &rkcyv1.RelatedInstance{Concern: "beta", Key: "child", Value: make([]byte, 8000)},
 		}}})}})
 	}
-	x.packUnread()
+	x.aggregateUnread()
 	x.restWithTakeovers()
 	wantCode(t, s, 0)
 	children := map[string]int{}

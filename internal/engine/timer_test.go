@@ -27,7 +27,7 @@ func TestDelayedStart(t *testing.T) {
 				}
 				x.rest()
 				x.wantPaths(s, 0, "alpha/k0")
-				if n := x.part("alpha").timers.Len(); s.answers+single.answers > 0 || n != 2 {
+				if n := x.part("alpha").timers.Len(); s.responses+single.responses > 0 || n != 2 {
 					t.Fatalf("%d timers", n)
 				}
 			}
@@ -114,7 +114,7 @@ func TestDelayedIsBounded(t *testing.T) {
 }
 
 // What is due finds a hold, and waits behind it like any other.
-func TestDelayedMeetsAHold(t *testing.T) {
+func TestDelayedTransactionWaitsForLock(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{notBefore: x.now.Add(time.Second)}, "alpha/k0 Append", "beta/k0 Append <0")
 	x.work("alpha")
@@ -122,7 +122,7 @@ func TestDelayedMeetsAHold(t *testing.T) {
 	x.work("alpha")
 	x.now = x.now.Add(time.Minute)
 	x.work("alpha")
-	if s.answers > 0 || x.engines["alpha"].engine.env.stats.LockWaits != 1 {
+	if s.responses > 0 || x.engines["alpha"].engine.env.stats.LockWaits != 1 {
 		t.Fatal("it did not park")
 	}
 	x.restAll()
@@ -182,7 +182,7 @@ func TestLateStartWaitsForCancels(t *testing.T) {
 	}
 }
 
-func TestDelayedOutlastsAHold(t *testing.T) {
+func TestDelayedTransactionOutlastsLock(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{notBefore: x.now.Add(time.Second), timeout: time.Second}, "alpha/k0 Append")
 	x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
@@ -233,7 +233,7 @@ func TestDelayedOutlastsTheDatabase(t *testing.T) {
 				}
 				x.rest()
 				x.rest() // with what timers have asked for
-				if s.answers > 0 || x.part("alpha").locks.Holders() > 0 {
+				if s.responses > 0 || x.part("alpha").locks.Holders() > 0 {
 					t.Fatalf("answer %v, holds %v", s.response, x.part("alpha").locks.Holders())
 				}
 				x.now = x.now.Add(time.Hour)

@@ -28,7 +28,7 @@ func (x *table) rewrite(concern string, wire uint32) {
 
 // A transaction of the next version of the protocol is refused where it begins, with
 // the code that says what to do; its record is kept to be redriven.
-func TestNewerTransactionIsRefused(t *testing.T) {
+func TestNewerTransactionIsRejected(t *testing.T) {
 	x := newTable(t)
 	for _, r := range []request{{}, {saga: true}, {key: "k"}} {
 		s := x.submitAs(r, "alpha/k0 Append", "beta/k0 Append")
@@ -41,7 +41,7 @@ func TestNewerTransactionIsRefused(t *testing.T) {
 		x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	}
 	x.wantFree()
-	for _, q := range x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
+	for _, q := range x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
 		r := &rkcyv1.ProcessRecord{}
 		if err := proto.Unmarshal(q.GetValue(), r); err != nil || len(r.GetVisit().GetTxn().GetSteps()) != 2 {
 			t.Errorf("%v %v", r, err)
@@ -62,14 +62,14 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	x.work("alpha")
 	x.rewrite("beta", protocol.WireVersion+1)
 	x.restAll()
-	if s.answers != 0 {
+	if s.responses != 0 {
 		t.Fatalf("answered: %v", s.response)
 	}
-	q := x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNREADABLE)[0]
+	q := x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNREADABLE)[0]
 	waits := x.send(time.Hour, "alpha/k0 Append")
 	x.takeOver("alpha")
 	x.restAll()
-	if waits.answers != 0 || x.part("alpha").locks.Holders() != 1 {
+	if waits.responses != 0 || x.part("alpha").locks.Holders() != 1 {
 		t.Fatal("the hold has gone")
 	}
 	failpoint.Disable(failpoint.WireCheck) // the upgrade
@@ -103,7 +103,7 @@ func TestNewerTransactionInTheState(t *testing.T) {
 
 // A marker that nobody could read leaves the hold that it would end, over a takeover,
 // until it goes back in a form that can be read.
-func TestUnreadMarkerLeavesHold(t *testing.T) {
+func TestUnreadableMarkerLeavesLock(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		x := newTable(t)
 		steps := []string{"alpha/k0 Append", "beta/k0 Append"}
@@ -124,8 +124,8 @@ func TestUnreadMarkerLeavesHold(t *testing.T) {
 		x.restAll()
 		x.takeOver("alpha")
 		x.restAll()
-		x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE)
-		if waits.answers != 0 || x.part("alpha").locks.Holders() != 1 {
+		x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE)
+		if waits.responses != 0 || x.part("alpha").locks.Holders() != 1 {
 			t.Fatal("the hold has gone")
 		}
 		for range 2 { // a second time it does nothing

@@ -356,7 +356,7 @@ type walker struct {
 }
 
 // A writer that died restarts even though young readers hold the lock continuously.
-func TestGhostIsNotStarvedByReaders(t *testing.T) {
+func TestPlaceholderIsNotStarvedByReaders(t *testing.T) {
 	q := queue("1r", "3wg")
 	for n := 4; n < 100; n++ {
 		r := request(fmt.Sprint(n, "r"))
