@@ -51,7 +51,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	case protocol.DeadlineMs(v) < env.nowMs:
 		x.rejectOrRetry(p, v, errDeadline(v))
 	case write && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes:
-		x.shed(p, v, "more than %d MiB of changes wait for the database, the limit of this processor; try again later", env.cfg.UnflushedBytes>>20)
+		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
 	case sagaRead && p.concern.Commands.external(v) != nil:
 		x.calls.begin(p, v)
 	case sagaRead, env.cfg.locksOff: // a saga reads the committed value, and never waits for that
@@ -86,9 +86,9 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 		// The locks that it has just released may have been all that the placeholder waits for.
 		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: t.Restart, Key: key, Write: write, Placeholder: true}))
 	case canShed(v) && p.locks.WaiterBytes() > limit:
-		x.shed(p, v, "more than %d MiB of transactions wait for instances that others hold, the limit here; try again later", limit>>20)
+		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
 	case canShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // the rest is for other instances
-		x.shed(p, v, "more than %d MiB of transactions wait for %s %q, the limit for one instance; try again later", limit/4>>20, p.concern.Name(), key)
+		x.shed(p, v, "more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later", limit/4>>20, p.concern.Name(), key)
 	default:
 		x.env.stats.LockWaits++
 		x.enqueue(p, &locktable.Waiter{Visit: v, Key: key, Write: write})
@@ -156,7 +156,7 @@ func errDeadline(v *rkcyv1.Visit) *txn.Error {
 // describeRollback tells a client what remains of a transaction that is rejected at v.
 func describeRollback(v *rkcyv1.Visit) string {
 	if txnplan.IsSaga(v.GetTxn()) && v.GetVisit() > 0 {
-		return "what it had done is undone"
+		return "its earlier steps were undone"
 	}
 	return "nothing took effect"
 }

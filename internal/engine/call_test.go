@@ -245,7 +245,7 @@ func TestExternalCallIsMisplaced(t *testing.T) {
 		x.deliver(v)
 		x.restAll()
 		wantCode(t, s, errcode.InvalidArgument)
-		if !strings.Contains(s.response.GetError().GetMessage(), "needs a saga") {
+		if !strings.Contains(s.response.GetError().GetMessage(), "in a saga") {
 			t.Error(s.response)
 		}
 	}

@@ -41,7 +41,7 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 	// A delayed transaction was counted against the limit when it was submitted.
 	admitted := isDelayed(v) && !hasEffects(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs()
 	if p.timers.Bytes() > limit && !protocol.Undoing(v) && !admitted {
-		c.executor.shed(p, v, "more than %d MiB of transactions wait here for other services or for their time, the limit; try again later", limit>>20)
+		c.executor.shed(p, v, "more than %d MiB of transactions are waiting for external calls or timers, which is the limit of a partition; try again later", limit>>20)
 		return
 	}
 	_, key := protocol.Instance(v)
@@ -75,7 +75,7 @@ func (c *caller) try(p *partition, t *timers.Timer) {
 	v, s := t.Visit, callStep(t.Visit)
 	command := p.concern.Commands.external(v)
 	if command == nil { // a program with another definition has suspended it
-		c.reject(p, t, stepError(txn.Errorf(errcode.Unimplemented, "%s calls no other service any more", s.GetCommand()), s), nil)
+		c.reject(p, t, stepError(txn.Errorf(errcode.Unimplemented, "%s is no longer an external command", s.GetCommand()), s), nil)
 		return
 	}
 	instance := p.instances.Get(t.Key)
@@ -256,7 +256,7 @@ func postponeCall(p *partition, t *timers.Timer, dueMs int64) {
 }
 
 func errCallGivenUp(p *partition, t *timers.Timer) *txn.Error {
-	s, last := callStep(t.Visit), "the processor that asked is gone"
+	s, last := callStep(t.Visit), "the processor that made the call stopped before it returned"
 	if t.Call.GetFailed() > 0 {
 		last = t.Call.GetError()
 	}

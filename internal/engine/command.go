@@ -79,7 +79,7 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 // misplaced runs a command that calls another service where that is not possible.
 func misplaced(name string) func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 	return func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
-		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, which needs a saga, and a visit of its own; the generated step sees to that", name)
+		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, so it must be the only step of its visit in a saga; use the generated step", name)
 	}
 }
 
@@ -119,14 +119,14 @@ func (s *CommandSet) create(ctx concern.Context, instance proto.Message, raw pay
 		return nil, nil, s.Definition.Taken(ctx)
 	}
 	if instance != nil {
-		return nil, nil, txn.Errorf(errcode.AlreadyExists, "%s %q exists already", s.Definition.Name, ctx.Key())
+		return nil, nil, txn.Errorf(errcode.AlreadyExists, "%s %q already exists", s.Definition.Name, ctx.Key())
 	}
 	in := s.Definition.New()
 	if err := raw.decode("payload", txn.CommandCreate, in); err != nil {
 		return nil, nil, err
 	}
 	if key := s.Definition.KeyOf(in); key != ctx.Key() {
-		return nil, nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, its step is on %q", s.Definition.Name, key, ctx.Key())
+		return nil, nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, but its step has key %q", s.Definition.Name, key, ctx.Key())
 	}
 	if s.Definition.ValidateCreate != nil {
 		if err := s.Definition.ValidateCreate(ctx, in); err != nil {

@@ -78,6 +78,6 @@ func (e *Engine) gapCondition(p *partition) (Condition, bool) {
 	return Condition{
 		Partition: p.tp, Reason: ReasonSequenceGap, Grace: gapGrace,
 		Cause:  fmt.Sprintf("%v from %s cannot be processed because the first of them is missing", gaps[0], source),
-		Remedy: fmt.Sprintf("restart the processor that owns %s; its successor sends the messages again, or they are reported as lost in the error topic", source),
+		Remedy: fmt.Sprintf("restart the processor that owns %s; its successor sends the messages again, or they are reported as lost in the dead-letter topic", source),
 	}, true
 }

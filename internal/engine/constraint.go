@@ -32,7 +32,7 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 		}
 		if now != "" {
 			if err := txnplan.CheckKey(now); err != nil {
-				return nil, txn.Errorf(errcode.InvalidArgument, "%s is unique, so it has the rules of a key: %w", u.Field, err).
+				return nil, txn.Errorf(errcode.InvalidArgument, "%s is unique, so its value must be a valid key: %w", u.Field, err).
 					With(errdetail.Field, u.Field)
 			}
 			payload, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: now, Owner: key})

@@ -93,14 +93,14 @@ func (d *decoder) decodeValue(m *message) error {
 		_, err = protocol.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_Related:
 		if c, name := k.Related.GetConcern(), m.part.concern.Name(); c != name {
-			err = fmt.Errorf("a relation to %s on a topic of %s", c, name)
+			err = fmt.Errorf("an update for a parent of Concern %s arrived on a topic of %s", c, name)
 		} else {
 			err = txnplan.CheckKey(k.Related.GetParent())
 		}
 	case *rkcyv1.ProcessRecord_PositionRequest:
 		_, err = protocol.IDFromBytes(k.PositionRequest.GetId())
 	default:
-		return errors.New("a process record of a kind that is not known here")
+		return errors.New("unknown kind of process record")
 	}
 	m.other = pr
 	return err
@@ -129,11 +129,11 @@ func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 		concern, key = router.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	if concern != p.concern.Name() {
-		return fmt.Errorf("a visit to %s %q on a topic of %s", concern, key, p.concern.Name())
+		return fmt.Errorf("a visit to %s %q arrived on a topic of %s", concern, key, p.concern.Name())
 	}
 	topic, partition, err := router.Route(concern, key)
 	if err == nil && topic == p.tp.Topic && partition != p.tp.Partition {
-		return fmt.Errorf("a visit to %s %q, which is at home in partition %d, has come to partition %d", concern, key, partition, p.tp.Partition)
+		return fmt.Errorf("a visit to %s %q belongs in partition %d, but arrived in partition %d", concern, key, partition, p.tp.Partition)
 	}
 	return nil
 }

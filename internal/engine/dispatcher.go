@@ -152,7 +152,7 @@ func (d *dispatcher) accept(m *message) bool {
 		m.declined = true
 	case v == uncertain:
 		d.out.deadLetterRecord(p, &m.record, rkcyv1.Disposition_DISPOSITION_UNCERTAIN, fmt.Sprintf(
-			"request %d of edge %016x may be a duplicate: the partition has evicted what it knew about it", m.record.Sequence, m.record.Writer))
+			"request %d of edge %016x may be a duplicate: the partition has evicted its sequence numbers", m.record.Sequence, m.record.Writer))
 	}
 	return v == accepted
 }
@@ -174,7 +174,7 @@ func (d *dispatcher) apply(m *message) (done bool) {
 		return d.applyOther(p, m.other)
 	case d.isFenced(m.visit):
 		x.reject(p, m.visit, txn.Errorf(errcode.Unavailable,
-			"the edge that submitted it was fenced: it did not acknowledge a version of the platform in time; nothing took effect"))
+			"the edge that submitted the transaction was fenced because it did not acknowledge a platform version in time; nothing took effect"))
 	default:
 		x.arrive(p, m.visit)
 	}

@@ -163,7 +163,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	case p.keys.bytes() > limit:
 		k.env.stats.Shed++
 		k.reject(p, v, txn.Errorf(errcode.ResourceExhausted,
-			"more than %d MiB of idempotency records wait for their transactions or for the database, the limit of a partition; try again later", limit>>20))
+			"more than %d MiB of idempotency records are waiting for their transactions or for the database, which is the limit of a partition; try again later", limit>>20))
 		return nil
 	}
 	p.keys.running.Begin(&rkcyv1.IdempotencyRecord{
@@ -188,7 +188,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries:
 		k.env.stats.Shed++
-		k.respondError(v, txn.Errorf(errcode.ResourceExhausted, "%d repeats of the request wait for its outcome; try again later", maxWaitingRetries))
+		k.respondError(v, txn.Errorf(errcode.ResourceExhausted, "%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
 	default:
 		k.env.stats.Repeats++
 		rec = proto.CloneOf(rec)
@@ -286,7 +286,7 @@ func (k *keyCoordinator) complete(p *partition, o *rkcyv1.Outcome) bool {
 	}
 	if mayBeLarge(response) && proto.Size(response) > maxOutcomeBytes {
 		done.Outcome = &rkcyv1.Response{TxnId: rec.GetTxnId(), Error: txn.Errorf(errcode.FailedPrecondition,
-			"the request took effect, but its answer was larger than %d bytes and was not kept for a repeat", maxOutcomeBytes).ToProto()}
+			"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).ToProto()}
 	}
 	if response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
 		running.Replace(done) // the saga ends a second time, and completed records are immutable

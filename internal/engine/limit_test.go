@@ -51,7 +51,7 @@ func TestWaitersOfOneInstanceAreBounded(t *testing.T) {
 		last = x.send(time.Hour, "alpha/k0 Append")
 		x.work("alpha")
 	}
-	if p := x.part("alpha"); !strings.Contains(last.errorMessage(), `wait for alpha "k0", the limit for one instance`) || p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
+	if p := x.part("alpha"); !strings.Contains(last.errorMessage(), `waiting for alpha "k0", which is the limit for one instance`) || p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
 		t.Errorf("%d parked, %d bytes, then %q", n, p.locks.WaiterBytes(), last.errorMessage())
 	}
 	other := x.send(time.Hour, "alpha/k1 Append")

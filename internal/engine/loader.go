@@ -216,9 +216,9 @@ func errNotLoaded(v *rkcyv1.Visit, err error) *txn.Error {
 		return cause
 	}
 	s := firstStep(v, protocol.PlanIndex(v))
-	message := "%s %q is not in memory, and the database is away; try again later"
+	message := "%s %q is not in memory, and the database is unavailable; try again later"
 	if s.GetCommand() == txn.CommandCreate {
-		message = "only the database knows whether there is a %s %q already, and it is away; try again later"
+		message = "cannot check whether %s %q already exists, because the database is unavailable; try again later"
 	}
 	out := stepError(txn.Errorf(errcode.Unavailable, message, s.GetConcern(), s.GetKey()), s)
 	if id, ok := cause.Details[errdetail.ErrorID]; ok {

@@ -225,7 +225,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 			case *rkcyv1.StateRecord_ReadEpoch:
 				readEpoch = max(readEpoch, k.ReadEpoch.GetNumber())
 			default:
-				err = fmt.Errorf("a state record of a kind that is not known here: %T", k)
+				err = fmt.Errorf("unknown kind of state record: %T", k)
 			}
 			if err != nil {
 				return nil, n, err

@@ -23,7 +23,7 @@ func (u *parentUpdater) send(updates []*rkcyv1.Related) (partitions []record.Top
 	for _, r := range updates {
 		topic, partition, err := u.env.cfg.Router.Route(r.GetConcern(), r.GetParent())
 		if err != nil {
-			u.env.cfg.Logger.Error("a relation leads nowhere", "concern", r.GetConcern(), "error", err)
+			u.env.cfg.Logger.Error("cannot route an update to its parent", "concern", r.GetConcern(), "error", err)
 			continue
 		}
 		u.out.send(topic, partition, []byte(r.GetParent()), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}})
@@ -77,12 +77,12 @@ func (u *parentUpdater) updated(p *partition, parent *rkcyv1.Instance, r *rkcyv1
 		return after, changed
 	}
 	n := proto.Size(after)
-	u.env.cfg.Logger.Error("an instance has too many children to know of one more", "concern", r.GetConcern(), "child", r.GetChild().GetConcern(),
+	u.env.cfg.Logger.Error("a parent is too large for the update from its child", "concern", r.GetConcern(), "child", r.GetChild().GetConcern(),
 		"bytes", n, "children", children)
 	u.out.addDeadLetter(p, &rkcyv1.DeadLetter{
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.offset, Key: []byte(r.GetParent()), TimeMs: u.env.nowMs,
 		Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED,
-		Reason: fmt.Sprintf("with what it knows of %d children %s %q has %d bytes; at most %d are allowed",
+		Reason: fmt.Sprintf("with the copies of %d children, %s %q would have %d bytes; at most %d are allowed",
 			children, r.GetConcern(), r.GetParent(), n, limit),
 		Value: marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}}),
 	})

@@ -80,7 +80,7 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	}
 	p.touched = true
 	if hasEffects(v) && protocol.CheckVisit(v) == nil {
-		x.rejectMisroutedSaga(p, v, txn.Errorf(errcode.Internal, "the step cannot be worked on: %w", cause))
+		x.rejectMisroutedSaga(p, v, txn.Errorf(errcode.Internal, "invalid visit: %w", cause))
 		return
 	}
 	v.Participants = slices.DeleteFunc(v.GetParticipants(), func(at *rkcyv1.Participant) bool {
@@ -91,7 +91,7 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	}
 	err := txn.AsError(cause)
 	if err.Code != errcode.Unimplemented {
-		err = txn.Errorf(errcode.Internal, "the transaction cannot be worked on: %w", cause)
+		err = txn.Errorf(errcode.Internal, "invalid transaction: %w", cause)
 	}
 	x.abort(v, protocol.Transition{Resolve: v.GetParticipants(), Response: &rkcyv1.Response{
 		TxnId: v.GetTxn().GetId(), Edge: v.GetTxn().GetReplyTo().GetEdge(), Attempts: v.GetAttempt(), Error: err.ToProto(),

@@ -144,7 +144,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 	case *rkcyv1.StateRecord_Related:
 		err = txnplan.CheckKey(k.Related.GetParent())
 	default:
-		err = errors.New("a kind that is not known here")
+		err = errors.New("unknown kind of state record")
 	}
 	return err
 }

@@ -145,7 +145,7 @@ func (s *CommandSet) conclude(out *runResult, key string, base *rkcyv1.Instance,
 	}
 	// What a saga took away may come back.
 	if !undoing && instance != nil && !wire.Known(instance.ProtoReflect().Descriptor(), out.after) && hasUnknown(instance) && !hasUnknown(before()) {
-		return txn.Errorf(errcode.InvalidArgument, "%s %q would get a field that no program here knows, so it could not be stored", s.Definition.Name, key)
+		return txn.Errorf(errcode.InvalidArgument, "%s %q cannot be stored because it would have an unknown field", s.Definition.Name, key)
 	}
 	if len(s.Definition.Unique)+len(s.Definition.References) > 0 {
 		if out.addedSteps, failure = s.constrain(key, before(), instance); failure != nil {
@@ -179,7 +179,7 @@ func (s *CommandSet) event(c *Command, m proto.Message) (*rkcyv1.Event, error) {
 	case topic == "":
 		return nil, txn.Errorf(errcode.Internal, "%s cannot be published: it has no option (rkcy.v1.event) with a topic", name)
 	case s.Definition.Topics != nil && !slices.Contains(s.Definition.Topics, topic):
-		return nil, txn.Errorf(errcode.Internal, "%s cannot be published: no file of the program's Concerns imports it, so the platform does not know topic %s", name, topic)
+		return nil, txn.Errorf(errcode.Internal, "%s cannot be published: topic %s is not part of the platform; import the event's file from the .proto file of a Concern", name, topic)
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
@@ -264,7 +264,7 @@ func (r *runner) step(
 			r.env.cfg.Logger.Error("handler panicked", "txn_id", ctx.TxnID().String(), "concern", ctx.Concern(), "step", s.GetCommand(),
 				"panic", fmt.Sprint(value), "stack", string(debug.Stack()))
 			r.out.deadLetterStep(p, v, s, fmt.Sprintf("handler panicked: %v", value))
-			err = txn.Errorf(errcode.Internal, "the handler of %s panicked; the transaction is in the error topic", c.Name)
+			err = txn.Errorf(errcode.Internal, "the handler of %s panicked; the transaction is in the dead-letter topic", c.Name)
 		}
 	}()
 	if d := r.env.cfg.Watchdog; d != nil {

@@ -232,10 +232,10 @@ func TestCreateWhileDatabaseIsUnavailable(t *testing.T) {
 			step txn.TypedStep[*person]
 			want string
 		}{
-			{create("child", "taken", "", ""), `only the database knows whether there is a child "taken" already`},
-			{create("child", "free", "", ""), `only the database knows whether there is a child "free" already`},
+			{create("child", "taken", "", ""), `cannot check whether child "taken" already exists`},
+			{create("child", "free", "", ""), `cannot check whether child "free" already exists`},
 			{rename("child", "taken", "x"), `child "taken" is not in memory`},
-			{rename("parent", keys[0], "anna"), `only the database knows whether there is a parent_name "anna" already`},
+			{rename("parent", keys[0], "anna"), `cannot check whether parent_name "anna" already exists`},
 		} {
 			if m := k.run(errcode.Unavailable, c.step).GetError().GetMessage(); !strings.Contains(m, c.want) {
 				t.Errorf("refused with %q", m)

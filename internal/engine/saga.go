@@ -40,7 +40,7 @@ func (x *executor) retryCompensation(p *partition, v *rkcyv1.Visit, err *txn.Err
 		return
 	}
 	x.env.stats.Stuck++
-	x.env.cfg.Logger.Error("a saga is stuck: its compensation is refused", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
+	x.env.cfg.Logger.Error("a saga is stuck because its compensation keeps failing", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
 		"concern", p.concern.Name(), "error", err)
 	p.suspend(&timers.Timer{Visit: withTries(v, tries), Stuck: true}, &x.out.origin)
 	x.resolve(v, protocol.Stuck(v, err))

@@ -228,7 +228,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 					code = errcode.FailedPrecondition
 				}
 				wantSaga(t, saga, code, errdetail.SagaCompensated)
-				if m := saga.last.GetError().GetMessage(); strings.Contains(m, "nothing took effect") || !undoing && !strings.Contains(m, "is undone") {
+				if m := saga.last.GetError().GetMessage(); strings.Contains(m, "nothing took effect") || !undoing && !strings.Contains(m, "its earlier steps were undone") {
 					t.Errorf("the answer is %q", m)
 				}
 				wantCode(t, front, 0)

@@ -150,7 +150,7 @@ func checkResponse(r *rkcyv1.Response, limit int) *txn.Error {
 		return nil
 	}
 	if n = proto.Size(r); n > limit {
-		return errTooLarge("answer", n, limit)
+		return errTooLarge("response", n, limit)
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	case p.timers.Bytes() > env.cfg.waitingBytes && v.GetAttempt() == 1:
 		env.stats.Shed++
 		err := txn.Errorf(errcode.ResourceExhausted,
-			"more than %d MiB of transactions wait for their time here, the limit; try again later", env.cfg.waitingBytes>>20)
+			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later", env.cfg.waitingBytes>>20)
 		if startMs > env.nowMs {
 			x.reject(p, v, err)
 		} else { // it waits only because of an outage

@@ -77,7 +77,7 @@ func (x *executor) addSteps(p *partition, v *rkcyv1.Visit, result *runResult) (*
 	case txnplan.IsSaga(v.GetTxn()):
 		return v, txn.Errorf(errcode.FailedPrecondition, "a saga cannot change a unique field of %s; use an isolated transaction", p.concern.Name())
 	case n > txnplan.MaxSteps:
-		return v, txn.Errorf(errcode.InvalidArgument, "with those that keep values unique the transaction has %d steps; at most %d are allowed", n, txnplan.MaxSteps)
+		return v, txn.Errorf(errcode.InvalidArgument, "the transaction has %d steps, including those added for unique fields and references; at most %d are allowed", n, txnplan.MaxSteps)
 	}
 	size := x.sized.bytesOf(v)
 	if v, result.results = extend(v, result.results, result.addedSteps); size > 0 {

@@ -286,7 +286,7 @@ func TestProcessorRedactsDatabaseErrors(t *testing.T) {
 		t.Errorf("%s: the log has no entry for error ID %q:\n%s", what, id, log.String())
 	}
 	_, err = txn.Do(ctx, r.client, listStep(txn.CommandRead, "somebody"))
-	check("through the log", `list "somebody" is not in memory, and the database is away; try again later`, err)
+	check("through the log", `list "somebody" is not in memory, and the database is unavailable; try again later`, err)
 	found, err := p.Read(ctx, Read{Concern: "list", Keys: []string{"somebody"}})
 	if err != nil {
 		t.Fatal(err)

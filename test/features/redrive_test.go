@@ -409,7 +409,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 				t.Fatalf("%v %v", pr, err)
 			}
 			value, err := proto.Marshal(&rkcyv1.DeadLetter{
-				Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Key: r.Key, Value: r.Value, Reason: "a process record of a kind that is not known here",
+				Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Key: r.Key, Value: r.Value, Reason: "unknown kind of process record",
 				TimeMs: time.Now().UnixMilli(), Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE,
 			})
 			if err != nil {

@@ -124,7 +124,7 @@ func TestServersDatabaseDownAtStart(t *testing.T) {
 	}
 	// The driver's error contains an address and a user name, so it must appear only in the log. If
 	// the read went through the log, the processor's message names the instance.
-	processor := `"player \"p1\" is not in memory, and the database is away`
+	processor := `"player \"p1\" is not in memory, and the database is unavailable`
 	if _, body := p.do("GET", "/v1/players/p1", ""); strings.Contains(body, "connect") || !strings.Contains(body, `"the database `) && !strings.Contains(body, processor) {
 		t.Errorf("unexpected error body: %s", body)
 	} else if _, rest, _ := strings.Cut(body, `"error_id":"`); len(rest) < 36 || !strings.Contains(p.log(), rest[:36]) {

@@ -96,7 +96,7 @@ func New(cfg Config) (*Rehearsal, error) {
 			Process: d.Name + ".process", State: d.Name + ".state", Storage: d.Name + ".storage", DeadLetter: d.Name + ".error",
 		}}
 		if r.concerns[c.Topics.Process] != nil {
-			return nil, fmt.Errorf("rehearsal: concern %q is there twice", d.Name)
+			return nil, fmt.Errorf("rehearsal: concern %q is listed twice", d.Name)
 		}
 		r.concerns[c.Topics.Process], r.state[d.Name] = c, map[string]*rkcyv1.Instance{}
 		r.processes[c.Topics.Storage] = c.Topics.Process
@@ -136,7 +136,7 @@ func (r *Rehearsal) Put(concern, key string, instance *rkcyv1.Instance) error {
 		return err
 	}
 	if r.engine.View(record.TopicPartition{Topic: topic, Partition: partition}).Lookup(key, false, nil).Value != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "%s %q is in use already", concern, key)
+		return txn.Errorf(errcode.FailedPrecondition, "%s %q is already in use", concern, key)
 	}
 	r.state[concern][key] = proto.CloneOf(instance)
 	return nil
