@@ -166,3 +166,11 @@ func TestFullSessionIsUncertain(t *testing.T) {
 		}
 	}
 }
+
+func TestFencedOwnerMayWriteBelowAppliedOffset(t *testing.T) {
+	table := newTable()
+	table.Advance(9)
+	if v := invariant.Catch(func() { table.Write("a", instance(1), 2, 0) }); v != nil {
+		t.Error(v)
+	}
+}

@@ -117,8 +117,9 @@ func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
 
 // Write applies a change of the batch being built. Direct reads see it once the batch is committed.
 func (t *Table) Write(key string, instance *rkcyv1.Instance, number, batch uint64) {
-	if n := len(t.unflushed); number <= t.applied || n > 0 && number <= t.unflushed[n-1].number {
-		invariant.Fail(t.partition, "change %d of instance %q is out of order; the database has applied change %d", number, key, t.applied)
+	// number can be below t.applied: a fenced owner sees the progress of its successor until its next commit fails.
+	if n := len(t.unflushed); n > 0 && number <= t.unflushed[n-1].number {
+		invariant.Fail(t.partition, "change %d of instance %q follows change %d", number, key, t.unflushed[n-1].number)
 	}
 	e := t.putChange(key, instance, number)
 	t.written = append(t.written, e)
