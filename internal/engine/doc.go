@@ -5,6 +5,9 @@
 // failure from a seed. Package processor connects it to Kafka, and package rehearsal runs it in
 // memory for the unit tests of applications.
 //
+// To learn the protocol, read the traces in testdata/traces, starting with README.md. They show what
+// each worker consumes and commits during a trade, a lock conflict, a takeover and a retry.
+//
 // # Input and output
 //
 // Like the core of etcd's raft package, the engine has one input and one output. Step takes an Input

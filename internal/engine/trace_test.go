@@ -1,0 +1,204 @@
+package engine_test
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/typepb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// TestTraces runs the traces in testdata/traces, whose README.md describes the commands and the
+// output. The flag -rewrite replaces the expected output with the actual output.
+func TestTraces(t *testing.T) {
+	datadriven.Walk(t, "testdata/traces", func(t *testing.T, path string) {
+		if !strings.HasSuffix(path, ".txt") {
+			return
+		}
+		c := newTraceCluster(t)
+		commands := map[string]func(*datadriven.TestData){
+			"cluster": c.start, "submit": c.submit, "step": c.step, "checkpoint": c.checkpoint, "crash": c.crash, "takeover": c.takeover,
+		}
+		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+			command := commands[d.Cmd]
+			if command == nil {
+				d.Fatalf(t, "unknown command %q; see README.md", d.Cmd)
+			}
+			c.out.Reset()
+			command(d)
+			return c.out.String()
+		})
+	})
+}
+
+// traceCharacter is the instance type of the traces. EnumValue happens to have the necessary fields:
+// Name is the key, and Number is the character's gold.
+type traceCharacter = typepb.EnumValue
+
+const traceConcern = "character"
+
+// traceDefinition returns a Concern with one command, AddGold, which fails if the balance would
+// become negative.
+func traceDefinition() concern.Definition {
+	newCharacter := func() proto.Message { return &traceCharacter{} }
+	return concern.Definition{
+		Name: traceConcern, New: newCharacter, KeyOf: func(m proto.Message) string { return m.(*traceCharacter).GetName() },
+		Commands: []concern.Command{{
+			Name: "AddGold", NewPayload: func() proto.Message { return &wrapperspb.Int32Value{} }, NewResult: newCharacter,
+			Run: func(_ concern.Context, instance, payload proto.Message) (proto.Message, error) {
+				character := instance.(*traceCharacter)
+				character.Number += payload.(*wrapperspb.Int32Value).GetValue()
+				if character.GetNumber() < 0 {
+					return nil, txn.Errorf(errcode.FailedPrecondition, "%s does not have enough gold", character.GetName())
+				}
+				return character, nil
+			},
+		}},
+	}
+}
+
+// start runs the command "cluster".
+func (c *traceCluster) start(d *datadriven.TestData) {
+	c.sequenceNumbers = d.HasArg("sequence-numbers")
+	for line := range strings.Lines(d.Input) {
+		name, args, err := datadriven.ParseLine(line)
+		c.check(err)
+		partition := c.partition(name)
+		for _, arg := range args {
+			switch value := arg.SingleVal(c.t); arg.Key {
+			case "owner":
+				c.adopt(c.worker(value), partition)
+				c.printf("%s owns p%d", value, partition)
+			case "key":
+				c.routes[protocol.CoordinatorKey(value)] = partition
+			default:
+				gold, err := strconv.ParseInt(value, 10, 32)
+				c.check(err)
+				c.routes[arg.Key] = partition
+				c.rows[arg.Key] = &rkcyv1.Instance{Value: c.marshal(&traceCharacter{Name: arg.Key, Number: int32(gold)}), Version: 1}
+			}
+		}
+	}
+}
+
+// submit runs the command "submit". It does the work of an edge.
+func (c *traceCluster) submit(d *datadriven.TestData) {
+	var id txn.ID
+	copy(id[:], d.CmdArgs[0].Key) // txnName reads it back
+	c.now = c.now.Add(time.Millisecond)
+	b, request := c.buildRequest(d)
+	t, err := b.Build(id, c.now, c.now.Add(time.Minute), &rkcyv1.ReplyTo{})
+	c.check(err)
+
+	visit := &rkcyv1.Visit{Txn: t, Attempt: 1}
+	_, routingKey := protocol.Instance(visit)
+	var key string
+	if visit.CheckIdempotency = d.MaybeScanArgs(c.t, "key", &key); visit.GetCheckIdempotency() {
+		routingKey = protocol.CoordinatorKey(key)
+	}
+	topic, partition, err := c.Route(traceConcern, routingKey)
+	c.check(err)
+	if visit.GetCheckIdempotency() {
+		t.Idempotency = &rkcyv1.Idempotency{Key: key, Fingerprint: []byte(request), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
+	}
+
+	c.requests[partition]++
+	r := c.append(record.Record{
+		Topic: topic, Partition: partition, Key: []byte(routingKey), Writer: traceEdge, Sequence: c.requests[partition],
+		Value: c.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: visit}}),
+	})
+	c.printf("append p%d@%d: %s", r.Partition, r.Offset, c.describeMessage(r))
+}
+
+// buildRequest returns the steps of a "submit" command, and a text that identifies the request.
+func (c *traceCluster) buildRequest(d *datadriven.TestData) (b *txn.Builder, request string) {
+	b = txn.New()
+	add := func(key, command string, access rkcyv1.Access, payload proto.Message) *txn.Handle[*traceCharacter] {
+		return txn.Add(b, txn.NewStep(traceConcern, key, command, access, payload, func() *traceCharacter { return &traceCharacter{} }))
+	}
+	var from, to string
+	if d.MaybeScanArgs(c.t, "read", &from) {
+		add(from, txn.CommandRead, rkcyv1.Access_ACCESS_READ, &rkcyv1.Empty{})
+		return b, "read " + from
+	}
+	var gold int
+	d.ScanArgs(c.t, "from", &from)
+	d.ScanArgs(c.t, "to", &to)
+	d.ScanArgs(c.t, "gold", &gold)
+	debit := add(from, "AddGold", rkcyv1.Access_ACCESS_WRITE, wrapperspb.Int32(int32(-gold)))
+	credit := add(to, "AddGold", rkcyv1.Access_ACCESS_WRITE, wrapperspb.Int32(int32(gold)))
+	if d.HasArg("debit-first") {
+		txn.After(b, credit, debit)
+	}
+	return b, fmt.Sprintf("trade %s %s %d", from, to, gold)
+}
+
+// step runs the command "step".
+func (c *traceCluster) step(d *datadriven.TestData) {
+	w := c.worker(d.CmdArgs[0].Key)
+	var crash string
+	if d.MaybeScanArgs(c.t, "crash", &crash) && crash != "before-commit" && crash != "after-commit" {
+		d.Fatalf(c.t, "crash=%s: want before-commit or after-commit", crash)
+	}
+	c.consume(w)
+	b, err := w.engine.Ready(false)
+	c.check(err)
+	if crash != "before-commit" {
+		c.commit(w, b)
+	}
+	if crash != "" {
+		c.crash(d)
+		return
+	}
+	c.deliver(w, b)
+}
+
+// checkpoint runs the command "checkpoint".
+func (c *traceCluster) checkpoint(d *datadriven.TestData) {
+	w := c.worker(d.CmdArgs[0].Key)
+	b, err := w.engine.Ready(true)
+	c.check(err)
+	c.commit(w, b)
+	c.printf("append to the state topic:")
+	c.printRecords(b.StateRecords)
+	c.deliver(w, b)
+}
+
+// crash runs the command "crash".
+func (c *traceCluster) crash(d *datadriven.TestData) {
+	w := c.worker(d.CmdArgs[0].Key)
+	w.engine = nil
+	c.printf("%s crashes", w.name)
+}
+
+// takeover runs the command "takeover".
+func (c *traceCluster) takeover(d *datadriven.TestData) {
+	if len(d.CmdArgs) != 2 {
+		d.Fatalf(c.t, "want a worker and a partition, as in \"takeover w3 p0\"")
+	}
+	w := c.worker(d.CmdArgs[0].Key)
+	first := c.adopt(w, c.partition(d.CmdArgs[1].Key))
+	waiting := w.engine.Waiting()
+	c.printf("begin epoch %d at %s@%d", first.Epoch, d.CmdArgs[1].Key, first.Next)
+	c.printf("%s now has locks=%d waiters=%d", w.name, waiting.Locks, waiting.Waiters)
+}
+
+// partition parses the name of a partition, such as "p0".
+func (c *traceCluster) partition(name string) (partition int32) {
+	if _, err := fmt.Sscanf(name, "p%d", &partition); err != nil {
+		c.t.Fatalf("%q is not a partition such as p0: %v", name, err)
+	}
+	return partition
+}
