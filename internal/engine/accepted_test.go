@@ -16,8 +16,8 @@ import (
 const week = 7 * 24 * time.Hour
 
 // checkAccepted fails if an outage has ended accepted work in a simulation.
-func (s *sim) checkAccepted() (errs []error) {
-	for _, x := range s.order {
+func (ch *simChecker) checkAccepted() (errs []error) {
+	for _, x := range ch.sim.edge.order {
 		failure := x.response.GetError()
 		switch code := failure.GetCode(); {
 		case !x.accepted || failure.GetDetails()[errdetail.LimitBytes] != "":
@@ -69,13 +69,13 @@ func TestAcceptedWorkOutlastsOutage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)
-			x.unreadable = c.unreadable
+			x.database.unreadable = c.unreadable
 			s := x.submitAs(request{accepted: true, timeout: time.Second, saga: c.saga, key: c.key}, "alpha/k0 Append", "beta/k0 Append <0")
 			if c.configure == nil {
 				c.configure = func(*Config) {}
 			}
 			x.outage(s, c.configure)
-			x.unreadable = ""
+			x.database.unreadable = ""
 			x.restAll()
 			wantCode(t, s, 0)
 			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
@@ -124,7 +124,7 @@ func TestAcceptedWorkReachesCoordinatorLate(t *testing.T) {
 			x.now = x.now.Add(c.late)
 			x.restAll()
 			wantCode(t, s, c.want)
-			letters := x.read(record.TopicPartition{Topic: "error.alpha"}, 0)
+			letters := x.brokers.read(record.TopicPartition{Topic: "error.alpha"}, 0)
 			if (len(letters) == 1) != (c.want != 0) {
 				t.Errorf("%d dead letters", len(letters))
 			}
@@ -148,7 +148,7 @@ func TestAcceptedRetryOutlivesFailedOriginal(t *testing.T) {
 func TestAcceptedWorkIsCancelled(t *testing.T) {
 	t.Run("saga that waits for the database", func(t *testing.T) {
 		x := newTable(t)
-		x.unreadable = "beta"
+		x.database.unreadable = "beta"
 		s := x.submitAs(request{accepted: true, saga: true}, "alpha/k0 Append", "beta/k0 Append <0")
 		x.outage(s, func(*Config) {})
 		x.cancel(s)
@@ -177,9 +177,9 @@ func TestAcceptedCallOutlastsOutage(t *testing.T) {
 	}
 	x.now = x.now.Add(week)
 	x.takeOver("beta")
-	x.provider.respond, x.unreadable = nil, "beta"
+	x.provider.respond, x.database.unreadable = nil, "beta"
 	x.outage(s, func(*Config) {})
-	x.unreadable = ""
+	x.database.unreadable = ""
 	x.restAll()
 	wantCode(t, s, 0)
 	x.wantPaid(s, true)
@@ -187,12 +187,12 @@ func TestAcceptedCallOutlastsOutage(t *testing.T) {
 
 func TestRetriesLeaveRoomForTimers(t *testing.T) {
 	x := newTable(t)
-	x.unreadable, x.engines["alpha"].engine.env.cfg.waitingBytes = "alpha", 1
+	x.database.unreadable, x.engines["alpha"].engine.env.cfg.waitingBytes = "alpha", 1
 	x.submitAs(request{accepted: true}, "alpha/k0 Append")
 	x.rest()
 	later := x.submitAs(request{notBefore: x.now.Add(time.Hour)}, "alpha/k0 Append")
 	x.rest()
-	x.unreadable = ""
+	x.database.unreadable = ""
 	x.restAll()
 	wantCode(t, later, 0)
 }

@@ -43,7 +43,7 @@ func TestExternalCall(t *testing.T) {
 	x := newTable(t)
 	failures := 3
 	x.provider.respond = func(c concern.Call) error {
-		if x.paths("alpha/k0", x.txns[c.TxnID()]) != 1 || x.part("beta").locks.Slots() > 0 {
+		if x.paths("alpha/k0", x.edge.txns[c.TxnID()]) != 1 || x.part("beta").locks.Slots() > 0 {
 			t.Error("the step before has not run, or something is held")
 		}
 		if failures--; failures >= 0 {
@@ -157,7 +157,7 @@ func TestExternalResultIsTooLarge(t *testing.T) {
 	x.restAll()
 	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaCompensated)
 	x.wantPaid(s, false)
-	for tp, records := range x.log {
+	for tp, records := range x.brokers.log {
 		for _, r := range records {
 			if len(r.Value) > txnplan.MaxRecordBytes {
 				t.Errorf("%v has a record of %d bytes", tp, len(r.Value))
@@ -237,9 +237,9 @@ func TestExternalCallIsMisplaced(t *testing.T) {
 			v.Txn.Mode = rkcyv1.Mode_MODE_ISOLATED
 		}
 		v.Txn.Visits = v.Txn.Visits[:1]
-		for at := range x.log {
+		for at := range x.brokers.log {
 			if at.Topic == tp {
-				x.log[at] = x.log[at][:len(x.log[at])-1]
+				x.brokers.log[at] = x.brokers.log[at][:len(x.brokers.log[at])-1]
 			}
 		}
 		x.deliver(v)

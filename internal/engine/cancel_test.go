@@ -156,7 +156,7 @@ func TestCancel(t *testing.T) {
 						effect = 1
 					}
 					x.wantPaths(s, effect, "alpha/k0", "beta/k0")
-					for _, other := range x.txns {
+					for _, other := range x.edge.txns {
 						if other != s {
 							wantCode(t, other, 0)
 						}
@@ -190,7 +190,7 @@ func TestCancelsAreBounded(t *testing.T) {
 	x.cancel(s)
 	for n := range maxCancels {
 		id := txn.ID{0: 1, 14: byte(n >> 8), 15: byte(n)}
-		x.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
+		x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
 			Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: x.now.Add(2 * time.Hour).UnixMilli()},
 		}})}})
 	}

@@ -16,7 +16,7 @@ import (
 // deadLetters returns what is in the error topic of a Concern.
 func (x *table) deadLetters(concern string) (out []*rkcyv1.DeadLetter) {
 	x.t.Helper()
-	for _, r := range x.read(record.TopicPartition{Topic: x.served[processTopic(concern)].Topics.DeadLetter}, 0) {
+	for _, r := range x.brokers.read(record.TopicPartition{Topic: x.served[processTopic(concern)].Topics.DeadLetter}, 0) {
 		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			x.t.Fatal(err)
@@ -92,13 +92,13 @@ func TestDeadLettersOfSagas(t *testing.T) {
 func TestDeadLettersOfRecords(t *testing.T) {
 	x := newTable(t)
 	topic := processTopic("alpha")
-	x.append([]record.Record{
+	x.brokers.append([]record.Record{
 		{Topic: topic, Value: []byte("\xff no message")},
 		{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Concern: "beta", Parent: "k0"}}})},
 	})
 	x.send(time.Hour, "beta/k0 Append")
 	v := proto.CloneOf(x.lastVisit("beta"))
-	x.append([]record.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
+	x.brokers.append([]record.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 	x.restAll()
 	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
 }
@@ -139,9 +139,9 @@ func TestMisplacedSagaIsUndone(t *testing.T) {
 	}
 	x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
 	// Its home by the router of then.
-	for _, r := range x.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
+	for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
 		r.Partition = 0
-		x.append([]record.Record{r})
+		x.brokers.append([]record.Record{r})
 	}
 	x.restAll()
 	wantCode(t, s, errcode.FailedPrecondition)

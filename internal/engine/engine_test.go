@@ -32,19 +32,19 @@ func newTable(t *testing.T) *table {
 	t.Helper()
 	x := &table{sim: newSim(t, 1), engines: map[string]*simWorker{}}
 	x.partitions, x.table, x.unwilling = 1, true, nil
-	x.workers = nil
+	x.cluster.workers = nil
 	for _, c := range simConcerns {
 		for _, key := range []string{"k0", "k1"} {
 			raw, err := proto.Marshal(&list{Value: []byte(key)})
 			if err != nil {
 				t.Fatal(err)
 			}
-			x.database[c+"/"+key] = &rkcyv1.Instance{Value: raw, Version: 1}
+			x.database.rows[c+"/"+key] = &rkcyv1.Instance{Value: raw, Version: 1}
 		}
 		w := &simWorker{owns: []record.TopicPartition{{Topic: processTopic(c)}}, out: &simOutbox{}}
 		x.engines[c] = w
-		x.workers = append(x.workers, w)
-		x.restore(w)
+		x.cluster.workers = append(x.cluster.workers, w)
+		x.cluster.restore(w)
 	}
 	return x
 }
@@ -132,7 +132,7 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	x.txns[s.id], t.Accepted = s, r.accepted
+	x.edge.txns[s.id], t.Accepted = s, r.accepted
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	if r.key != "" {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(r.key))
@@ -151,14 +151,14 @@ func (x *table) deliver(v *rkcyv1.Visit) {
 		concern, key = x.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	topic, partition, _ := x.Route(concern, key)
-	x.append([]record.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(
+	x.brokers.append([]record.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(
 		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 }
 
 // sendToBoth appends a record to the process partitions of both Concerns.
 func (x *table) sendToBoth(r *rkcyv1.ProcessRecord) {
 	for _, c := range simConcerns {
-		x.append([]record.Record{{Topic: processTopic(c), Value: x.marshal(r)}})
+		x.brokers.append([]record.Record{{Topic: processTopic(c), Value: x.marshal(r)}})
 	}
 }
 
@@ -176,12 +176,12 @@ func (x *table) retry(s *simTxn) {
 // more, if it is of a processor: edges send nothing twice.
 func (x *table) again(concern string) {
 	x.t.Helper()
-	records := x.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
+	records := x.brokers.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
 	if len(records) == 0 {
 		x.t.Fatal("the log is empty")
 	}
 	if last := records[len(records)-1:]; last[0].Sequence != 0 {
-		x.append(last)
+		x.brokers.append(last)
 	}
 }
 
@@ -208,7 +208,7 @@ func (x *table) restAll() {
 // paths returns how often a transaction is in the committed state of an
 // instance.
 func (x *table) paths(at string, s *simTxn) (n int) {
-	states := x.history[at]
+	states := x.checker.history[at]
 	if len(states) == 0 {
 		return 0
 	}
@@ -232,7 +232,7 @@ func (x *table) wantPaths(s *simTxn, want int, at ...string) {
 // lastVisit returns the newest visit in the log of a Concern.
 func (x *table) lastVisit(concern string) *rkcyv1.Visit {
 	x.t.Helper()
-	records := x.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
+	records := x.brokers.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
 	for _, r := range slices.Backward(records) {
 		p := &rkcyv1.ProcessRecord{}
 		if err := proto.Unmarshal(r.Value, p); err != nil {
@@ -246,8 +246,8 @@ func (x *table) lastVisit(concern string) *rkcyv1.Visit {
 	return nil
 }
 
-func (x *table) work(concern string)     { x.batch(x.engines[concern], true) }
-func (x *table) takeOver(concern string) { x.restore(x.engines[concern]) }
+func (x *table) work(concern string)     { x.cluster.batch(x.engines[concern], true) }
+func (x *table) takeOver(concern string) { x.cluster.restore(x.engines[concern]) }
 
 func (x *table) part(concern string) *partition {
 	return x.engines[concern].engine.env.partitions[record.TopicPartition{Topic: processTopic(concern)}]
@@ -257,7 +257,7 @@ func (x *table) rest() {
 	for busy := true; busy; {
 		busy = false
 		for _, c := range simConcerns {
-			busy = x.batch(x.engines[c], true) || busy
+			busy = x.cluster.batch(x.engines[c], true) || busy
 		}
 	}
 }
@@ -288,23 +288,23 @@ func (x *table) batchOf(concern string, n int) {
 	w := x.engines[concern]
 	tp := record.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next
-	whole := x.log[tp]
+	whole := x.brokers.log[tp]
 	seen := 0
 	for i, r := range whole {
 		if r.Offset >= next && r.Topic != "control" {
 			if seen++; seen > n {
-				x.log[tp] = whole[:i]
+				x.brokers.log[tp] = whole[:i]
 				rest := slices.Clone(whole[i:])
-				x.batch(w, true)
-				if len(x.log[tp]) != i {
+				x.cluster.batch(w, true)
+				if len(x.brokers.log[tp]) != i {
 					x.t.Fatal("the batch wrote to its own partition")
 				}
-				x.log[tp] = append(x.log[tp], rest...)
+				x.brokers.log[tp] = append(x.brokers.log[tp], rest...)
 				return
 			}
 		}
 	}
-	x.batch(w, true)
+	x.cluster.batch(w, true)
 }
 
 func wantCode(t *testing.T, s *simTxn, code errcode.Code) {
@@ -327,12 +327,12 @@ func TestInvalidVisitAbortsItsTransaction(t *testing.T) {
 	v.Txn.Mode = 99
 	v.Participants = append(v.Participants, &rkcyv1.Participant{}) // leads nowhere
 	tp := record.TopicPartition{Topic: processTopic("beta")}
-	x.log[tp] = nil
+	x.brokers.log[tp] = nil
 	x.deliver(v)
 	x.rest()
 	wantCode(t, s, errcode.Internal)
 	x.wantFree()
-	if n := len(x.read(record.TopicPartition{Topic: "error.beta"}, 0)); n != 1 {
+	if n := len(x.brokers.read(record.TopicPartition{Topic: "error.beta"}, 0)); n != 1 {
 		t.Errorf("%d records in the error topic", n)
 	}
 }
@@ -355,7 +355,7 @@ func TestWaiterOfAnotherProgram(t *testing.T) {
 				x.work("alpha")
 				s := x.send(time.Minute, "alpha/k0 Append")
 				x.work("alpha")
-				state := x.log[record.TopicPartition{Topic: "state.alpha"}]
+				state := x.brokers.log[record.TopicPartition{Topic: "state.alpha"}]
 				for i := range state {
 					record := &rkcyv1.StateRecord{}
 					if err := proto.Unmarshal(state[i].Value, record); err != nil {
@@ -455,10 +455,10 @@ func TestSecondVisitToAnInstanceIsRemembered(t *testing.T) {
 	if second.GetVisit() != 2 {
 		t.Fatalf("visit %d", second.GetVisit())
 	}
-	records := x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
+	records := x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
 	again := records[len(records)-1:]
 	x.work("alpha")
-	x.append(again)
+	x.brokers.append(again)
 	x.takeOver("alpha")
 	x.work("alpha")
 	if n := x.engines["alpha"].engine.env.stats.Duplicates; n != 1 {
@@ -466,12 +466,12 @@ func TestSecondVisitToAnInstanceIsRemembered(t *testing.T) {
 	}
 	x.rest()
 	x.takeOver("alpha")
-	x.append(again)
+	x.brokers.append(again)
 	x.rest()
 	wantCode(t, s, 0)
-	x.persist(true)
+	x.database.persist(true)
 	l := &list{}
-	if err := proto.Unmarshal(x.database["alpha/k0"].GetValue(), l); err != nil {
+	if err := proto.Unmarshal(x.database.rows["alpha/k0"].GetValue(), l); err != nil {
 		t.Fatal(err)
 	}
 	if len(l.GetPaths()) != 2 {
@@ -487,19 +487,19 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 	stuck := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
 	state := record.TopicPartition{Topic: "state.alpha"}
-	seen := x.read(state, 0) // the reader is here
+	seen := x.brokers.read(state, 0) // the reader is here
 	x.rest()
 	wantCode(t, stuck, 0)
-	for x.start[state] == 0 {
+	for x.brokers.start[state] == 0 {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 		x.rest()
 	}
-	if x.start[state] <= seen[len(seen)-1].Offset {
+	if x.brokers.start[state] <= seen[len(seen)-1].Offset {
 		t.Fatal("nothing was deleted")
 	}
 	tp := record.TopicPartition{Topic: processTopic("alpha")}
 	r := newRestorer(newPartition(tp, x.served[tp.Topic]), 0)
-	for _, rec := range append(seen, x.read(state, seen[len(seen)-1].Offset+1)...) {
+	for _, rec := range append(seen, x.brokers.read(state, seen[len(seen)-1].Offset+1)...) {
 		if err := r.AddState(rec); err != nil {
 			t.Fatal(err)
 		}
@@ -514,15 +514,15 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 func TestTruncationGoesOnAfterTakeovers(t *testing.T) {
 	x := newTable(t)
 	state := record.TopicPartition{Topic: "state.alpha"}
-	for range 4 * x.stateRecords {
+	for range 4 * x.cluster.stateRecords {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 		x.rest()
 		x.takeOver("alpha")
 	}
-	if n := len(x.read(state, 0)); n > 3*x.stateRecords {
-		t.Errorf("%d state records; a snapshot is due after %d", n, x.stateRecords)
+	if n := len(x.brokers.read(state, 0)); n > 3*x.cluster.stateRecords {
+		t.Errorf("%d state records; a snapshot is due after %d", n, x.cluster.stateRecords)
 	}
-	if x.start[state] == 0 {
+	if x.brokers.start[state] == 0 {
 		t.Error("nothing was deleted")
 	}
 }
@@ -537,7 +537,7 @@ func TestLoneReadsLeaveNothing(t *testing.T) {
 			t.Errorf("%s: %d answers", step, s.responses)
 		}
 	}
-	for _, r := range x.read(record.TopicPartition{Topic: "state.alpha"}, 0) {
+	for _, r := range x.brokers.read(record.TopicPartition{Topic: "state.alpha"}, 0) {
 		if string(r.Key) != CheckpointKey {
 			t.Errorf("the state topic has a record with the key %q", r.Key)
 		}
@@ -550,7 +550,7 @@ func TestStaleRecordIsIgnored(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Look")
 	e := x.engines["alpha"].engine
-	stale := e.decoder.decode(x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
+	stale := e.decoder.decode(x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
 	x.rest()
 	next := x.part("alpha").next
 	e.begin(x.now, nil)
@@ -653,8 +653,8 @@ func (fixedRoute) IdempotencyCoordinator() string { return "alpha" }
 func (x *table) hide(concern string) (hidden []record.Record) {
 	tp := record.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next
-	hidden = x.read(tp, next)
-	x.log[tp] = x.log[tp][:min(next, x.end(tp))]
+	hidden = x.brokers.read(tp, next)
+	x.brokers.log[tp] = x.brokers.log[tp][:min(next, x.brokers.end(tp))]
 	x.unnumber(concern, hidden)
 	return hidden
 }
@@ -668,11 +668,11 @@ func (x *table) unnumber(concern string, records []record.Record) {
 		records[i].Sequence = 0
 	}
 	w.flight = w.engine.finish(true)
-	x.land(w, true)
+	x.cluster.land(w, true)
 }
 
 func (x *table) show(records []record.Record) {
 	if len(records) > 0 {
-		x.append(records)
+		x.brokers.append(records)
 	}
 }

@@ -355,7 +355,7 @@ func TestOutcomeStays(t *testing.T) {
 // keyedTransaction returns the transaction of the last claim in the log of alpha.
 func (x *table) keyedTransaction(s *simTxn) *rkcyv1.Transaction {
 	x.t.Helper()
-	for _, r := range x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0) {
+	for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0) {
 		p := &rkcyv1.ProcessRecord{}
 		x.unmarshal(r.Value, p)
 		if p.GetVisit().GetCheckIdempotency() && txn.ID(p.GetVisit().GetTxn().GetId()) == s.id {
@@ -461,11 +461,11 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 		read := x.submitAs(r, "beta/k0 Look")
 		e := w.engine
 		e.begin(x.now, nil)
-		for _, rec := range x.read(coordinator, 0) {
+		for _, rec := range x.brokers.read(coordinator, 0) {
 			e.dispatcher.process(e.decoder.decode(rec))
 		}
 		w.flight = e.finish(true)
-		x.land(w, true)
+		x.cluster.land(w, true)
 		x.restAll()
 		wantCode(t, read, 0)
 		if got := string(read.response.GetResults()[0].GetValue()); !strings.Contains(got, before.id.String()) {
@@ -501,7 +501,7 @@ func TestOneKeyInTwoConcerns(t *testing.T) {
 
 	x := newTable(t)
 	s := x.submitAs(keyed, "beta/k0 Append")
-	claim := x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
+	claim := x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
 	claim[0].Topic = processTopic("beta")
 	x.hide("alpha")
 	x.show(claim)

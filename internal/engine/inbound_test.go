@@ -129,12 +129,12 @@ func TestGapClosesOrIsLostWithTheNextEpoch(t *testing.T) {
 // A gap is a stall while it is open, and a dead letter once it cannot close.
 func TestOpenGapIsReported(t *testing.T) {
 	s := newSim(t, 1)
-	s.table, s.workers = true, s.workers[:1]
-	s.rebalance(true)
-	w := s.workers[0]
-	s.restore(w)
+	s.table, s.cluster.workers = true, s.cluster.workers[:1]
+	s.cluster.rebalance(true)
+	w := s.cluster.workers[0]
+	s.cluster.restore(w)
 	send := func(epoch, n uint64) {
-		s.append([]record.Record{{
+		s.brokers.append([]record.Record{{
 			Topic: processTopic("alpha"), Writer: writerid.Partition(processTopic("beta"), 7), Sequence: record.SequenceNumber(epoch, n),
 			Value: s.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: make([]byte, 16)}}}),
 		}})
@@ -142,7 +142,7 @@ func TestOpenGapIsReported(t *testing.T) {
 	}
 	send(1, 1)
 	send(1, 3)
-	s.restore(w)
+	s.cluster.restore(w)
 	got := w.engine.Conditions()
 	if len(got) != 1 || got[0].Reason != ReasonSequenceGap || !strings.Contains(got[0].Cause, "messages 2 to 3 of epoch 1 from process.beta[7]") {
 		t.Fatalf("conditions: %+v", got)
@@ -151,7 +151,7 @@ func TestOpenGapIsReported(t *testing.T) {
 	if got := w.engine.Conditions(); len(got) > 0 {
 		t.Errorf("conditions after the next epoch began: %+v", got)
 	}
-	if errs := s.checkSequences(); len(errs) != 1 || !strings.Contains(errs[0].Error(), "dead letter: messages 2 to 3") {
+	if errs := s.checker.checkSequences(); len(errs) != 1 || !strings.Contains(errs[0].Error(), "dead letter: messages 2 to 3") {
 		t.Errorf("got %v, want one dead letter", errs)
 	}
 }

@@ -112,7 +112,7 @@ func TestMisroutedVisitIsRejected(t *testing.T) {
 	}
 	x.work("alpha")
 	wantCode(t, s, errcode.Internal)
-	if n := len(x.read(record.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
+	if n := len(x.brokers.read(record.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
 		t.Errorf("%d records in the error topic", n)
 	}
 }
@@ -126,18 +126,18 @@ func TestLargeTransactionHopsSeldom(t *testing.T) {
 		var steps []string
 		for i := range 3000 {
 			at := fmt.Sprintf("%s/n%d", simConcerns[i%2], i)
-			x.database[at] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(fmt.Sprint("n", i))}), Version: 1}
+			x.database.rows[at] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(fmt.Sprint("n", i))}), Version: 1}
 			steps = append(steps, at+" Append")
 		}
 		hops := uint64(0)
-		for _, w := range x.workers {
+		for _, w := range x.cluster.workers {
 			w.engine.env.parentNames = map[string]bool{"alpha": parents, "beta": parents}
 			hops -= w.engine.env.stats.Hops
 		}
 		s := x.send(time.Hour, steps...)
 		x.rest()
 		wantCode(t, s, 0)
-		for _, w := range x.workers {
+		for _, w := range x.cluster.workers {
 			hops += w.engine.env.stats.Hops
 		}
 		if hops != 1 { // from alpha to beta
@@ -196,14 +196,14 @@ func TestLockBytesAreBounded(t *testing.T) {
 		for i := range c.instances {
 			key := fmt.Sprintf("n%d", i)
 			raw := x.marshal(&list{Value: []byte(key)})
-			x.database["alpha/"+key] = &rkcyv1.Instance{Value: raw, Version: 1}
+			x.database.rows["alpha/"+key] = &rkcyv1.Instance{Value: raw, Version: 1}
 			steps = append(steps, "alpha/"+key+" Append")
 		}
 		s := x.send(time.Hour, append(steps, "beta/k0 Look")...)
 		x.restAll()
 		wantCode(t, s, c.want)
 		x.wantFree()
-		for _, r := range x.journals[record.TopicPartition{Topic: "journal.alpha"}] {
+		for _, r := range x.brokers.journals[record.TopicPartition{Topic: "journal.alpha"}] {
 			if len(r.value) > MaxBatchBytes {
 				t.Errorf("%d instances: a commit of %d bytes", c.instances, len(r.value))
 			}

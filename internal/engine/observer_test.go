@@ -28,7 +28,7 @@ func (x *table) sendTraced(headers map[string]string) {
 		x.t.Fatal(err)
 	}
 	t.Headers = headers
-	x.txns[s.id] = s
+	x.edge.txns[s.id] = s
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	concern, key := protocol.Instance(v)
 	topic, partition, _ := x.Route(concern, key)
@@ -36,13 +36,13 @@ func (x *table) sendTraced(headers map[string]string) {
 	for name, value := range headers {
 		r.Headers = append(r.Headers, record.Header{Key: name, Value: []byte(value)})
 	}
-	x.append([]record.Record{r})
+	x.brokers.append([]record.Record{r})
 }
 
 // carried counts the records with and without a trace, by kind of their topic.
 func (x *table) carried() (with, without map[string]int) {
 	with, without = map[string]int{}, map[string]int{}
-	for tp, records := range x.log {
+	for tp, records := range x.brokers.log {
 		kind, _, _ := strings.Cut(tp.Topic, ".")
 		for _, r := range records {
 			switch {

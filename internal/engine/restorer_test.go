@@ -62,7 +62,7 @@ func TestRestoreOfHotInstances(t *testing.T) {
 	if n := r.p.instances.Unflushed(); n > 2000 {
 		t.Errorf("%d overlay items for 10 instances", n)
 	}
-	e := x.newEngine()
+	e := x.cluster.newEngine()
 	r.finish(e, 0)
 	e.advance(r.p.tp, 10_000)
 	if e.env.cache.PinnedBytes() != 0 || r.p.instances.Unflushed() != 0 {
@@ -83,7 +83,7 @@ func TestFinishDoesNotGrow(t *testing.T) {
 			restorers = append(restorers, r)
 		}
 		return testing.AllocsPerRun(runs, func() {
-			restorers[0].finish(x.newEngine(), 0)
+			restorers[0].finish(x.cluster.newEngine(), 0)
 			restorers = restorers[1:]
 		})
 	}

@@ -88,10 +88,10 @@ func TestConditions(t *testing.T) {
 					x.wantPaths(s, n, at)
 				}
 				x.wantFree()
-				x.persist(true) // versions are without a gap
+				x.database.persist(true) // versions are without a gap
 				for _, concern := range simConcerns {
 					x.takeOver(concern)
-					if x.end(record.TopicPartition{Topic: processTopic(concern)}) > 0 {
+					if x.brokers.end(record.TopicPartition{Topic: processTopic(concern)}) > 0 {
 						x.again(concern)
 					}
 				}

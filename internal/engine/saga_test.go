@@ -64,7 +64,7 @@ func TestSagaIsUndone(t *testing.T) {
 				s := x.submitAs(request{saga: true}, sagaThatFails...)
 				for turn := range 12 {
 					c := simConcerns[turn%2]
-					if turn == at && x.end(record.TopicPartition{Topic: processTopic(c)}) > 0 {
+					if turn == at && x.brokers.end(record.TopicPartition{Topic: processTopic(c)}) > 0 {
 						for _, f := range strings.Split(fault, " and ") {
 							switch f {
 							case "takeover":
@@ -80,13 +80,13 @@ func TestSagaIsUndone(t *testing.T) {
 				wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
 				x.wantPaths(s, 0, "alpha/k0", "beta/k0", "alpha/k1", "beta/k1")
 				for _, at := range []string{"alpha/k0", "beta/k0", "alpha/k1"} {
-					states := x.history[at]
+					states := x.checker.history[at]
 					states = slices.DeleteFunc(slices.Clone(states), func(st state) bool { return st.by != s.id })
 					if len(states) != 2 {
 						t.Errorf("%s was changed %d times, not twice", at, len(states))
 					}
 				}
-				if len(x.history["beta/k1"]) > 1 {
+				if len(x.checker.history["beta/k1"]) > 1 {
 					t.Error("the step that failed left something")
 				}
 				x.wantFree()
@@ -108,7 +108,7 @@ func TestUndoIsInReverse(t *testing.T) {
 	x.submitAs(request{saga: true}, sagaThatFails...)
 	x.restAll()
 	for _, c := range simConcerns {
-		for _, r := range x.read(record.TopicPartition{Topic: processTopic(c)}, 0) {
+		for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic(c)}, 0) {
 			p := &rkcyv1.ProcessRecord{}
 			x.unmarshal(r.Value, p)
 			if v := p.GetVisit(); protocol.Undoing(v) {
@@ -129,8 +129,8 @@ func TestFailingVisitOfASagaLeavesNothing(t *testing.T) {
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
-	if len(x.undos) != 1 || len(x.history["beta/k0"]) != 1 {
-		t.Errorf("%d compensations, %d states", len(x.undos), len(x.history["beta/k0"]))
+	if len(x.undos) != 1 || len(x.checker.history["beta/k0"]) != 1 {
+		t.Errorf("%d compensations, %d states", len(x.undos), len(x.checker.history["beta/k0"]))
 	}
 	// Where the first visit fails, nothing has to be undone.
 	s = x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Refuse", "beta/k0 Append <0")
@@ -209,12 +209,12 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 					// the hold first.
 					tp := record.TopicPartition{Topic: processTopic("beta")}
 					var records []record.Record
-					records = append(records, x.log[tp]...)
+					records = append(records, x.brokers.log[tp]...)
 					x.unnumber("beta", records)
 					n := len(records)
 					records[0], records[n-1] = records[n-1], records[0]
-					x.log[tp] = nil
-					x.append(records)
+					x.brokers.log[tp] = nil
+					x.brokers.append(records)
 					x.batchOf("beta", 1)
 					x.batchOf("beta", 9)
 				}
@@ -347,7 +347,7 @@ func TestSagaIsStuck(t *testing.T) {
 	if why := s.response.GetError().GetDetails()[errdetail.CompensationError]; !strings.Contains(why, "not now") {
 		t.Errorf("refused since %q", why)
 	}
-	for x.start[record.TopicPartition{Topic: "state.alpha"}] == 0 {
+	for x.brokers.start[record.TopicPartition{Topic: "state.alpha"}] == 0 {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 		x.restAll()
 	}
@@ -393,7 +393,7 @@ func TestRetrySurvivesATakeover(t *testing.T) {
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
 	x.unwilling = nil
-	x.persist(true)
+	x.database.persist(true)
 	x.takeOver("alpha")
 	if x.part("alpha").instances.Len() > 0 {
 		t.Fatal("the instance is in memory")
@@ -512,8 +512,8 @@ func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 	waits := x.send(time.Hour, "alpha/k0 Append")
 	x.work("alpha")
 	tp := record.TopicPartition{Topic: processTopic("beta")}
-	held := x.log[tp]
-	x.log[tp] = nil // front does not go on yet
+	held := x.brokers.log[tp]
+	x.brokers.log[tp] = nil // front does not go on yet
 	saga := x.submitAs(request{saga: true}, "beta/k1 Append", "alpha/k1 Append <0")
 	x.work("beta")
 	x.work("alpha") // parks, although more than the limit is parked
@@ -526,7 +526,7 @@ func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 			records = append(records, r)
 		}
 	}
-	x.append(records)
+	x.brokers.append(records)
 	x.restAll()
 	wantCode(t, front, 0)
 	wantCode(t, waits, 0)

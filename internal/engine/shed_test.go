@@ -49,7 +49,7 @@ func TestUnflushedChangesAreBounded(t *testing.T) {
 			x.rest()
 			wantCode(t, started, 0)
 			// Once the database has it, there is room.
-			x.persist(true)
+			x.database.persist(true)
 			if got := e.Conditions(); len(got) > 0 {
 				t.Errorf("conditions after the database caught up: %v", got)
 			}

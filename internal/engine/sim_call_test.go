@@ -99,51 +99,51 @@ func (p *simProvider) pay(key string) error {
 }
 
 // call lets some of the calls of a worker end, and gives the engine what became of them.
-func (s *sim) call(w *simWorker, calm bool) {
+func (cl *simCluster) call(w *simWorker, calm bool) {
 	for i := 0; i < len(w.calls); {
-		if !calm && s.rng.IntN(2) == 0 {
+		if !calm && cl.sim.rng.IntN(2) == 0 {
 			i++
 			continue
 		}
 		c := w.calls[i]
 		w.calls = slices.Delete(w.calls, i, i+1)
-		r := c.Run(s.t.Context(), c.Command.External.Timeout)
-		s.say("call %s: %v", c.Context.IdempotencyKey(), r.Err)
-		s.killInCall(c)
+		r := c.Run(cl.sim.t.Context(), c.Command.External.Timeout)
+		cl.sim.say("call %s: %v", c.Context.IdempotencyKey(), r.Err)
+		cl.sim.killInCall(c)
 		w.engine.executor.calls.finish(r)
 	}
 }
 
 // forgetCalls makes an engine believe that no former owner has called anybody, where a test wants that.
-func (s *sim) forgetCalls(e *Engine) {
+func (cl *simCluster) forgetCalls(e *Engine) {
 	for _, p := range e.env.sorted {
 		for w := range p.timers.All() {
-			w.Inherited = w.Inherited && !s.forgetful
+			w.Inherited = w.Inherited && !cl.sim.bugs.forgetful
 		}
 	}
 }
 
 // stray lets calls go on whose worker is gone, and payments arrive that were on their way.
-func (s *sim) stray(all bool) {
-	for len(s.strays) > 0 && (all || s.rng.IntN(3) == 0) {
-		s.strays[0].Run(s.t.Context(), s.strays[0].Command.External.Timeout)
-		s.strays = s.strays[1:]
+func (cl *simCluster) stray(all bool) {
+	for len(cl.strays) > 0 && (all || cl.sim.rng.IntN(3) == 0) {
+		cl.strays[0].Run(cl.sim.t.Context(), cl.strays[0].Command.External.Timeout)
+		cl.strays = cl.strays[1:]
 	}
-	for len(s.provider.late) > 0 && (all || s.rng.IntN(3) == 0) {
-		_ = s.provider.pay(s.provider.late[0])
-		s.provider.late = s.provider.late[1:]
+	for len(cl.sim.provider.late) > 0 && (all || cl.sim.rng.IntN(3) == 0) {
+		_ = cl.sim.provider.pay(cl.sim.provider.late[0])
+		cl.sim.provider.late = cl.sim.provider.late[1:]
 	}
 }
 
 // checkPayments verifies that who has what he paid for has paid, once, and nobody else has.
-func (s *sim) checkPayments() (errs []error) {
+func (ch *simChecker) checkPayments() (errs []error) {
 	paid := map[txn.ID]int{}
-	for _, key := range slices.Sorted(maps.Keys(s.provider.payments)) {
-		if p := s.provider.payments[key]; p.paid && !p.refunded {
+	for _, key := range slices.Sorted(maps.Keys(ch.sim.provider.payments)) {
+		if p := ch.sim.provider.payments[key]; p.paid && !p.refunded {
 			paid[p.by]++
 		}
 	}
-	for _, x := range s.order {
+	for _, x := range ch.sim.edge.order {
 		want := 0
 		for i, step := range x.steps {
 			if step.Command == "Pay" && x.response.GetError() == nil && x.response.GetOriginalTxnId() == nil && !x.response.GetResults()[i].GetSkipped() {
@@ -158,8 +158,8 @@ func (s *sim) checkPayments() (errs []error) {
 }
 
 // undidPayment reports whether a saga went back over a payment.
-func (s *sim) undidPayment(id txn.ID) bool {
-	for _, p := range s.provider.payments {
+func (ch *simChecker) undidPayment(id txn.ID) bool {
+	for _, p := range ch.sim.provider.payments {
 		if p.by == id && p.refunded {
 			return true
 		}

@@ -26,10 +26,10 @@ func (x *simTxn) ran(command string) bool {
 // checkKeys verifies what idempotency keys promise: of the transactions with
 // one key, one at most took effect; others got its outcome, or ran after it had
 // ended without effect, or were refused since they are another request.
-func (s *sim) checkKeys() (errs []error) {
+func (ch *simChecker) checkKeys() (errs []error) {
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	first := map[string]*simTxn{} // by key: who committed
-	for _, x := range s.order {
+	for _, x := range ch.sim.edge.order {
 		original, err := protocol.IDFromBytes(x.response.GetOriginalTxnId())
 		switch {
 		case err != nil && x.key != "" && x.response.GetError() == nil:
@@ -38,7 +38,7 @@ func (s *sim) checkKeys() (errs []error) {
 			}
 			first[x.key] = x
 		case err == nil:
-			of := s.txns[original]
+			of := ch.sim.edge.txns[original]
 			if of.key != x.key || of.print != x.print || of == x {
 				report("%v (key %s %s) got the answer of %v (key %s %s)", x.id, x.key, x.print, of.id, of.key, of.print)
 			}
@@ -55,9 +55,9 @@ func (s *sim) checkKeys() (errs []error) {
 			}
 		}
 	}
-	for _, x := range s.keyed {
+	for _, x := range ch.sim.edge.keyed {
 		was := first[x.key]
-		if was == nil || was == x || x.submitted <= was.responseClock || s.lookupFailed(x) {
+		if was == nil || was == x || x.submitted <= was.responseClock || ch.lookupFailed(x) {
 			continue
 		}
 		if (x.accepted || !x.notBefore.IsZero()) && x.response.GetError().GetCode() == errcode.Cancelled {
@@ -74,9 +74,9 @@ func (s *sim) checkKeys() (errs []error) {
 }
 
 // checkSagas verifies that each saga did all, or undid what it did, in reverse.
-func (s *sim) checkSagas() (errs []error) {
+func (ch *simChecker) checkSagas() (errs []error) {
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	for _, x := range s.order {
+	for _, x := range ch.sim.edge.order {
 		if !x.saga || x.response.GetOriginalTxnId() != nil {
 			continue
 		}
@@ -108,7 +108,7 @@ func (s *sim) checkSagas() (errs []error) {
 			if len(done) > 0 {
 				report("saga %v ended with %v, and %d visits are not undone", x.id, x.response.GetError(), len(done))
 			}
-			if was := len(x.parts) > 0 || s.undidPayment(x.id); was != (x.response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaCompensated) {
+			if was := len(x.parts) > 0 || ch.undidPayment(x.id); was != (x.response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaCompensated) {
 				report("saga %v was undone: %v, and tells %v", x.id, was, x.response.GetError())
 			}
 			continue
@@ -136,8 +136,8 @@ func (s *sim) checkSagas() (errs []error) {
 }
 
 // checkSeen verifies that a saga, which waits for no hold, reads what had been answered before it.
-func (s *sim) checkSeen() (errs []error) {
-	for _, x := range s.order {
+func (ch *simChecker) checkSeen() (errs []error) {
+	for _, x := range ch.sim.edge.order {
 		if !x.saga || x.response.GetError() != nil || x.response.GetOriginalTxnId() != nil {
 			continue
 		}
@@ -146,10 +146,10 @@ func (s *sim) checkSeen() (errs []error) {
 			if step.Command != "Look" || x.response.GetResults()[i].GetSkipped() || proto.Unmarshal(x.response.GetResults()[i].GetValue(), got) != nil {
 				continue
 			}
-			states := s.history[step.Concern+"/"+step.Key]
+			states := ch.history[step.Concern+"/"+step.Key]
 			seen := slices.IndexFunc(states, func(st state) bool { return st.is != nil && proto.Equal(st.is, got) })
 			for _, later := range states[seen+1:] {
-				if w := s.txns[later.by]; seen >= 0 && w != nil && w.responseClock < x.submitted {
+				if w := ch.sim.edge.txns[later.by]; seen >= 0 && w != nil && w.responseClock < x.submitted {
 					errs = append(errs, fmt.Errorf("saga %v read %s/%s without what %v had done before", x.id, step.Concern, step.Key, w.id))
 				}
 			}

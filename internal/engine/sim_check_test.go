@@ -28,10 +28,10 @@ import (
 // put in one order that respects who saw whose writes and real time; run again
 // in that order, one after another, on a plain map, the transactions return
 // what clients have got and leave what the database has.
-func (s *sim) check() error {
+func (ch *simChecker) check() error {
 	var errs []error
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	for _, x := range s.order {
+	for _, x := range ch.sim.edge.order {
 		if x.responses != 1 && (x.responses == 0 || !x.lone()) {
 			report("%v has %d answers", x.id, x.responses)
 		} else if x.response.GetError() == nil && (x.ran("Refuse") || x.ran("Panic")) {
@@ -39,12 +39,12 @@ func (s *sim) check() error {
 		}
 	}
 	if len(errs) == 0 {
-		errs = slices.Concat(s.checkSequences(), s.checkKeys(), s.checkSagas(), s.checkSeen(), s.checkPayments(), s.checkAccepted())
+		errs = slices.Concat(ch.checkSequences(), ch.checkKeys(), ch.checkSagas(), ch.checkSeen(), ch.checkPayments(), ch.checkAccepted())
 	}
 	for _, again := range []bool{false, true} {
-		for _, w := range s.workers {
+		for _, w := range ch.sim.cluster.workers {
 			if again {
-				s.restore(w)
+				ch.sim.cluster.restore(w)
 			}
 			for _, p := range w.engine.env.sorted {
 				if p.locks.Slots() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
@@ -56,21 +56,21 @@ func (s *sim) check() error {
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
-	if _, err := s.serialize(true); err != nil {
+	if _, err := ch.serialize(true); err != nil {
 		return fmt.Errorf("with cuts: %w", err)
 	}
-	order, err := s.serialize(false)
+	order, err := ch.serialize(false)
 	if err != nil {
 		return err
 	}
-	return s.replay(order)
+	return ch.replay(order)
 }
 
 // serialize puts the committed transactions in an order that respects writes,
 // reads and real time, or says that there is none. With cuts, a snapshot may lie between any two
 // transactions with different ones; then real time counts for those that write only, since a single
 // read may pass an instance that another transaction holds.
-func (s *sim) serialize(readEpochs bool) ([]*simTxn, error) {
+func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
 	before := map[*simTxn]map[*simTxn]bool{} // what must come before a transaction
 	edge := func(a, b *simTxn) {
 		if a == nil || b == nil || a == b {
@@ -79,7 +79,7 @@ func (s *sim) serialize(readEpochs bool) ([]*simTxn, error) {
 		before[b][a] = true
 	}
 	var done []*simTxn
-	for _, x := range s.order {
+	for _, x := range ch.sim.edge.order {
 		if x.response.GetError() == nil && !x.saga && x.response.GetOriginalTxnId() == nil {
 			done = append(done, x)
 			before[x] = map[*simTxn]bool{}
@@ -94,12 +94,12 @@ func (s *sim) serialize(readEpochs bool) ([]*simTxn, error) {
 		}
 	}
 	byID := func(id txn.ID) *simTxn {
-		if p := s.parts[id]; p != nil {
+		if p := ch.parts[id]; p != nil {
 			return &p.simTxn
 		}
-		return s.txns[id]
+		return ch.sim.edge.txns[id]
 	}
-	for at, states := range s.history {
+	for at, states := range ch.history {
 		for i := 1; i < len(states); i++ {
 			x := byID(states[i].by)
 			if x == nil || before[x] == nil {
@@ -110,7 +110,7 @@ func (s *sim) serialize(readEpochs bool) ([]*simTxn, error) {
 	}
 	for _, x := range done {
 		for i, step := range x.steps {
-			states := s.history[step.Concern+"/"+step.Key]
+			states := ch.history[step.Concern+"/"+step.Key]
 			if slices.ContainsFunc(states, func(st state) bool { return st.by == x.id }) {
 				continue // the order of writes says it
 			}
@@ -198,13 +198,13 @@ func circle(before map[*simTxn]map[*simTxn]bool, waits map[*simTxn]int) (ids []s
 }
 
 // replay runs the transactions one after another on a map.
-func (s *sim) replay(order []*simTxn) error {
+func (ch *simChecker) replay(order []*simTxn) error {
 	world := map[string]*list{}
-	for at, states := range s.history {
+	for at, states := range ch.history {
 		world[at] = proto.CloneOf(states[0].is)
 	}
 	for _, x := range order {
-		if p := s.parts[x.id]; p != nil {
+		if p := ch.parts[x.id]; p != nil {
 			if !proto.Equal(world[p.at], p.before) {
 				return fmt.Errorf("visit %d of saga %v found %v in %s, not %v", p.visit, p.of.id, p.before, p.at, world[p.at])
 			}
@@ -264,7 +264,7 @@ func (s *sim) replay(order []*simTxn) error {
 		}
 	}
 	for at, want := range world {
-		got := s.database[at]
+		got := ch.sim.database.rows[at]
 		l := &list{}
 		if err := proto.Unmarshal(got.GetValue(), l); err != nil {
 			return err
@@ -293,9 +293,9 @@ func runSeed(t *testing.T, seed uint64, prepare func(*sim)) (s *sim, err error) 
 		}
 	}()
 	s.run(400)
-	err = s.check()
-	for _, w := range s.workers {
-		s.stats = s.stats.Add(w.engine.env.stats)
+	err = s.checker.check()
+	for _, w := range s.cluster.workers {
+		s.cluster.stats = s.cluster.stats.Add(w.engine.env.stats)
 	}
 	return s, err
 }
@@ -324,8 +324,8 @@ func TestSimulation(t *testing.T) {
 					return
 				}
 				mu.Lock()
-				total = total.Add(s.stats)
-				truncated += len(s.start)
+				total = total.Add(s.cluster.stats)
+				truncated += len(s.brokers.start)
 				for _, p := range s.provider.payments {
 					if p.paid {
 						paid++
@@ -334,7 +334,7 @@ func TestSimulation(t *testing.T) {
 						refunded++
 					}
 				}
-				for _, x := range s.order {
+				for _, x := range s.edge.order {
 					ended++
 					if x.response.GetError().GetCode() == errcode.Cancelled {
 						cancelled++
@@ -379,7 +379,7 @@ func TestSimulationReplays(t *testing.T) {
 		a, b := run(), run()
 		// Values are compared by size, because protobuf writes maps in any order.
 		same := func(x, y record.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
-		if a.stats != b.stats || !maps.EqualFunc(a.log, b.log, func(x, y []record.Record) bool { return slices.EqualFunc(x, y, same) }) {
+		if a.cluster.stats != b.cluster.stats || !maps.EqualFunc(a.brokers.log, b.brokers.log, func(x, y []record.Record) bool { return slices.EqualFunc(x, y, same) }) {
 			t.Errorf("seed %d has two outcomes: something depends on the order of a map", 42+seed)
 		}
 	}
@@ -390,34 +390,36 @@ func TestSimulationReplays(t *testing.T) {
 func TestSimulationFinds(t *testing.T) {
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
-		"missing holds":                        func(s *sim) { s.plain, s.locksOff = true, true },
-		"reads that wait for no hold":          func(s *sim) { s.readsPastLocks = true },
-		"reads that wait for no commit":        func(s *sim) { s.readsPastCommits = true },
-		"missing entries":                      func(s *sim) { s.runningKeysOff = true },
-		"checkpoints in group offsets":         func(s *sim) { s.offsetsOnly = true },
-		"epochs without compare-and-set":       func(s *sim) { s.bidsOff = true },
+		"missing holds":                        func(s *sim) { s.edge.plain, s.bugs.locksOff = true, true },
+		"reads that wait for no hold":          func(s *sim) { s.bugs.readsPastLocks = true },
+		"reads that wait for no commit":        func(s *sim) { s.bugs.readsPastCommits = true },
+		"missing entries":                      func(s *sim) { s.bugs.runningKeysOff = true },
+		"checkpoints in group offsets":         func(s *sim) { s.bugs.offsetsOnly = true },
+		"epochs without compare-and-set":       func(s *sim) { s.bugs.bidsOff = true },
 		"keys that are not looked up":          func(s *sim) { s.idempotency.lookupsOff = true },
 		"key bounds that are not saved":        func(s *sim) { s.idempotency.boundsOff = true },
 		"eviction of unflushed keys":           func(s *sim) { s.idempotency.evictUnflushed = true },
 		"key filters that start empty":         func(s *sim) { s.idempotency.scansOff = true },
 		"crashes that are not counted":         func(s *sim) { s.makeLethal(false) },
-		"no seal":                              func(s *sim) { s.sealOff = true },
-		"no check of offsets":                  func(s *sim) { s.orderOff = true },
-		"messages that come twice":             func(s *sim) { s.numbersOff = true },
-		"requests that come twice":             func(s *sim) { s.requestsOff = true },
-		"messages that come too early":         func(s *sim) { s.gapsOff = true },
+		"no seal":                              func(s *sim) { s.bugs.sealOff = true },
+		"no check of offsets":                  func(s *sim) { s.bugs.orderOff = true },
+		"messages that come twice":             func(s *sim) { s.bugs.numbersOff = true },
+		"requests that come twice":             func(s *sim) { s.bugs.requestsOff = true },
+		"messages that come too early":         func(s *sim) { s.bugs.gapsOff = true },
 		"false acknowledgements are trusted":   func(s *sim) { s.env.trustAcks = true },
 		"writers are forgotten after 48 hours": func(s *sim) { s.longRun(true); s.env.forgetWriters = true },
-		"answers before messages":              func(s *sim) { s.plain, s.readers, s.earlyResponses, s.indirect = true, true, true, true },
-		"reads that overtake markers":          func(s *sim) { s.plain, s.readers, s.overtakingOff = true, true, true },
-		"cuts that are not passed on":          func(s *sim) { s.readEpochsOff = true },
-		"cuts that ignore holds":               func(s *sim) { s.positionsIgnoreLocks = true },
-		"state without stamps":                 func(s *sim) { s.stampsOff = true },
-		"calls before the commit":              func(s *sim) { s.earlyCalls = true },
-		"calls of who is gone":                 func(s *sim) { s.forgetful = true },
-		"snapshots without a mark":             func(s *sim) { s.plain, s.snapshotMarkOff = true, true },
-		"accepted work that fails":             func(s *sim) { s.acceptedOff = true },
-		"commits that are too large":           func(s *sim) { s.shrink(); s.sizes.off = true },
+		"answers before messages": func(s *sim) {
+			s.edge.plain, s.edge.readers, s.bugs.earlyResponses, s.bugs.indirect = true, true, true, true
+		},
+		"reads that overtake markers": func(s *sim) { s.edge.plain, s.edge.readers, s.bugs.overtakingOff = true, true, true },
+		"cuts that are not passed on": func(s *sim) { s.bugs.readEpochsOff = true },
+		"cuts that ignore holds":      func(s *sim) { s.bugs.positionsIgnoreLocks = true },
+		"state without stamps":        func(s *sim) { s.bugs.stampsOff = true },
+		"calls before the commit":     func(s *sim) { s.bugs.earlyCalls = true },
+		"calls of who is gone":        func(s *sim) { s.bugs.forgetful = true },
+		"snapshots without a mark":    func(s *sim) { s.edge.plain, s.bugs.snapshotMarkOff = true, true },
+		"accepted work that fails":    func(s *sim) { s.bugs.acceptedOff = true },
+		"commits that are too large":  func(s *sim) { s.shrink(); s.sizes.off = true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

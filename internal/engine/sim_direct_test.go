@@ -15,8 +15,8 @@ import (
 // wrote them knows. Whoever sees a response in them may read at once, from the
 // owner of each instance that the transaction wrote: it waits, or sees what was
 // written, or something later.
-func (s *sim) checkDirect(records []record.Record) {
-	if s.moving.on { // it looks at the topics of one generation
+func (ch *simChecker) checkDirect(records []record.Record) {
+	if ch.sim.moving.on { // it looks at the topics of one generation
 		return
 	}
 	var responses []record.Record
@@ -25,48 +25,48 @@ func (s *sim) checkDirect(records []record.Record) {
 	}
 	for _, r := range responses {
 		response := &rkcyv1.Response{}
-		s.unmarshal(r.Value, response)
-		x := s.txns[txn.ID(response.GetTxnId())]
+		ch.sim.unmarshal(r.Value, response)
+		x := ch.sim.edge.txns[txn.ID(response.GetTxnId())]
 		if x == nil || response.GetError() != nil || len(response.GetOriginalTxnId()) > 0 {
 			continue
 		}
 		for i, step := range x.steps {
 			if step.Access == rkcyv1.Access_ACCESS_WRITE && step.Command != "Pay" && !response.GetResults()[i].GetSkipped() {
-				s.checkDirectRead(x.id, step.Concern, step.Key)
+				ch.checkDirectRead(x.id, step.Concern, step.Key)
 			}
 		}
 	}
 }
 
-func (s *sim) checkDirectRead(id txn.ID, concern, key string) {
-	topic, n, err := s.Route(concern, key)
+func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
+	topic, n, err := ch.sim.Route(concern, key)
 	if err != nil {
-		s.fail("%v", err)
+		ch.sim.fail("%v", err)
 	}
 	tp := record.TopicPartition{Topic: topic, Partition: n}
-	for _, w := range s.workers {
+	for _, w := range ch.sim.cluster.workers {
 		p := w.engine.env.partitions[tp]
-		if p == nil || w.generation != s.generation {
+		if p == nil || w.generation != ch.sim.cluster.generation {
 			continue // not the owner: its lease has ended
 		}
-		if s.readsPastLocks {
+		if ch.sim.bugs.readsPastLocks {
 			p.instances.RemoveIntent(key, id)
 		}
-		session := !s.readsPastCommits || p.locks.Find(id, key) != nil
+		session := !ch.sim.bugs.readsPastCommits || p.locks.Find(id, key) != nil
 		look := p.instances.View().Lookup(key, session, []txn.ID{id})
 		if look.Wait != nil {
 			if many := p.instances.View().Lookup(key, true, make([]txn.ID, cache.MaxSession)); many.Wait == nil && !many.Uncertain {
-				s.fail("who was told of more than it can name reads %s/%s without %s", concern, key, id)
+				ch.sim.fail("who was told of more than it can name reads %s/%s without %s", concern, key, id)
 			}
-			s.directWaits++
+			ch.directWaits++
 			continue
 		}
-		s.directReads++
+		ch.directReads++
 		value := look.Value
 		if value == nil {
-			value = s.database[concern+"/"+key]
+			value = ch.sim.database.rows[concern+"/"+key]
 		}
-		changes := s.feed[record.TopicPartition{Topic: "storage." + concern, Partition: n}]
+		changes := ch.feed[record.TopicPartition{Topic: "storage." + concern, Partition: n}]
 		at := -1
 		for i, c := range changes {
 			if c.GetKey() == key && txn.ID(c.GetTxnId()) == id {
@@ -74,10 +74,10 @@ func (s *sim) checkDirectRead(id txn.ID, concern, key string) {
 			}
 		}
 		if at < 0 {
-			s.fail("a read of %s/%s does not wait for the change of %s, which is not there", concern, key, id)
+			ch.sim.fail("a read of %s/%s does not wait for the change of %s, which is not there", concern, key, id)
 		}
 		if !slices.ContainsFunc(changes[at:], func(c *rkcyv1.Change) bool { return c.GetKey() == key && proto.Equal(c.GetAfter(), value) }) {
-			s.fail("a read of %s/%s after %s sees what was there before it", concern, key, id)
+			ch.sim.fail("a read of %s/%s after %s sees what was there before it", concern, key, id)
 		}
 	}
 }

@@ -33,7 +33,7 @@ type simEnvironment struct {
 	started map[[2]uint64]time.Time
 }
 
-func (s *sim) edgeNow() time.Time { return s.now.Add(s.env.edgeSkew) }
+func (ed *simEdge) now() time.Time { return ed.sim.now.Add(ed.sim.env.edgeSkew) }
 
 // longRun prepares a run that spans months. Retries are only deduplicated within the idempotency
 // window, so the window covers the whole run.
@@ -46,11 +46,11 @@ func (s *sim) longRun(outages bool) {
 func (s *sim) disturb() {
 	switch n := s.rng.IntN(300); {
 	case n < 15:
-		s.resend()
+		s.brokers.resend()
 	case n < 17:
-		s.resendCommit()
+		s.brokers.resendCommit()
 	case n < 19:
-		s.restartEdge()
+		s.edge.restart()
 	case n < 21 && s.env.outages:
 		s.outage()
 	case n >= 294:
@@ -60,43 +60,43 @@ func (s *sim) disturb() {
 
 // falseAck decides whether the client reports r as delivered, without an offset, although no broker
 // wrote it. Later records for the same partition are written.
-func (s *sim) falseAck(r record.Record) bool {
-	if s.table || s.rng.IntN(100) > 0 {
+func (br *simBrokers) falseAck(r record.Record) bool {
+	if br.sim.table || br.sim.rng.IntN(100) > 0 {
 		return false
 	}
-	s.say("%s[%d]: a record is acknowledged but not written", r.Topic, r.Partition)
+	br.sim.say("%s[%d]: a record is acknowledged but not written", r.Topic, r.Partition)
 	return true
 }
 
 // resend appends a record a second time, as the client does under a new producer epoch. It is
 // usually a recent one, but a frozen process can also do this weeks later.
-func (s *sim) resend() {
-	records := s.env.recent
-	if s.rng.IntN(4) > 0 {
+func (br *simBrokers) resend() {
+	records := br.sim.env.recent
+	if br.sim.rng.IntN(4) > 0 {
 		records = records[max(len(records)-20, 0):]
 	}
 	if len(records) > 0 {
-		s.say("the client resends a record")
-		s.append([]record.Record{records[s.rng.IntN(len(records))]})
+		br.sim.say("the client resends a record")
+		br.append([]record.Record{records[br.sim.rng.IntN(len(records))]})
 	}
 }
 
 // resendCommit does the same for a journal.
-func (s *sim) resendCommit() {
-	w := s.workers[s.rng.IntN(len(s.workers))]
-	journal := s.journals[w.journal]
+func (br *simBrokers) resendCommit() {
+	w := br.sim.cluster.workers[br.sim.rng.IntN(len(br.sim.cluster.workers))]
+	journal := br.journals[w.journal]
 	if len(journal) == 0 {
 		return
 	}
-	if r := journal[max(len(journal)-1-s.rng.IntN(3), 0)]; r.kind == 'r' {
-		s.say("the client resends a commit of %x", r.writer)
-		s.journals[w.journal] = append(journal, r)
+	if r := journal[max(len(journal)-1-br.sim.rng.IntN(3), 0)]; r.kind == 'r' {
+		br.sim.say("the client resends a commit of %x", r.writer)
+		br.journals[w.journal] = append(journal, r)
 	}
 }
 
-// restartEdge makes the edge use new writer ids.
-func (s *sim) restartEdge() {
-	for _, l := range s.lanes {
+// restart makes the edge use new writer ids.
+func (ed *simEdge) restart() {
+	for _, l := range ed.lanes {
 		l.writer = 0
 	}
 }
@@ -104,13 +104,13 @@ func (s *sim) restartEdge() {
 // outage stops the platform, in order or not, for two days to two months. When it starts again,
 // direct requests can overtake the backlog.
 func (s *sim) outage() {
-	s.giveUp(true)
-	s.rebalance(true)
+	s.edge.giveUp(true)
+	s.cluster.rebalance(true)
 	unavailable := time.Duration(49+s.rng.IntN(60*24)) * time.Hour
 	s.say("outage of %v", unavailable)
 	s.now = s.now.Add(unavailable)
-	s.restartEdge()
-	s.rebalance(true)
+	s.edge.restart()
+	s.cluster.rebalance(true)
 }
 
 // setClocks sets each clock right, or off by up to limit.
@@ -122,7 +122,7 @@ func (s *sim) setClocks(limit time.Duration) {
 		return time.Duration(s.rng.Int64N(int64(2*limit))) - limit
 	}
 	s.env.edgeSkew = skew()
-	for _, w := range s.workers {
+	for _, w := range s.cluster.workers {
 		w.skew = skew()
 	}
 }
@@ -134,7 +134,7 @@ func (s *sim) skipIdleTime() {
 		return
 	}
 	next := int64(never)
-	for _, w := range s.workers {
+	for _, w := range s.cluster.workers {
 		for _, p := range w.engine.env.sorted {
 			if p.timers.Next() != nil {
 				next = min(next, p.timers.Next().DueMs)
@@ -147,20 +147,20 @@ func (s *sim) skipIdleTime() {
 }
 
 // dropNumbers applies the switches that disable deduplication, just before an input is processed.
-func (s *sim) dropNumbers(e *Engine, in *message) {
+func (cl *simCluster) dropNumbers(e *Engine, in *message) {
 	r, inbound := &in.record, in.part.inbound
 	if r.Sequence == 0 {
 		return
 	}
-	if s.env.forgetWriters {
-		s.forgetWriters(inbound, r)
+	if cl.sim.env.forgetWriters {
+		cl.forgetWriters(inbound, r)
 	}
 	var off bool
 	if stream := inbound.streams[r.Writer]; writerid.SendsRequests(r.Writer) {
-		off = s.requestsOff
+		off = cl.sim.bugs.requestsOff
 	} else if stream != nil {
 		next := stream.sequence // a copy
-		off = s.numbersOff && inbound.isDuplicate(r) || s.gapsOff && !inbound.isDuplicate(r) && !next.Take(r)
+		off = cl.sim.bugs.numbersOff && inbound.isDuplicate(r) || cl.sim.bugs.gapsOff && !inbound.isDuplicate(r) && !next.Take(r)
 	}
 	if off {
 		r.Sequence = 0
@@ -170,9 +170,9 @@ func (s *sim) dropNumbers(e *Engine, in *message) {
 	}
 }
 
-func (s *sim) forgetWriters(in *inbound, r *record.Record) {
-	if s.env.started == nil {
-		s.env.started = map[[2]uint64]time.Time{}
+func (cl *simCluster) forgetWriters(in *inbound, r *record.Record) {
+	if cl.sim.env.started == nil {
+		cl.sim.env.started = map[[2]uint64]time.Time{}
 	}
 	key := func(writer, number uint64) [2]uint64 {
 		epoch, _ := record.SplitSequenceNumber(number)
@@ -180,20 +180,20 @@ func (s *sim) forgetWriters(in *inbound, r *record.Record) {
 	}
 	at := r.Time
 	if isDirect(r) {
-		at = s.now
+		at = cl.sim.now
 	}
-	if _, known := s.env.started[key(r.Writer, r.Sequence)]; known {
+	if _, known := cl.sim.env.started[key(r.Writer, r.Sequence)]; known {
 		return
 	}
-	s.env.started[key(r.Writer, r.Sequence)] = at
+	cl.sim.env.started[key(r.Writer, r.Sequence)] = at
 	maps.DeleteFunc(in.streams, func(writer uint64, stream *stream) bool {
-		return at.Sub(s.env.started[key(writer, stream.highest)]) > 48*time.Hour
+		return at.Sub(cl.sim.env.started[key(writer, stream.highest)]) > 48*time.Hour
 	})
 }
 
 // checkSequences verifies that no gap is open, and that no message was reported as lost.
-func (s *sim) checkSequences() (errs []error) {
-	for _, w := range s.workers {
+func (ch *simChecker) checkSequences() (errs []error) {
+	for _, w := range ch.sim.cluster.workers {
 		for _, p := range w.engine.env.sorted {
 			for _, g := range p.inbound.gaps() {
 				errs = append(errs, fmt.Errorf("%v is missing %v", p.tp, g))
@@ -201,9 +201,9 @@ func (s *sim) checkSequences() (errs []error) {
 		}
 	}
 	for _, c := range simConcerns {
-		for _, r := range s.read(record.TopicPartition{Topic: "error." + c}, 0) {
+		for _, r := range ch.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
-			s.unmarshal(r.Value, q)
+			ch.sim.unmarshal(r.Value, q)
 			if slices.Contains([]rkcyv1.Disposition{rkcyv1.Disposition_DISPOSITION_LOST, rkcyv1.Disposition_DISPOSITION_UNCERTAIN}, q.GetDisposition()) {
 				errs = append(errs, fmt.Errorf("dead letter: %s", q.GetReason()))
 			}
@@ -234,8 +234,8 @@ func TestSimulationOutagesAndSkew(t *testing.T) {
 		if err != nil {
 			t.Fatalf("run it again with -sim.seed=%d: %v", seed, err)
 		}
-		submitted += len(s.order)
-		for _, x := range s.order {
+		submitted += len(s.edge.order)
+		for _, x := range s.edge.order {
 			if x.response.GetError() == nil {
 				committed++
 			}

@@ -32,8 +32,8 @@ type simItem struct {
 }
 
 // counts reports whether a record of a writer at the end of a journal counts.
-func (s *sim) counts(journal record.TopicPartition, writer uint64) bool {
-	for _, r := range slices.Backward(s.journals[journal]) {
+func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool {
+	for _, r := range slices.Backward(br.journals[journal]) {
 		switch {
 		case r.kind == 'c':
 			return r.writer == writer
@@ -46,55 +46,55 @@ func (s *sim) counts(journal record.TopicPartition, writer uint64) bool {
 
 // land brings the batch in flight into the journal: it counts, or it does not, or the worker
 // crashes before or after it. It reports whether the worker has lost what it had in memory.
-func (s *sim) land(w *simWorker, calm bool) (lost bool) {
+func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 	b := w.flight
 	w.flight = nil
-	if s.earlyCalls {
-		s.strays = append(s.strays, b.calls...)
-		s.stray(true)
+	if cl.sim.bugs.earlyCalls {
+		cl.strays = append(cl.strays, b.calls...)
+		cl.stray(true)
 	}
-	if !calm && s.rng.IntN(12) == 0 {
-		s.say("crash before the commit")
-		s.crash(w)
+	if !calm && cl.sim.rng.IntN(12) == 0 {
+		cl.sim.say("crash before the commit")
+		cl.crash(w)
 		return true
 	}
 	if !b.IsEmpty() {
 		b.Offset = w.next
 		value := b.Marshal(nil)
-		s.checkSizes(b, value)
-		counts, at := s.counts(w.journal, w.writer), int64(len(s.journals[w.journal]))
-		s.journals[w.journal] = append(s.journals[w.journal], journaled{'r', w.writer, value})
+		cl.sim.checker.checkSizes(b, value)
+		counts, at := cl.sim.brokers.counts(w.journal, w.writer), int64(len(cl.sim.brokers.journals[w.journal]))
+		cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{'r', w.writer, value})
 		if counts {
 			for _, r := range b.Changes {
-				s.remember(r)
+				cl.sim.checker.remember(r)
 			}
 		}
-		s.say("%s[%d]@%d commit by %x, counts: %v", w.journal.Topic, w.journal.Partition, at, w.writer, counts)
-		if !s.orderOff && at != w.next && !counts {
-			s.say("somebody else has written to the journal")
-			s.crash(w)
+		cl.sim.say("%s[%d]@%d commit by %x, counts: %v", w.journal.Topic, w.journal.Partition, at, w.writer, counts)
+		if !cl.sim.bugs.orderOff && at != w.next && !counts {
+			cl.sim.say("somebody else has written to the journal")
+			cl.crash(w)
 			return true
 		}
 		w.next = at + 1
-		if !calm && s.rng.IntN(12) == 0 {
-			s.say("crash after the commit")
-			s.crash(w)
+		if !calm && cl.sim.rng.IntN(12) == 0 {
+			cl.sim.say("crash after the commit")
+			cl.crash(w)
 			return true
 		}
 	}
-	s.checkDirect(b.Responses)
+	cl.sim.checker.checkDirect(b.Responses)
 	w.engine.commit()
-	s.acknowledge(b)
+	cl.sim.edge.acknowledge(b)
 	w.calls = append(w.calls, b.calls...)
-	s.dispatch(w, b)
+	cl.dispatch(w, b)
 	if calm {
-		s.deliver(w.out, w, -1)
+		cl.deliver(w.out, w, -1)
 	}
 	return false
 }
 
 // dispatch puts the effects of a batch on their way.
-func (s *sim) dispatch(w *simWorker, b *Batch) {
+func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 	last := map[record.TopicPartition]int64{}
 	for _, r := range slices.Concat(b.StateRecords, record.AggregateChanges(b.Changes), b.Copies()) {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, bulk: true})
@@ -110,17 +110,17 @@ func (s *sim) dispatch(w *simWorker, b *Batch) {
 
 // deliver lets some of what is on its way arrive, all for n < 0: in order within a partition,
 // answers once all that was sent before them has arrived. w is nil if nobody is told any more.
-func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
+func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 	for ; len(o.items) > 0 && n != 0; n-- {
 		i := 0
 		if n > 0 {
-			i = s.rng.IntN(min(len(o.items), 8))
+			i = cl.sim.rng.IntN(min(len(o.items), 8))
 		}
 		for j := 0; j < i; j++ {
 			first, it := &o.items[j], &o.items[i]
 			same := first.Topic == it.Topic && first.Partition == it.Partition
 			message := !first.response && !first.bulk && first.batch == nil
-			if same || it.batch != nil || it.response && message && !s.earlyResponses {
+			if same || it.batch != nil || it.response && message && !cl.sim.bugs.earlyResponses {
 				i = j
 				break
 			}
@@ -130,154 +130,154 @@ func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
 		switch {
 		case item.batch != nil:
 			if w != nil && !o.broken {
-				s.arrived(w, item)
+				cl.arrived(w, item)
 			}
 		case item.response && o.broken:
-		case n > 0 && s.rng.IntN(40) == 0:
-			s.say("%s[%d] could not be written; later records may arrive", item.Topic, item.Partition)
+		case n > 0 && cl.sim.rng.IntN(40) == 0:
+			cl.sim.say("%s[%d] could not be written; later records may arrive", item.Topic, item.Partition)
 			o.broken = true
-		case n > 0 && s.falseAck(item.Record):
-			o.broken = o.broken || !s.env.trustAcks
+		case n > 0 && cl.sim.brokers.falseAck(item.Record):
+			o.broken = o.broken || !cl.sim.env.trustAcks
 		default:
-			for tp, at := range s.append([]record.Record{item.Record}) {
+			for tp, at := range cl.sim.brokers.append([]record.Record{item.Record}) {
 				item.last[tp] = at
 			}
 		}
 	}
 	if o.broken && w != nil && w.out == o {
-		s.crash(w)
+		cl.crash(w)
 	}
 }
 
 // arrived is called when all effects of a batch have.
-func (s *sim) arrived(w *simWorker, item simItem) {
+func (cl *simCluster) arrived(w *simWorker, item simItem) {
 	w.engine.recordStorageEnds(item.last)
 	for _, tp := range sortedPartitions(item.batch.Obsolete) {
-		s.truncations = append(s.truncations, truncation{tp, item.batch.Obsolete[tp]})
+		cl.sim.brokers.truncations = append(cl.sim.brokers.truncations, truncation{tp, item.batch.Obsolete[tp]})
 	}
-	if s.rng.IntN(2) == 0 || s.table {
-		s.truncate()
+	if cl.sim.rng.IntN(2) == 0 || cl.sim.table {
+		cl.sim.brokers.truncate()
 	}
-	s.writeCheckpoints(w, w.engine.checkpoints(item.batch, JournalPosition{w.writer, w.journal, item.from}))
+	cl.writeCheckpoints(w, w.engine.checkpoints(item.batch, JournalPosition{w.writer, w.journal, item.from}))
 }
 
 // rebalance gives the partitions to others. Some workers do not hear of it until a commit of theirs
 // does not count.
-func (s *sim) rebalance(all bool) {
+func (cl *simCluster) rebalance(all bool) {
 	orderly := map[*simWorker]bool{}
-	for _, w := range s.workers {
-		if w.engine != nil && w.flight == nil && s.rng.IntN(3) == 0 {
-			s.release(w)
+	for _, w := range cl.workers {
+		if w.engine != nil && w.flight == nil && cl.sim.rng.IntN(3) == 0 {
+			cl.release(w)
 			orderly[w] = true
 		}
 	}
-	s.generation++
-	s.deal = map[*simWorker][]record.TopicPartition{}
+	cl.generation++
+	cl.deal = map[*simWorker][]record.TopicPartition{}
 	for _, c := range simConcerns {
-		for p := range s.count(c) {
-			w := s.workers[s.rng.IntN(len(s.workers))]
-			s.deal[w] = append(s.deal[w], record.TopicPartition{Topic: s.topic(c), Partition: p})
+		for p := range cl.sim.count(c) {
+			w := cl.workers[cl.sim.rng.IntN(len(cl.workers))]
+			cl.deal[w] = append(cl.deal[w], record.TopicPartition{Topic: cl.sim.topic(c), Partition: p})
 		}
 	}
-	s.dealRetired()
-	for _, w := range s.workers {
-		if all || w.engine == nil || orderly[w] || s.rng.IntN(4) > 0 {
-			s.join(w)
+	cl.dealRetired()
+	for _, w := range cl.workers {
+		if all || w.engine == nil || orderly[w] || cl.sim.rng.IntN(4) > 0 {
+			cl.join(w)
 		}
 	}
 }
 
 // release ends the work on all partitions of a worker in order, so that nobody needs its journal.
-func (s *sim) release(w *simWorker) {
-	if s.flush(w) {
-		s.writeCheckpoints(w, w.engine.FinalCheckpoints(w.owns))
-		s.say("partitions released in order")
+func (cl *simCluster) release(w *simWorker) {
+	if cl.flush(w) {
+		cl.writeCheckpoints(w, w.engine.FinalCheckpoints(w.owns))
+		cl.sim.say("partitions released in order")
 	}
 }
 
 // flush saves the state of a worker and delivers all its effects. It reports whether that succeeded.
-func (s *sim) flush(w *simWorker) bool {
+func (cl *simCluster) flush(w *simWorker) bool {
 	if w.writer == 0 {
 		return false
 	}
-	s.deliver(w.out, w, -1)
+	cl.deliver(w.out, w, -1)
 	if w.writer == 0 {
 		return false // it broke
 	}
 	b := w.engine.finish(true)
 	if !b.IsEmpty() {
 		w.flight = b
-		if s.land(w, true) {
+		if cl.land(w, true) {
 			return false
 		}
 	} else {
 		w.engine.commit()
-		s.dispatch(w, b)
-		s.deliver(w.out, w, -1)
+		cl.dispatch(w, b)
+		cl.deliver(w.out, w, -1)
 	}
 	return w.writer != 0
 }
 
 // join tells a worker what is its own now.
-func (s *sim) join(w *simWorker) {
+func (cl *simCluster) join(w *simWorker) {
 	if w.engine == nil {
-		w.engine = s.newEngine()
+		w.engine = cl.newEngine()
 	}
-	w.owns, w.generation = s.deal[w], s.generation
-	s.crash(w)
+	w.owns, w.generation = cl.deal[w], cl.generation
+	cl.crash(w)
 }
 
 // crash throws away all that a worker has in memory. What it had committed may be on its way.
-func (s *sim) crash(w *simWorker) {
+func (cl *simCluster) crash(w *simWorker) {
 	w.engine.crashes.discard() // only a lethal handler prevents it
-	s.stats = s.stats.Add(w.engine.env.stats)
-	if len(w.out.items) > 0 && s.rng.IntN(2) == 0 {
-		s.zombies = append(s.zombies, w.out)
+	cl.stats = cl.stats.Add(w.engine.env.stats)
+	if len(w.out.items) > 0 && cl.sim.rng.IntN(2) == 0 {
+		cl.zombies = append(cl.zombies, w.out)
 	}
-	w.engine, w.restoring, w.flight, w.writer, w.out = s.newEngine(), nil, nil, 0, &simOutbox{}
+	w.engine, w.restoring, w.flight, w.writer, w.out = cl.newEngine(), nil, nil, 0, &simOutbox{}
 	w.direct, w.taken = nil, nil
-	s.strays, w.calls = append(s.strays, w.calls...), nil
+	cl.strays, w.calls = append(cl.strays, w.calls...), nil
 	for _, tp := range w.owns {
 		w.restoring = append(w.restoring, &simRestore{tp: tp})
 	}
 }
 
 // restore rebuilds a worker at once.
-func (s *sim) restore(w *simWorker) {
+func (cl *simCluster) restore(w *simWorker) {
 	if w.engine == nil {
-		w.engine = s.newEngine()
+		w.engine = cl.newEngine()
 	}
-	s.crash(w)
+	cl.crash(w)
 	for len(w.restoring) > 0 {
-		s.adopt(w, true)
+		cl.adopt(w, true)
 	}
 }
 
 // adopt advances the restores of a worker by one step each: read the partition and prove the membership, or place the
 // bid. A worker that was removed from the group after its proof still places its bid.
-func (s *sim) adopt(w *simWorker, calm bool) {
+func (cl *simCluster) adopt(w *simWorker, calm bool) {
 	if w.flight != nil {
 		return
 	}
 	w.restoring = slices.DeleteFunc(w.restoring, func(r *simRestore) bool {
 		switch {
-		case !calm && s.rng.IntN(3) == 0, r.restorer == nil && w.generation != s.generation:
+		case !calm && cl.sim.rng.IntN(3) == 0, r.restorer == nil && w.generation != cl.generation:
 			return false
 		case r.restorer == nil:
-			s.takeOver(w, r, calm)
+			cl.takeOver(w, r, calm)
 			return false
 		}
 		p := r.restorer.p
-		if s.lethal.counted && r.from.Writer != 0 {
+		if cl.sim.lethal.counted && r.from.Writer != 0 {
 			r.from.Crashes++
 		}
 		b := &Bid{State: p.stateTP(), First: r.from.Successor(JournalPosition{w.writer, w.journal, w.next}), ReadOffset: r.restorer.StateOffset(), restorer: r.restorer}
-		if !s.placeBid(b, calm) {
+		if !cl.placeBid(b, calm) {
 			*r = simRestore{tp: r.tp}
 			return false
 		}
-		s.commitOffset(w, r.tp, b.First)
-		if unread := s.read(p.tp, b.First.Next); len(unread) > 0 {
+		cl.sim.brokers.commitOffset(w, r.tp, b.First)
+		if unread := cl.sim.brokers.read(p.tp, b.First.Next); len(unread) > 0 {
 			p.backlog = unread[len(unread)-1].Offset + 1
 		}
 		p.beginEpoch(b)
@@ -288,103 +288,103 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 
 // takeOver does what worker.takeOver does: the former owner is ended, its effects are sent again, and
 // state and storage partitions are read.
-func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
-	served := s.served[r.tp.Topic]
+func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
+	served := cl.sim.served[r.tp.Topic]
 	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: r.tp.Partition}
-	restorer := newRestorer(newPartition(r.tp, served), s.applied[storage].Number)
-	s.readState(restorer)
+	restorer := newRestorer(newPartition(r.tp, served), cl.sim.database.applied[storage].Number)
+	cl.readState(restorer)
 	c := restorer.checkpoint
-	if s.offsetsOnly {
-		c = s.offsets[r.tp]
+	if cl.sim.bugs.offsetsOnly {
+		c = cl.sim.brokers.offsets[r.tp]
 		c.Epoch = restorer.checkpoint.Epoch
 	}
 	if served.Retired != nil {
 		c.Next = max(c.Next, served.Retired.Ends[r.tp.Partition])
 	}
 	if c.Writer != 0 {
-		t := s.tail(c)
+		t := cl.sim.brokers.tail(c)
 		records := slices.Concat(t.State, t.Changes, t.Messages, t.Responses)
-		if !calm && s.rng.IntN(8) == 0 {
-			s.say("who takes %s[%d] over dies halfway", r.tp.Topic, r.tp.Partition)
-			s.append(records[:s.rng.IntN(len(records)+1)])
+		if !calm && cl.sim.rng.IntN(8) == 0 {
+			cl.sim.say("who takes %s[%d] over dies halfway", r.tp.Topic, r.tp.Partition)
+			cl.sim.brokers.append(records[:cl.sim.rng.IntN(len(records)+1)])
 			return
 		}
-		c = c.Follow(r.tp, storage, t, s.append(records))
-		s.readState(restorer)
+		c = c.Follow(r.tp, storage, t, cl.sim.brokers.append(records))
+		cl.readState(restorer)
 	}
 	if w.writer == 0 {
-		s.acquireJournal(w)
+		cl.acquireJournal(w)
 	}
 	if served.Retired == nil {
 		state := restorer.p.stateTP()
-		s.must(restorer.checkComplete(state, s.end(state)))
-		for _, rec := range s.read(storage, s.applied[storage].Next) {
-			s.must(restorer.AddChange(rec))
+		cl.sim.must(restorer.checkComplete(state, cl.sim.brokers.end(state)))
+		for _, rec := range cl.sim.brokers.read(storage, cl.sim.database.applied[storage].Next) {
+			cl.sim.must(restorer.AddChange(rec))
 		}
-		if got := restorer.p.changes; got != c.Changes && !s.offsetsOnly {
-			s.fail("%s[%d] has %d changes, not %d", storage.Topic, storage.Partition, got, c.Changes)
+		if got := restorer.p.changes; got != c.Changes && !cl.sim.bugs.offsetsOnly {
+			cl.sim.fail("%s[%d] has %d changes, not %d", storage.Topic, storage.Partition, got, c.Changes)
 		}
 	}
 	r.restorer, r.from = restorer, c
 }
 
 // acquireJournal gives a worker the journal of its first partition.
-func (s *sim) acquireJournal(w *simWorker) {
+func (cl *simCluster) acquireJournal(w *simWorker) {
 	coordinator := w.owns[0]
-	w.journal = record.TopicPartition{Topic: s.served[coordinator.Topic].Topics.Journal, Partition: coordinator.Partition}
-	s.writers++
-	w.writer = uint64(s.now.Unix())<<32 | s.writers<<1 //nolint:gosec // positive
-	s.journals[w.journal] = append(s.journals[w.journal], journaled{kind: 'c', writer: w.writer})
-	w.next = int64(len(s.journals[w.journal]))
-	s.say("%s[%d] belongs to %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
+	w.journal = record.TopicPartition{Topic: cl.sim.served[coordinator.Topic].Topics.Journal, Partition: coordinator.Partition}
+	cl.sim.brokers.writers++
+	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // positive
+	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{kind: 'c', writer: w.writer})
+	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
+	cl.sim.say("%s[%d] belongs to %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
 }
 
 // tail seals a journal and reads what a writer has left.
-func (s *sim) tail(c Checkpoint) *Tail {
-	if !s.sealOff && s.counts(c.Journal, c.Writer) {
-		s.journals[c.Journal] = append(s.journals[c.Journal], journaled{kind: 's', writer: c.Writer})
+func (br *simBrokers) tail(c Checkpoint) *Tail {
+	if !br.sim.bugs.sealOff && br.counts(c.Journal, c.Writer) {
+		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: 's', writer: c.Writer})
 	}
 	t := NewTail(c.From)
-	for _, r := range s.journals[c.Journal][c.From:] {
+	for _, r := range br.journals[c.Journal][c.From:] {
 		switch {
 		case r.kind == 'c' && r.writer != c.Writer, r.kind == 's' && r.writer == c.Writer:
 			return t
 		case r.kind == 'r' && r.writer == c.Writer:
-			s.must(t.Add(r.value))
+			br.sim.must(t.Add(r.value))
 		}
 	}
 	return t
 }
 
 // readState gives a restorer the records of its state partition that it has not seen yet.
-func (s *sim) readState(r *Restorer) {
+func (cl *simCluster) readState(r *Restorer) {
 	stateTP := r.p.stateTP()
 	give := func(rec record.Record) {
-		if s.snapshotMarkOff && string(rec.Key) == statelog.KeySnapshot {
+		if cl.sim.bugs.snapshotMarkOff && string(rec.Key) == statelog.KeySnapshot {
 			return
 		}
-		if s.stampsOff {
+		if cl.sim.bugs.stampsOff {
 			rec.Sequence = 1
 		}
 		if err := r.AddState(rec); err != nil {
-			s.fail("%v", err)
+			cl.sim.fail("%v", err)
 		}
 	}
 	// Truncation may overtake the reader, which then goes on behind it.
-	records := s.read(stateTP, r.StateOffset())
+	records := cl.sim.brokers.read(stateTP, r.StateOffset())
 	at := 0
 	if len(records) > 0 {
-		at = s.rng.IntN(len(records))
+		at = cl.sim.rng.IntN(len(records))
 	}
 	from := r.StateOffset()
 	for _, rec := range records[:at] {
 		give(rec)
 		from = rec.Offset + 1
 	}
-	if s.rng.IntN(2) == 0 {
-		s.truncate()
+	if cl.sim.rng.IntN(2) == 0 {
+		cl.sim.brokers.truncate()
 	}
-	for _, rec := range s.read(stateTP, from) {
+	for _, rec := range cl.sim.brokers.read(stateTP, from) {
 		give(rec)
 	}
 }

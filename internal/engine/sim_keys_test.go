@@ -41,29 +41,29 @@ func datedKey(at time.Time, n int) string {
 }
 
 // newKey returns an opaque key, or a UUIDv7 from a client whose clock may be wrong.
-func (s *sim) newKey() string {
-	n := len(s.keyed)
-	if s.rng.IntN(3) == 0 {
+func (ed *simEdge) newKey() string {
+	n := len(ed.keyed)
+	if ed.sim.rng.IntN(3) == 0 {
 		return fmt.Sprintf("key%d", n)
 	}
 	skews := []time.Duration{0, 0, 0, 0, -2 * time.Second, -5 * time.Minute, 2 * time.Second, 72 * time.Hour}
-	return datedKey(s.now.Add(skews[s.rng.IntN(len(skews))]), n)
+	return datedKey(ed.sim.now.Add(skews[ed.sim.rng.IntN(len(skews))]), n)
 }
 
 // storeKeys writes a block of a storage partition to the database.
-func (s *sim) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
+func (db *simDatabase) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
 	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first has no number
-	s.must(s.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, s.now))
+	db.sim.must(db.sim.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, db.sim.now))
 }
 
 // lookUpKeys does the worker's part before a batch: it scans, evicts and looks up.
 // Scans span batches, and the database is sometimes unavailable.
-func (s *sim) lookUpKeys(e *Engine, inputs []*message, calm bool) {
-	k := &s.idempotency
+func (cl *simCluster) lookUpKeys(e *Engine, inputs []*message, calm bool) {
+	k := &cl.sim.idempotency
 	if k.scans == nil {
 		k.scans, k.failed = map[*Engine]*KeyScan{}, map[txn.ID]bool{}
 	}
-	down := k.down || !calm && s.rng.IntN(10) == 0
+	down := k.down || !calm && cl.sim.rng.IntN(10) == 0
 	if _, running := k.scans[e]; !running {
 		if scan := e.NextKeyScan(); scan != nil {
 			if !k.scansOff {
@@ -72,22 +72,22 @@ func (s *sim) lookUpKeys(e *Engine, inputs []*message, calm bool) {
 			k.scans[e] = scan
 		}
 	}
-	if scan, running := k.scans[e]; running && (calm || s.rng.IntN(2) == 0) {
+	if scan, running := k.scans[e]; running && (calm || cl.sim.rng.IntN(2) == 0) {
 		scan.Failed = down
 		e.endKeyScan(scan)
 		delete(k.scans, e)
 	}
 	limit := e.env.cfg.IdempotencyBytes
-	if !s.table && s.rng.IntN(2) == 0 {
+	if !cl.sim.table && cl.sim.rng.IntN(2) == 0 {
 		e.env.cfg.IdempotencyBytes = 0 // evict everything that may be evicted
 	}
 	e.keys.lookUp(inputs, keyLoader(func(keys []string) (l KeyLookup) {
 		if down {
 			return KeyLookup{Err: txn.Errorf(errcode.Unavailable, "the database is unavailable")}
 		}
-		l.Since = s.now.Add(-k.window())
+		l.Since = cl.sim.now.Add(-k.window())
 		l.Found, l.Err = k.table.Load(keys, l.Since)
-		s.must(l.Err)
+		cl.sim.must(l.Err)
 		return l
 	}))
 	e.env.cfg.IdempotencyBytes = limit
@@ -99,8 +99,8 @@ func (s *sim) lookUpKeys(e *Engine, inputs []*message, calm bool) {
 }
 
 // lookupFailed reports whether x was rejected because its key could not be looked up.
-func (s *sim) lookupFailed(x *simTxn) bool {
-	return s.idempotency.failed[x.id] && x.response.GetError().GetCode() == errcode.Unavailable
+func (ch *simChecker) lookupFailed(x *simTxn) bool {
+	return ch.sim.idempotency.failed[x.id] && x.response.GetError().GetCode() == errcode.Unavailable
 }
 
 // flushKeys writes the idempotency records in the storage topic to the database.
@@ -109,20 +109,20 @@ func (x *table) flushKeys() {
 	for _, c := range simConcerns {
 		for i := range x.partitions {
 			tp := record.TopicPartition{Topic: "storage." + c, Partition: i}
-			for _, r := range x.read(tp, x.applied[tp].Next) {
-				if r.Sequence != x.applied[tp].Number+1 {
+			for _, r := range x.brokers.read(tp, x.database.applied[tp].Next) {
+				if r.Sequence != x.database.applied[tp].Number+1 {
 					continue
 				}
 				change := &rkcyv1.Change{}
 				if x.unmarshal(r.Value, change); change.GetIdempotency() != nil {
-					x.storeKeys(tp, change)
+					x.database.storeKeys(tp, change)
 				} else {
-					x.database[c+"/"+change.GetKey()] = change.GetAfter()
+					x.database.rows[c+"/"+change.GetKey()] = change.GetAfter()
 				}
-				x.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+				x.database.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
-			for _, w := range x.workers {
-				w.engine.advance(record.TopicPartition{Topic: processTopic(c), Partition: i}, x.applied[tp].Number)
+			for _, w := range x.cluster.workers {
+				w.engine.advance(record.TopicPartition{Topic: processTopic(c), Partition: i}, x.database.applied[tp].Number)
 			}
 		}
 	}

@@ -71,24 +71,24 @@ func (s *sim) countOf(storage, concern string) int32 {
 
 // persisting returns the storage topic that is written from now, and whether it
 // is the current one: the first that was not passed.
-func (s *sim) persisting(concern string) (string, bool) {
-	for _, f := range s.moving.former[concern] {
+func (db *simDatabase) persisting(concern string) (string, bool) {
+	for _, f := range db.sim.moving.former[concern] {
 		for i, end := range f.ends {
-			if s.applied[record.TopicPartition{Topic: f.storage, Partition: int32(i)}].Next < end {
+			if db.applied[record.TopicPartition{Topic: f.storage, Partition: int32(i)}].Next < end {
 				return f.storage, false
 			}
 		}
 	}
-	return "storage." + concern + s.suffix(concern), true
+	return "storage." + concern + db.sim.suffix(concern), true
 }
 
 // dealRetired gives the process topics of the past to somebody, too.
-func (s *sim) dealRetired() {
+func (cl *simCluster) dealRetired() {
 	for _, c := range simConcerns {
-		for _, f := range s.moving.former[c] {
+		for _, f := range cl.sim.moving.former[c] {
 			for p := range f.count {
-				w := s.workers[s.rng.IntN(len(s.workers))]
-				s.deal[w] = append(s.deal[w], record.TopicPartition{Topic: f.process, Partition: p})
+				w := cl.workers[cl.sim.rng.IntN(len(cl.workers))]
+				cl.deal[w] = append(cl.deal[w], record.TopicPartition{Topic: f.process, Partition: p})
 			}
 		}
 	}
@@ -104,10 +104,10 @@ func (s *sim) repartition() {
 	if s.moving.generations[c] >= 3 {
 		return
 	}
-	s.generation++ // nobody else's commit is accepted from here on
+	s.cluster.generation++ // nobody else's commit is accepted from here on
 	if s.rng.IntN(4) == 0 {
 		s.say("who changes the partitions of %s dies before the commit", c)
-		s.rebalance(true)
+		s.cluster.rebalance(true)
 		return
 	}
 	from := s.served[s.topic(c)]
@@ -122,13 +122,13 @@ func (s *sim) repartition() {
 		return record.TopicPartition{Topic: topic, Partition: i}
 	}
 	for i := range old.count {
-		applied[i] = s.applied[at(old.storage, i)]
+		applied[i] = s.database.applied[at(old.storage, i)]
 	}
 	recovered := s.recoverAll()
 	m := NewMover(Move{Concern: c, From: from.Topics, To: to, Partitions: partitions, FromPartitions: old.count}, applied)
 	for i := range old.count {
 		process := at(old.process, i)
-		for _, r := range s.read(at(from.Topics.State, i), 0) {
+		for _, r := range s.brokers.read(at(from.Topics.State, i), 0) {
 			if s.moving.forget == "state" {
 				break
 			}
@@ -141,25 +141,25 @@ func (s *sim) repartition() {
 			}
 			s.must(m.State(r))
 		}
-		for _, r := range s.read(at(old.storage, i), applied[i].Next) {
+		for _, r := range s.brokers.read(at(old.storage, i), applied[i].Next) {
 			if s.moving.forget != "changes" && (s.moving.forget != "keys" || r.Key[0] != 0) {
 				s.must(m.Change(r))
 			}
 		}
-		for _, r := range s.read(process, recovered[process].Next) {
+		for _, r := range s.brokers.read(process, recovered[process].Next) {
 			if s.moving.forget != "process" {
 				s.must(m.Process(r))
 			}
 		}
-		old.processEnds = append(old.processEnds, s.end(process))
+		old.processEnds = append(old.processEnds, s.brokers.end(process))
 	}
 	records, _, err := m.Records()
 	s.must(err)
 	old.ends = m.StorageEnds()
 	s.say("%s moves from %d to %d partitions: %d records", c, old.count, partitions, len(records))
-	s.append(m.Checkpoints(s.append(records)))
+	s.brokers.append(m.Checkpoints(s.brokers.append(records)))
 	for i := range partitions {
-		s.moving.copied[at(to.Storage, i)] = s.end(at(to.Storage, i))
+		s.moving.copied[at(to.Storage, i)] = s.brokers.end(at(to.Storage, i))
 	}
 	s.moving.counts[c] = partitions
 	s.moving.former[c] = append(s.moving.former[c], old)
@@ -173,8 +173,8 @@ func (s *sim) repartition() {
 			s.moving.retired[f.process] = c
 		}
 	}
-	s.truncations = nil // of the past
-	s.rebalance(true)
+	s.brokers.truncations = nil // of the past
+	s.cluster.rebalance(true)
 }
 
 // receivedOf returns the Received of a state record, or nil.
@@ -189,16 +189,16 @@ func receivedOf(r record.Record) *rkcyv1.Received {
 // recoverAll does what Settle does, and returns the checkpoints that begin the new epochs.
 func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
 	recovered := map[record.TopicPartition]Checkpoint{}
-	for _, tp := range s.processPartitions() {
+	for _, tp := range s.cluster.processPartitions() {
 		topics := s.served[tp.Topic].Topics
 		state := record.TopicPartition{Topic: topics.State, Partition: tp.Partition}
-		c, read := s.checkpoint(tp), s.end(state)
+		c, read := s.brokers.checkpoint(tp), s.brokers.end(state)
 		if c.Writer != 0 {
-			t := s.tail(c)
-			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t, s.append(slices.Concat(t.State, t.Changes, t.Messages, t.Responses)))
+			t := s.brokers.tail(c)
+			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t, s.brokers.append(slices.Concat(t.State, t.Changes, t.Messages, t.Responses)))
 		}
 		b := &Bid{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}
-		if !s.placeBid(b, true) {
+		if !s.cluster.placeBid(b, true) {
 			s.fail("%v", b.Err)
 		}
 		recovered[tp] = b.First
@@ -229,7 +229,7 @@ func runMoving(t *testing.T, seed uint64, forget string) (moves int, err error) 
 		moves = s.moving.moves
 	}()
 	s.run(400)
-	return s.moving.moves, s.check()
+	return s.moving.moves, s.checker.check()
 }
 
 // Numbers of partitions change while transactions, sagas and timers are in

@@ -52,17 +52,17 @@ func (s *sim) shrink() {
 	}
 	for i := range bulkKeys {
 		l := &list{Value: []byte(bulkKey(i))}
-		s.database["alpha/"+bulkKey(i)] = &rkcyv1.Instance{Value: s.marshal(l), Version: 1}
-		s.history["alpha/"+bulkKey(i)] = []state{{is: l}}
+		s.database.rows["alpha/"+bulkKey(i)] = &rkcyv1.Instance{Value: s.marshal(l), Version: 1}
+		s.checker.history["alpha/"+bulkKey(i)] = []state{{is: l}}
 	}
 }
 
 // inventBulk sometimes makes x a transaction with many locks in one partition, and reports whether it did.
-func (s *sim) inventBulk(x *simTxn) bool {
-	if s.sizes.limits.record == 0 || s.rng.IntN(12) > 0 {
+func (ed *simEdge) inventBulk(x *simTxn) bool {
+	if ed.sim.sizes.limits.record == 0 || ed.sim.rng.IntN(12) > 0 {
 		return false
 	}
-	for i := range min(1+s.rng.IntN(2*bulkKeys), bulkKeys) {
+	for i := range min(1+ed.sim.rng.IntN(2*bulkKeys), bulkKeys) {
 		x.steps = append(x.steps, txn.Step{Concern: "alpha", Key: bulkKey(i), Command: "Append"})
 	}
 	x.steps = append(x.steps, txn.Step{Concern: "beta", Key: simKey(0), Command: "Append"})
@@ -71,9 +71,9 @@ func (s *sim) inventBulk(x *simTxn) bool {
 
 // stopsAt reports whether a worker would leave an input for the next batch. With the real limits,
 // the simulation goes on, so that more messages are deferred. last has the offsets of the last inputs taken.
-func (s *sim) stopsAt(e *Engine, in *message, last map[*partition]int64) bool {
+func (cl *simCluster) stopsAt(e *Engine, in *message, last map[*partition]int64) bool {
 	offset, ok := last[in.part]
-	if s.sizes.limits.record != 0 && e.out.isFull() && (!ok || offset != in.record.Offset) {
+	if cl.sim.sizes.limits.record != 0 && e.out.isFull() && (!ok || offset != in.record.Offset) {
 		return true
 	}
 	if !isDirect(&in.record) {
@@ -83,16 +83,16 @@ func (s *sim) stopsAt(e *Engine, in *message, last map[*partition]int64) bool {
 }
 
 // checkSizes fails if the brokers would reject a commit or one of its effects.
-func (s *sim) checkSizes(b *Batch, commit []byte) {
-	limits := sizeLimits{cmp.Or(s.sizes.limits.record, defaultRecordBytes)}
+func (ch *simChecker) checkSizes(b *Batch, commit []byte) {
+	limits := sizeLimits{cmp.Or(ch.sim.sizes.limits.record, defaultRecordBytes)}
 	if len(commit) > limits.commit() {
-		s.fail("a commit has %d bytes; the limit is %d", len(commit), limits.commit())
+		ch.sim.fail("a commit has %d bytes; the limit is %d", len(commit), limits.commit())
 	}
 	for _, list := range [][]record.Record{b.state, b.StateRecords, b.Changes, b.Messages, b.Responses} {
 		for _, aggregated := range list {
 			for _, r := range aggregated.Split() { // packs have a limit of their own, which does not shrink
 				if n := len(r.Key) + len(r.Value); n > limits.record*5/2 {
-					s.fail("a record for %s has %d bytes; the limit is %d", r.Topic, n, limits.record*5/2)
+					ch.sim.fail("a record for %s has %d bytes; the limit is %d", r.Topic, n, limits.record*5/2)
 				}
 			}
 		}
@@ -100,25 +100,25 @@ func (s *sim) checkSizes(b *Batch, commit []byte) {
 }
 
 // checkExtras fails unless a change has the previous value of its instance and the events of its transaction.
-func (s *sim) checkExtras(at string, c *rkcyv1.Change) {
-	if s.sizes.limits.record == 0 || s.table {
+func (ch *simChecker) checkExtras(at string, c *rkcyv1.Change) {
+	if ch.sim.sizes.limits.record == 0 || ch.sim.table {
 		return
 	}
 	var before *list
 	if c.Before != nil {
 		before = &list{}
-		s.unmarshal(c.GetBefore(), before)
+		ch.sim.unmarshal(c.GetBefore(), before)
 	}
-	if want := s.history[at][len(s.history[at])-1].is; !proto.Equal(before, want) {
-		s.fail("%s: the before-image is %v, want %v", at, before, want)
+	if want := ch.history[at][len(ch.history[at])-1].is; !proto.Equal(before, want) {
+		ch.sim.fail("%s: the before-image is %v, want %v", at, before, want)
 	}
-	x, after := s.txns[txn.ID(c.GetTxnId())], &list{}
+	x, after := ch.sim.edge.txns[txn.ID(c.GetTxnId())], &list{}
 	if x.saga || x.uses(txn.CommandCreate) || x.uses(txn.CommandDelete) {
 		return
 	}
-	s.unmarshal(c.GetAfter().GetValue(), after)
+	ch.sim.unmarshal(c.GetAfter().GetValue(), after)
 	if want := len(after.GetPaths()) - len(before.GetPaths()); len(c.GetEvents()) != want {
-		s.fail("%s: %v published %d events, want %d", at, x.id, len(c.GetEvents()), want)
+		ch.sim.fail("%s: %v published %d events, want %d", at, x.id, len(c.GetEvents()), want)
 	}
 }
 
@@ -140,8 +140,8 @@ func TestSimulationWithSmallLimits(t *testing.T) {
 		if err != nil {
 			t.Fatalf("seed %d (run it again with -sim.seed=%d): %v", seed, seed, err)
 		}
-		deferred += s.stats.Deferred
-		for _, x := range s.order {
+		deferred += s.cluster.stats.Deferred
+		for _, x := range s.edge.order {
 			switch failure := x.response.GetError(); {
 			case failure.GetDetails()[errdetail.LimitBytes] != "":
 				rejected++

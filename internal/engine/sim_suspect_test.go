@@ -36,7 +36,7 @@ func (s *sim) makeLethal(counted bool) {
 	}
 	unwilling := s.unwilling
 	s.unwilling = func(id txn.ID) error {
-		if s.reluctant[id] == errcode.FailedPrecondition {
+		if s.edge.reluctant[id] == errcode.FailedPrecondition {
 			return s.kill(id)
 		}
 		return unwilling(id)
@@ -66,31 +66,31 @@ func (s *sim) killInCall(c *Call) {
 }
 
 // died replaces a worker whose process a handler has killed.
-func (s *sim) died(w *simWorker) bool {
-	if !s.lethal.dead {
+func (cl *simCluster) died(w *simWorker) bool {
+	if !cl.sim.lethal.dead {
 		return false
 	}
-	if id := s.lethal.tooMany; id != nil {
-		s.fail("%v has killed more than %d processes", *id, maxSimKills)
+	if id := cl.sim.lethal.tooMany; id != nil {
+		cl.sim.fail("%v has killed more than %d processes", *id, maxSimKills)
 	}
-	s.crash(w)
-	s.lethal.dead = false
+	cl.crash(w)
+	cl.sim.lethal.dead = false
 	return true
 }
 
 // SaveCheckpoint implements Config.SaveCheckpoint.
-func (s *sim) saveCheckpoint(tp record.TopicPartition, c Checkpoint) {
-	if !s.lethal.dead {
-		s.append([]record.Record{c.Record(record.TopicPartition{Topic: s.served[tp.Topic].Topics.State, Partition: tp.Partition})})
+func (cl *simCluster) saveCheckpoint(tp record.TopicPartition, c Checkpoint) {
+	if !cl.sim.lethal.dead {
+		cl.sim.brokers.append([]record.Record{c.Record(record.TopicPartition{Topic: cl.sim.served[tp.Topic].Topics.State, Partition: tp.Partition})})
 	}
 }
 
 // lethalDeadLetters returns the dead letters of handlers that killed their process.
-func (s *sim) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
+func (ch *simChecker) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
 	for _, c := range simConcerns {
-		for _, r := range s.read(record.TopicPartition{Topic: "error." + c}, 0) {
+		for _, r := range ch.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
-			if s.unmarshal(r.Value, q); strings.Contains(q.GetReason(), "crashed its process") {
+			if ch.sim.unmarshal(r.Value, q); strings.Contains(q.GetReason(), "crashed its process") {
 				out = append(out, q)
 			}
 		}
@@ -109,7 +109,7 @@ func TestSimulationLethalHandlers(t *testing.T) {
 	commands := map[string]int{}
 	for seed := first; seed <= last; seed++ {
 		s, err := runSeed(t, seed, func(s *sim) { s.verbose = *simSeed != 0; s.makeLethal(true) })
-		for _, q := range s.lethalDeadLetters() {
+		for _, q := range s.checker.lethalDeadLetters() {
 			step := &rkcyv1.Step{}
 			s.unmarshal(q.GetValue(), step)
 			commands[step.GetCommand()]++

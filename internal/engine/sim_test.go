@@ -62,96 +62,140 @@ func (s *sim) unappend() concern.Command {
 	}
 }
 
+// sim is one run of the simulation. It schedules the events of its actors: the edge, the cluster of
+// workers, the brokers and the database. The checker observes them.
 type sim struct {
-	unreadable string // the Concern whose instances cannot be loaded
+	t       *testing.T
+	rng     *rand.Rand
+	verbose bool
+	// table is set if a test drives the engines by hand, without random faults.
+	table bool
+	now   time.Time
+	// clock counts events, for the real-time order.
+	clock int
 
-	// Direct reads checked at responses, and what shows that the check would notice.
-	directReads, directWaits         int
-	readsPastLocks, readsPastCommits bool
-	t                                *testing.T
-	rng                              *rand.Rand
-	verbose                          bool
+	edge     simEdge
+	cluster  simCluster
+	brokers  simBrokers
+	database simDatabase
+	checker  simChecker
 
-	partitions  int32
-	coordinator int // index of the Concern that remembers idempotency keys
-	keys        int
-	log         map[record.TopicPartition][]record.Record
-	start       map[record.TopicPartition]int64 // log start after DeleteRecords
-	journals    map[record.TopicPartition][]journaled
-	offsets     map[record.TopicPartition]Checkpoint // the group's offsets, as if they held whole checkpoints
-	writers     uint64
-	lanes       map[record.TopicPartition]*simLane // of the edge
-	database    map[string]*rkcyv1.Instance        // concern/key
-	applied     map[record.TopicPartition]record.AppliedOffset
-	history     map[string][]state // concern/key -> committed states
-	// feed has the changes of a storage partition, as they were committed.
-	feed map[record.TopicPartition][]*rkcyv1.Change
-	// zombies are effects that their worker has forgotten, and that arrive all the same.
-	zombies []*simOutbox
-	served  map[string]*Concern
+	served     map[string]*Concern
+	partitions int32
+	// coordinator is the index of the Concern that coordinates idempotency keys.
+	coordinator int
+	// noRoute is a Concern that the router does not know.
+	noRoute string
+	// unwilling, if not nil, can reject a compensation.
+	unwilling func(txn.ID) error
+	// undos lists the transactions whose compensation has run.
+	undos []txn.ID
+
+	bugs        simBugs
+	env         simEnvironment
+	idempotency simIdempotency
+	moving      simMoving
+	sizes       simSizes
+	provider    simProvider
+	lethal      simLethal
+}
+
+// simEdge generates the workload and receives the responses.
+type simEdge struct {
+	sim *sim
+	// keys is the number of instances of each Concern.
+	keys int
+	// sagas enables sagas and disables creates and deletes, which could remove what a saga has to undo.
+	sagas bool
+	// plain disables sagas, idempotency keys, cancels and delayed transactions.
+	plain bool
+	// readers makes half of all transactions read one instance. Some are sagas, which wait for no lock.
+	readers bool
+
+	lanes map[record.TopicPartition]*simLane
+	txns  map[txn.ID]*simTxn
+	// order has the transactions in order of submission, and keyed those with an idempotency key.
+	order, keyed []*simTxn
+	redriven     []simRedriven
+	// reluctant has the sagas whose compensation fails until the end of the run.
+	reluctant map[txn.ID]errcode.Code
+	// retried counts the retries of each stuck saga.
+	retried map[txn.ID]int
+	// positionRequests have begun the read epochs 1, 2, and so on.
+	positionRequests []simPositionRequest
+	// knownReadEpoch is the highest read epoch in a response.
+	knownReadEpoch uint64
+}
+
+// simCluster models the workers of package processor and their consumer group.
+type simCluster struct {
+	sim     *sim
 	workers []*simWorker
-	now     time.Time
-	clock   int // counts events, for real-time order
-	// generation of the consumer group, and what it gives to whom.
+	// generation is that of the consumer group, and deal its assignment.
 	generation int
 	deal       map[*simWorker][]record.TopicPartition
-	// truncations that were asked for and have not happened yet.
-	truncations []truncation
-
+	// zombies are effects that their worker has abandoned, and that arrive all the same.
+	zombies []*simOutbox
+	// strays are the external calls of workers that are gone.
+	strays []*Call
+	// stateRecords is Config.StateRecords.
 	stateRecords int
-	txns         map[txn.ID]*simTxn
-	order        []*simTxn // in order of submission
-	redriven     []simRedriven
-	stats        Stats
+	// stats is the sum over the discarded engines.
+	stats Stats
+}
 
-	idempotency simIdempotency
-	// noRoute is a Concern that does not exist.
-	noRoute string
-	// unwilling, where set, may refuse a compensation; undos are those that were
-	// asked for.
-	unwilling func(txn.ID) error
-	undos     []txn.ID
-	// sagas says that there are some, and that instances are not made and
-	// deleted: what they appended to would be gone when it is undone.
-	sagas bool
-	// reluctant sagas are not undone before the end of the run.
-	reluctant map[txn.ID]errcode.Code
-	parts     map[txn.ID]*simPart
-	keyed     []*simTxn // with an idempotency key
-	retried   map[txn.ID]int
-	// plain leaves out sagas, keys, cancels, and what waits for a time.
-	plain bool
-	// moving: numbers of partitions change; see sim_repartition_test.go.
-	moving simMoving
-	// table: a test that drives engines by hand.
-	table bool
+// simBrokers models Kafka.
+type simBrokers struct {
+	sim *sim
+	log map[record.TopicPartition][]record.Record
+	// start has the first offset of each truncated partition.
+	start map[record.TopicPartition]int64
+	// truncations have been requested, but not carried out yet.
+	truncations []truncation
+	journals    map[record.TopicPartition][]journaled
+	// offsets has the group offsets, as if they held whole checkpoints.
+	offsets map[record.TopicPartition]Checkpoint
+	// writers counts the writer ids in use.
+	writers uint64
+}
 
-	env simEnvironment
+// simDatabase models the primary storage target and its writer.
+type simDatabase struct {
+	sim *sim
+	// rows is by "concern/key".
+	rows    map[string]*rkcyv1.Instance
+	applied map[record.TopicPartition]record.AppliedOffset
+	// unreadable is a Concern whose instances cannot be loaded.
+	unreadable string
+}
 
-	// acceptedOff submits accepted work like any other, to show that the check would notice.
+// simChecker records what was committed, and verifies the guarantees.
+type simChecker struct {
+	sim *sim
+	// history has the committed states of each instance, by "concern/key".
+	history map[string][]state
+	// feed has the committed changes of each storage partition.
+	feed  map[record.TopicPartition][]*rkcyv1.Change
+	parts map[txn.ID]*simPart
+	// directReads counts the checked direct reads that returned a value, and directWaits those that waited.
+	directReads, directWaits int
+}
+
+// simBugs disables mechanisms, to show that the checks notice. TestSimulationFinds names each one.
+type simBugs struct {
+	locksOff, runningKeysOff, snapshotMarkOff, stampsOff bool
+	sealOff, orderOff, numbersOff, gapsOff, requestsOff  bool
+	earlyResponses, earlyCalls, forgetful                bool
+	readsPastLocks, readsPastCommits, overtakingOff      bool
+	readEpochsOff, positionsIgnoreLocks                  bool
+	// acceptedOff submits accepted work like any other.
 	acceptedOff bool
-
-	sizes    simSizes
-	provider simProvider
-	strays   []*Call // of workers that are gone
-
-	// Mechanisms switched off, to show that their absence is noticed.
-	locksOff, runningKeysOff, snapshotMarkOff, stampsOff   bool
-	sealOff, orderOff, numbersOff, gapsOff, earlyResponses bool
-	// indirect: nothing comes without the log.
-	indirect, overtakingOff                          bool
-	readEpochsOff, positionsIgnoreLocks, requestsOff bool
-	earlyCalls, forgetful                            bool
+	// indirect sends every request through the log.
+	indirect bool
 	// offsetsOnly resumes from the group offset instead of the state partition.
 	offsetsOnly bool
 	// bidsOff makes every bid for an epoch win.
 	bidsOff bool
-	lethal  simLethal
-	// positionRequests have made the cuts 1, 2, …; knownReadEpoch is the last that an answer knew.
-	positionRequests []simPositionRequest
-	knownReadEpoch   uint64
-	// readers: half of all transactions read one instance, also as sagas, which wait for no hold.
-	readers bool
 }
 
 type truncation struct {
@@ -255,19 +299,24 @@ func processTopic(concern string) string { return "process." + concern }
 
 func newSim(t *testing.T, seed uint64) *sim {
 	s := &sim{
-		t: t, rng: rand.New(rand.NewPCG(seed, 17)),
-		log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
-		lanes: map[record.TopicPartition]*simLane{}, journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{},
-		feed: map[record.TopicPartition][]*rkcyv1.Change{}, database: map[string]*rkcyv1.Instance{},
-		applied: map[record.TopicPartition]record.AppliedOffset{}, served: map[string]*Concern{},
-		history: map[string][]state{}, txns: map[txn.ID]*simTxn{}, parts: map[txn.ID]*simPart{}, reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{}, now: time.UnixMilli(1_000_000),
+		t: t, rng: rand.New(rand.NewPCG(seed, 17)), now: time.UnixMilli(1_000_000), served: map[string]*Concern{},
 		provider: simProvider{payments: map[string]*simPayment{}},
 	}
+	s.edge = simEdge{
+		sim: s, lanes: map[record.TopicPartition]*simLane{}, txns: map[txn.ID]*simTxn{}, reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{},
+	}
+	s.cluster = simCluster{sim: s}
+	s.brokers = simBrokers{
+		sim: s, log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
+		journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{},
+	}
+	s.database = simDatabase{sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[record.TopicPartition]record.AppliedOffset{}}
+	s.checker = simChecker{sim: s, history: map[string][]state{}, feed: map[record.TopicPartition][]*rkcyv1.Change{}, parts: map[txn.ID]*simPart{}}
 	s.partitions = int32(1 + s.rng.IntN(3))
-	s.keys = 1 + s.rng.IntN(5)
-	s.stateRecords = 20 + s.rng.IntN(60)
+	s.edge.keys = 1 + s.rng.IntN(5)
+	s.cluster.stateRecords = 20 + s.rng.IntN(60)
 	if s.rng.IntN(3) == 0 {
-		s.stateRecords = 1 << 30
+		s.cluster.stateRecords = 1 << 30
 	}
 	for _, c := range simConcerns {
 		def := enginetest.ListDefinition(c)
@@ -279,21 +328,21 @@ func newSim(t *testing.T, seed uint64) *sim {
 		s.served[processTopic(c)] = &Concern{Commands: set, Topics: Topics{
 			Process: processTopic(c), State: "state." + c, Storage: "storage." + c, DeadLetter: "error." + c, Journal: "journal." + c,
 		}}
-		for k := range s.keys {
+		for k := range s.edge.keys {
 			l := &list{Value: []byte(simKey(k))}
-			s.database[c+"/"+simKey(k)] = &rkcyv1.Instance{Value: s.marshal(l), Version: 1}
-			s.history[c+"/"+simKey(k)] = []state{{is: l}}
+			s.database.rows[c+"/"+simKey(k)] = &rkcyv1.Instance{Value: s.marshal(l), Version: 1}
+			s.checker.history[c+"/"+simKey(k)] = []state{{is: l}}
 		}
 	}
-	s.sagas = s.rng.IntN(2) == 0
+	s.edge.sagas = s.rng.IntN(2) == 0
 	s.unwilling = func(id txn.ID) error {
-		if code, is := s.reluctant[id]; is {
+		if code, is := s.edge.reluctant[id]; is {
 			return txn.Errorf(code, "not now")
 		}
 		return nil
 	}
 	for range 1 + s.rng.IntN(3) {
-		s.workers = append(s.workers, &simWorker{out: &simOutbox{}})
+		s.cluster.workers = append(s.cluster.workers, &simWorker{out: &simOutbox{}})
 	}
 	return s
 }
@@ -332,19 +381,19 @@ func (s *sim) Route(concern, key string) (string, int32, error) {
 // IdempotencyCoordinator implements txnplan.Router.
 func (s *sim) IdempotencyCoordinator() string { return simConcerns[s.coordinator] }
 
-func (s *sim) newEngine() *Engine {
+func (cl *simCluster) newEngine() *Engine {
 	unflushedBytes := int64(1 << 30)
-	if s.rng.IntN(8) == 0 && !s.table {
-		unflushedBytes = int64(s.rng.IntN(6000))
+	if cl.sim.rng.IntN(8) == 0 && !cl.sim.table {
+		unflushedBytes = int64(cl.sim.rng.IntN(6000))
 	}
 	e := New(Config{
-		limits: s.sizes.limits, sizesOff: s.sizes.off,
-		Concerns: s.served, ResponseTopic: "response", Router: s, CacheBytes: int64(s.rng.IntN(4000)),
-		StateRecords: s.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: s.locksOff, overtakingOff: s.overtakingOff, readEpochsOff: s.readEpochsOff,
-		IdempotencyWindow: s.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: s.idempotency.lookupsOff, keyBoundsOff: s.idempotency.boundsOff,
-		evictUnflushedKeys: s.idempotency.evictUnflushed, SaveCheckpoint: s.saveCheckpoint,
+		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
+		Concerns: cl.sim.served, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000)),
+		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, readEpochsOff: cl.sim.bugs.readEpochsOff,
+		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
+		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
 	})
-	e.env.retired, e.env.cfg.UnflushedBytes = s.moving.retired, unflushedBytes // which may be 0
+	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // which may be 0
 	return e
 }
 
@@ -355,22 +404,22 @@ func (s *sim) say(format string, args ...any) {
 }
 
 // append adds records to the log, and returns the offset of the last one in each partition.
-func (s *sim) append(records []record.Record) map[record.TopicPartition]int64 {
+func (br *simBrokers) append(records []record.Record) map[record.TopicPartition]int64 {
 	last := map[record.TopicPartition]int64{}
 	for _, r := range records {
 		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-		r.Offset, r.Time = s.end(tp), s.now
-		if s.verbose {
+		r.Offset, r.Time = br.end(tp), br.sim.now
+		if br.sim.verbose {
 			for _, one := range r.Split() {
-				s.say("  %s (writer %x, number %d)", describeRecord(one), r.Writer, r.Sequence)
+				br.sim.say("  %s (writer %x, number %d)", describeRecord(one), r.Writer, r.Sequence)
 			}
 		}
 		last[tp] = r.Offset
-		s.log[tp] = append(s.log[tp], r)
-		s.env.recent = append(s.env.recent, r)
+		br.log[tp] = append(br.log[tp], r)
+		br.sim.env.recent = append(br.sim.env.recent, r)
 		if r.Topic == "response" {
 			for _, one := range r.Split() {
-				s.respond(one.Value)
+				br.sim.edge.respond(one.Value)
 			}
 		}
 	}
@@ -378,89 +427,89 @@ func (s *sim) append(records []record.Record) map[record.TopicPartition]int64 {
 }
 
 // remember notes a change that was committed.
-func (s *sim) remember(r record.Record) {
+func (ch *simChecker) remember(r record.Record) {
 	concern, _, _ := strings.Cut(strings.TrimPrefix(r.Topic, "storage."), ".")
 	c := &rkcyv1.Change{}
-	s.unmarshal(r.Value, c)
+	ch.sim.unmarshal(r.Value, c)
 	if c.GetIdempotency() != nil {
 		return
 	}
 	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-	s.feed[tp] = append(s.feed[tp], c)
+	ch.feed[tp] = append(ch.feed[tp], c)
 	if c.GetTxnId() == nil { // a relation update
 		return
 	}
-	s.checkPosition(r, c)
+	ch.checkPosition(r, c)
 	at := concern + "/" + c.GetKey()
-	s.checkExtras(at, c)
+	ch.checkExtras(at, c)
 	st := state{by: txn.ID(c.GetTxnId())}
 	if c.GetAfter().GetVersion() > 0 {
 		st.is = &list{}
-		s.unmarshal(c.GetAfter().GetValue(), st.is)
+		ch.sim.unmarshal(c.GetAfter().GetValue(), st.is)
 	}
-	if x := s.txns[st.by]; x != nil && x.saga {
+	if x := ch.sim.edge.txns[st.by]; x != nil && x.saga {
 		if slices.ContainsFunc(x.parts, func(p *simPart) bool { return p.visit == int(c.GetVisit()) }) {
-			s.fail("visit %d of saga %v took effect twice", c.GetVisit(), x.id)
+			ch.sim.fail("visit %d of saga %v took effect twice", c.GetVisit(), x.id)
 		}
 		part := &simPart{of: x, visit: int(c.GetVisit()), at: at, after: st.is}
-		if states := s.history[at]; len(states) > 0 {
+		if states := ch.history[at]; len(states) > 0 {
 			part.before = states[len(states)-1].is
 		}
 		part.id, part.submitted, part.readEpoch, part.wrote = x.id, x.submitted, c.GetReadEpoch(), true
 		part.id[0] ^= byte(c.GetVisit() + 1) //nolint:gosec // few visits
 		x.parts = append(x.parts, part)
-		s.parts[part.id] = part
+		ch.parts[part.id] = part
 		st.by = part.id
 	} else if x != nil {
 		if x.wrote && x.readEpoch != c.GetReadEpoch() {
-			s.fail("%v lies on both sides of a cut", x.id)
+			ch.sim.fail("%v lies on both sides of a cut", x.id)
 		}
 		x.readEpoch, x.wrote = c.GetReadEpoch(), true
 	}
-	s.history[at] = append(s.history[at], st)
+	ch.history[at] = append(ch.history[at], st)
 }
 
-func (s *sim) end(tp record.TopicPartition) int64 { return int64(len(s.log[tp])) }
+func (br *simBrokers) end(tp record.TopicPartition) int64 { return int64(len(br.log[tp])) }
 
 // read returns the records from an offset on, those of packs by themselves.
-func (s *sim) read(tp record.TopicPartition, from int64) []record.Record {
+func (br *simBrokers) read(tp record.TopicPartition, from int64) []record.Record {
 	var out []record.Record
-	for _, r := range s.log[tp][min(max(from, s.start[tp]), s.end(tp)):] {
+	for _, r := range br.log[tp][min(max(from, br.start[tp]), br.end(tp)):] {
 		out = append(out, r.Split()...)
 	}
 	return out
 }
 
-func (s *sim) respond(value []byte) {
+func (ed *simEdge) respond(value []byte) {
 	r := &rkcyv1.Response{}
-	s.unmarshal(value, r)
-	s.knownReadEpoch = max(s.knownReadEpoch, r.GetReadEpoch())
+	ed.sim.unmarshal(value, r)
+	ed.knownReadEpoch = max(ed.knownReadEpoch, r.GetReadEpoch())
 	if r.GetPartition() != nil {
-		s.positionRequests[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].response = r
+		ed.positionRequests[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].response = r
 		return
 	}
-	x := s.txns[txn.ID(r.GetTxnId())]
+	x := ed.txns[txn.ID(r.GetTxnId())]
 	same := func(other *rkcyv1.Response) bool { return proto.Equal(r, other) }
-	if !s.table && (same(x.response) || same(x.last) || slices.ContainsFunc(x.stuck, same)) {
+	if !ed.sim.table && (same(x.response) || same(x.last) || slices.ContainsFunc(x.stuck, same)) {
 		return // it was sent again
 	}
 	x.last = r
 	switch {
 	case r.GetOriginalTxnId() == nil && r.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck:
 		x.stuck = append(x.stuck, r)
-		if s.table {
+		if ed.sim.table {
 			break
 		}
-		s.say("stuck %v", x.id)
+		ed.sim.say("stuck %v", x.id)
 		return
-	case r.GetError() == nil && r.GetOriginalTxnId() == nil && s.now.Add(s.env.maxSkew).Before(x.notBefore):
-		s.fail("%v ran before its time", x.id)
+	case r.GetError() == nil && r.GetOriginalTxnId() == nil && ed.sim.now.Add(ed.sim.env.maxSkew).Before(x.notBefore):
+		ed.sim.fail("%v ran before its time", x.id)
 	}
 	if x.responses++; x.responses > 1 {
 		return
 	}
-	x.responseClock, x.response = s.clock, r
-	s.say("answer %v %v", x.id, r.GetError().GetCode())
+	x.responseClock, x.response = ed.sim.clock, r
+	ed.sim.say("answer %v %v", x.id, r.GetError().GetCode())
 }
 
 // describeRecord says what a record is, for whoever follows a seed.
@@ -500,20 +549,20 @@ func describeRecord(r record.Record) string {
 	return at
 }
 
-func (s *sim) truncate() {
-	for _, t := range s.truncations {
-		s.start[t.tp] = max(s.start[t.tp], t.before)
+func (br *simBrokers) truncate() {
+	for _, t := range br.truncations {
+		br.start[t.tp] = max(br.start[t.tp], t.before)
 	}
-	s.truncations = nil
+	br.truncations = nil
 }
 
 // fetch takes records of all partitions of a worker, each in order.
-func (s *sim) fetch(e *Engine, calm bool) (inputs []*message) {
+func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
 	var queues [][]record.Record
 	for _, p := range e.env.sorted {
-		records := s.read(p.tp, p.next)
+		records := cl.sim.brokers.read(p.tp, p.next)
 		if !calm && len(records) > 0 {
-			records = records[:s.rng.IntN(len(records)+1)]
+			records = records[:cl.sim.rng.IntN(len(records)+1)]
 			for n := len(records); n > 0 && records[n-1].Next() == records[n-1].Offset; n = len(records) {
 				records = records[:n-1] // those of a pack are worked on together
 			}
@@ -523,7 +572,7 @@ func (s *sim) fetch(e *Engine, calm bool) (inputs []*message) {
 		}
 	}
 	for len(queues) > 0 {
-		i := s.rng.IntN(len(queues))
+		i := cl.sim.rng.IntN(len(queues))
 		inputs = append(inputs, e.decoder.decode(queues[i][0]))
 		if queues[i] = queues[i][1:]; len(queues[i]) == 0 {
 			queues = slices.Delete(queues, i, i+1)
@@ -534,22 +583,22 @@ func (s *sim) fetch(e *Engine, calm bool) (inputs []*message) {
 
 // batch lets a worker work on what its partitions have, and then commits,
 // crashes before the commit, or crashes after it.
-func (s *sim) batch(w *simWorker, calm bool) bool {
+func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	e := w.engine
-	inputs := s.fetch(e, calm)
+	inputs := cl.fetch(e, calm)
 	for _, r := range w.direct {
 		if in := e.decoder.decode(r); in != nil && in.part.concern.Retired == nil {
 			in.submission = &Submission{Record: r}
-			inputs = slices.Insert(inputs, s.rng.IntN(len(inputs)+1), in)
+			inputs = slices.Insert(inputs, cl.sim.rng.IntN(len(inputs)+1), in)
 		}
 	}
 	w.direct = nil
-	unavailable := !calm && s.rng.IntN(50) == 0
+	unavailable := !calm && cl.sim.rng.IntN(50) == 0
 	load := func(p *partition, key string) {
-		if unavailable || s.unreadable == p.concern.Commands.Definition.Name {
+		if unavailable || cl.sim.database.unreadable == p.concern.Commands.Definition.Name {
 			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
 		} else {
-			e.loader.put(p, key, s.database[p.concern.Commands.Definition.Name+"/"+key])
+			e.loader.put(p, key, cl.sim.database.rows[p.concern.Commands.Definition.Name+"/"+key])
 		}
 	}
 	for _, in := range inputs {
@@ -560,149 +609,149 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	for _, ref := range e.missing(nil) {
 		load(ref.part, ref.key)
 	}
-	e.begin(s.now.Add(w.skew), nil)
-	s.lookUpKeys(e, inputs, calm)
-	s.call(w, calm)
+	e.begin(cl.sim.now.Add(w.skew), nil)
+	cl.lookUpKeys(e, inputs, calm)
+	cl.call(w, calm)
 	last := map[*partition]int64{}
 	for _, in := range inputs {
-		if s.stopsAt(e, in, last) {
+		if cl.stopsAt(e, in, last) {
 			continue
 		}
-		s.dropNumbers(e, in)
-		if s.runningKeysOff {
+		cl.dropNumbers(e, in)
+		if cl.sim.bugs.runningKeysOff {
 			for _, key := range in.part.keys.running.Keys() {
 				in.part.keys.running.End(key)
 			}
 		}
-		if !calm && s.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
-			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-s.rng.IntN(200))
+		if !calm && cl.sim.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
+			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-cl.sim.rng.IntN(200))
 		}
 		e.dispatcher.process(in)
 		if in.submission != nil && !in.declined {
 			w.taken = append(w.taken, in.submission)
 		}
 	}
-	if s.died(w) {
+	if cl.died(w) {
 		return true
 	}
 	if w.flight != nil {
-		if !calm && s.rng.IntN(3) == 0 {
+		if !calm && cl.sim.rng.IntN(3) == 0 {
 			return true // the batch grows
 		}
-		if s.land(w, calm) {
+		if cl.land(w, calm) {
 			return true
 		}
 	}
-	s.forgetCalls(e)
-	if e.tick(); s.died(w) {
+	cl.forgetCalls(e)
+	if e.tick(); cl.died(w) {
 		return true
 	}
-	b := e.finish(calm || s.rng.IntN(4) == 0)
+	b := e.finish(calm || cl.sim.rng.IntN(4) == 0)
 	b.Submissions, w.taken = w.taken, nil
 	if b.IsEmpty() && len(b.StateRecords) == 0 {
 		e.commit()
-		s.acknowledge(b)
+		cl.sim.edge.acknowledge(b)
 		return false
 	}
 	w.flight = b
-	if calm || s.rng.IntN(2) == 0 {
-		s.land(w, calm)
+	if calm || cl.sim.rng.IntN(2) == 0 {
+		cl.land(w, calm)
 	} else {
-		s.say("a commit is under way")
+		cl.sim.say("a commit is under way")
 	}
 	return true
 }
 
 // persist is the storage worker: it moves a watermark by a few records.
-func (s *sim) persist(all bool) {
+func (db *simDatabase) persist(all bool) {
 	for _, c := range simConcerns {
-		storage, last := s.persisting(c)
-		for p := range s.countOf(storage, c) {
+		storage, last := db.persisting(c)
+		for p := range db.sim.countOf(storage, c) {
 			tp := record.TopicPartition{Topic: storage, Partition: p}
-			records := s.read(tp, s.applied[tp].Next)
+			records := db.sim.brokers.read(tp, db.applied[tp].Next)
 			if !all && len(records) > 0 {
-				records = records[:s.rng.IntN(len(records)+1)]
+				records = records[:db.sim.rng.IntN(len(records)+1)]
 			}
 			var numbers record.Sequence
-			numbers.Begin(s.applied[tp].Number)
+			numbers.Begin(db.applied[tp].Number)
 			for _, r := range records {
 				if !numbers.Take(&r) {
 					continue
 				}
 				change := &rkcyv1.Change{}
-				s.unmarshal(r.Value, change)
+				db.sim.unmarshal(r.Value, change)
 				if change.GetIdempotency() != nil {
-					s.storeKeys(tp, change)
-					s.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+					db.storeKeys(tp, change)
+					db.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 					continue
 				}
 				at := c + "/" + change.GetKey()
-				got, before := change.GetAfter().GetVersion(), s.database[at].GetVersion()
-				again := got == 1 && s.txns[txn.ID(change.GetTxnId())].uses(txn.CommandDelete)
-				if got != 0 && got != before+1 && !again && r.Offset >= s.moving.copied[tp] {
-					s.fail("%s: version %d follows %d", at, got, before)
+				got, before := change.GetAfter().GetVersion(), db.rows[at].GetVersion()
+				again := got == 1 && db.sim.edge.txns[txn.ID(change.GetTxnId())].uses(txn.CommandDelete)
+				if got != 0 && got != before+1 && !again && r.Offset >= db.sim.moving.copied[tp] {
+					db.sim.fail("%s: version %d follows %d", at, got, before)
 				}
-				s.database[at] = change.GetAfter()
-				s.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+				db.rows[at] = change.GetAfter()
+				db.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
-			for _, w := range s.workers {
+			for _, w := range db.sim.cluster.workers {
 				if !last {
 					break
 				}
-				w.engine.advance(record.TopicPartition{Topic: s.topic(c), Partition: p}, s.applied[tp].Number)
+				w.engine.advance(record.TopicPartition{Topic: db.sim.topic(c), Partition: p}, db.applied[tp].Number)
 			}
 		}
 	}
 }
 
 func (s *sim) run(events int) {
-	s.rebalance(true)
+	s.cluster.rebalance(true)
 	for s.clock = range events {
-		s.giveUp(false)
+		s.edge.giveUp(false)
 		s.disturb()
 		s.now = s.now.Add(time.Duration(s.rng.IntN(20)) * time.Millisecond)
 		switch n := s.rng.IntN(100); {
 		case n < 30:
-			s.submit()
+			s.edge.submit()
 		case n < 90:
-			w := s.workers[s.rng.IntN(len(s.workers))]
-			s.adopt(w, false)
-			s.batch(w, false)
-			s.deliver(w.out, w, 1+s.rng.IntN(12))
-			if len(s.zombies) > 0 {
-				s.deliver(s.zombies[s.rng.IntN(len(s.zombies))], nil, 1+s.rng.IntN(6))
+			w := s.cluster.workers[s.rng.IntN(len(s.cluster.workers))]
+			s.cluster.adopt(w, false)
+			s.cluster.batch(w, false)
+			s.cluster.deliver(w.out, w, 1+s.rng.IntN(12))
+			if len(s.cluster.zombies) > 0 {
+				s.cluster.deliver(s.cluster.zombies[s.rng.IntN(len(s.cluster.zombies))], nil, 1+s.rng.IntN(6))
 			}
 		case n < 94:
-			s.persist(false)
+			s.database.persist(false)
 		case n == 95 && s.moving.on:
 			s.repartition()
 		case n < 98:
-			s.interfere()
+			s.edge.interfere()
 		default:
-			s.disturbOffsets()
-			s.rebalance(false)
+			s.brokers.disturbOffsets()
+			s.cluster.rebalance(false)
 		}
 		if s.rng.IntN(200) == 0 {
-			s.changeJournal(s.workers[s.rng.IntN(len(s.workers))])
+			s.cluster.changeJournal(s.cluster.workers[s.rng.IntN(len(s.cluster.workers))])
 		}
-		s.stray(false)
+		s.cluster.stray(false)
 		if s.clock%50 == 49 {
-			s.redriveAgain()
+			s.edge.redriveAgain()
 		}
 	}
-	s.giveUp(true)
+	s.edge.giveUp(true)
 	s.setClocks(0)
-	s.stray(true)
+	s.cluster.stray(true)
 	// Calm down: no more faults until nothing moves.
-	s.rebalance(true)
+	s.cluster.rebalance(true)
 	// Some sagas are stuck before the end, those that only wait for a database
 	// cannot be.
-	maps.DeleteFunc(s.reluctant, func(id txn.ID, code errcode.Code) bool { return code == errcode.Unavailable || id[15]%2 == 0 })
+	maps.DeleteFunc(s.edge.reluctant, func(id txn.ID, code errcode.Code) bool { return code == errcode.Unavailable || id[15]%2 == 0 })
 	s.rest()
-	clear(s.reluctant)
-	for s.rest(); s.retryStuck(); s.rest() {
+	clear(s.edge.reluctant)
+	for s.rest(); s.edge.retryStuck(); s.rest() {
 	}
-	for _, w := range s.workers {
+	for _, w := range s.cluster.workers {
 		for _, p := range w.engine.env.sorted {
 			for _, key := range p.keys.running.Keys() {
 				s.fail("idempotency key %s has no final outcome: %v", key, p.keys.running.Find(key))
@@ -712,33 +761,33 @@ func (s *sim) run(events int) {
 	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.idempotency.customWindow) // cancels and keys are forgotten
 	s.rest()
 	for range 1 + len(s.moving.retired) {
-		s.persist(true)
+		s.database.persist(true)
 	}
 }
 
 // rest lets all workers go on until nothing moves and nothing waits for its
 // time.
 func (s *sim) rest() {
-	for _, z := range s.zombies {
-		s.deliver(z, nil, -1)
+	for _, z := range s.cluster.zombies {
+		s.cluster.deliver(z, nil, -1)
 	}
-	s.zombies = nil
+	s.cluster.zombies = nil
 	for end, busy := s.clock+10_000, true; busy; {
 		busy = false
 		s.clock++
 		s.now = s.now.Add(time.Second)
 		s.skipIdleTime()
-		for _, w := range s.workers {
+		for _, w := range s.cluster.workers {
 			busy = busy || len(w.restoring) > 0
-			s.deliver(w.out, w, -1)
-			s.adopt(w, true)
-			busy = s.batch(w, true) || busy
+			s.cluster.deliver(w.out, w, -1)
+			s.cluster.adopt(w, true)
+			busy = s.cluster.batch(w, true) || busy
 			for _, p := range w.engine.env.sorted {
 				busy = busy || p.timers.Next() != nil
 			}
 		}
 		if (end-s.clock)%50 == 0 {
-			s.persist(true) // delayed transactions wait while too many changes do
+			s.database.persist(true) // delayed transactions wait while too many changes do
 		}
 		if s.clock > end {
 			s.fail("the system does not come to rest")
@@ -748,9 +797,9 @@ func (s *sim) rest() {
 
 // retryStuck asks for a retry of every saga that is stuck, and reports whether
 // there was one.
-func (s *sim) retryStuck() bool {
+func (ed *simEdge) retryStuck() bool {
 	var stuck []txn.ID
-	for _, w := range s.workers {
+	for _, w := range ed.sim.cluster.workers {
 		for _, p := range w.engine.env.sorted {
 			for at := range p.timers.All() {
 				stuck = append(stuck, txn.ID(at.Visit.GetTxn().GetId()))
@@ -759,10 +808,10 @@ func (s *sim) retryStuck() bool {
 	}
 	slices.SortFunc(stuck, func(a, b txn.ID) int { return bytes.Compare(a[:], b[:]) })
 	for _, id := range stuck {
-		if s.retried[id]++; s.retried[id] > 5 {
-			s.fail("saga %v stays stuck: %v", id, s.txns[id].last)
+		if ed.retried[id]++; ed.retried[id] > 5 {
+			ed.sim.fail("saga %v stays stuck: %v", id, ed.txns[id].last)
 		}
-		s.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}})
+		ed.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}})
 	}
 	return len(stuck) > 0
 }

@@ -29,7 +29,7 @@ func newSmallTable(t *testing.T, eventBytes int) *table {
 
 // fatten replaces an instance in the database with one of about n bytes.
 func (x *table) fatten(key string, n int) {
-	x.database["alpha/"+key] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(key), Paths: []string{strings.Repeat("x", n)}}), Version: 1}
+	x.database.rows["alpha/"+key] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(key), Paths: []string{strings.Repeat("x", n)}}), Version: 1}
 }
 
 func bulkSteps(from, to int) (steps []string) {
@@ -42,12 +42,12 @@ func bulkSteps(from, to int) (steps []string) {
 // aggregateUnread aggregates the records that the partition of alpha has not read yet.
 func (x *table) aggregateUnread() {
 	p := x.part("alpha")
-	records := x.read(p.tp, p.next)
+	records := x.brokers.read(p.tp, p.next)
 	for i := range records {
 		records[i].Aggregatable = true
 	}
-	x.log[p.tp] = x.log[p.tp][:p.next]
-	x.append(record.Aggregate(records))
+	x.brokers.log[p.tp] = x.brokers.log[p.tp][:p.next]
+	x.brokers.append(record.Aggregate(records))
 }
 
 // restWithTakeovers gives the partition of alpha a new owner after each batch.
@@ -190,7 +190,7 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 		x.work("alpha")
 	}
 	for i := range bulkKeys {
-		x.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{
+		x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{
 			Concern: "alpha", Parent: bulkKey(i), Child: &rkcyv1.RelatedInstance{Concern: "beta", Key: "child", Value: make([]byte, 8000)},
 		}}})}})
 	}
@@ -198,7 +198,7 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 	x.restWithTakeovers()
 	wantCode(t, s, 0)
 	children := map[string]int{}
-	for _, c := range x.feed[record.TopicPartition{Topic: "storage.alpha"}] {
+	for _, c := range x.checker.feed[record.TopicPartition{Topic: "storage.alpha"}] {
 		children[c.GetKey()] = len(c.GetAfter().GetRelated())
 	}
 	for i := range bulkKeys {
@@ -210,9 +210,9 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 
 func TestDeadLetterOmitsLargeValue(t *testing.T) {
 	x := newSmallTable(t, 0)
-	x.append([]record.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
+	x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
 	x.rest()
-	letters, q := x.read(record.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
+	letters, q := x.brokers.read(record.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
 	if len(letters) != 1 || proto.Unmarshal(letters[0].Value, q) != nil || !strings.Contains(q.GetReason(), "omitted") {
 		t.Errorf("%d dead letters: %v", len(letters), q)
 	}

@@ -198,13 +198,13 @@ func TestDelayedTransactionOutlastsLock(t *testing.T) {
 
 func TestDelayedCallOutlastsTheDatabase(t *testing.T) {
 	x := newTable(t)
-	x.unreadable = "alpha"
+	x.database.unreadable = "alpha"
 	s := x.submitAs(request{notBefore: x.now.Add(time.Second), saga: true}, "alpha/k0 Pay")
 	for range 8 {
 		x.rest()
 		x.now = x.now.Add(time.Hour)
 	}
-	x.unreadable = ""
+	x.database.unreadable = ""
 	x.restAll()
 	wantCode(t, s, 0)
 	x.wantPaid(s, true)
@@ -224,7 +224,7 @@ func TestDelayedOutlastsTheDatabase(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)
-			x.unreadable = c.unreadable
+			x.database.unreadable = c.unreadable
 			s := x.submitAs(request{notBefore: x.now.Add(time.Minute), timeout: time.Second, saga: c.saga, key: "once"},
 				"alpha/k0 Append", "beta/k0 Append <0")
 			for range 5 {
@@ -239,7 +239,7 @@ func TestDelayedOutlastsTheDatabase(t *testing.T) {
 				x.now = x.now.Add(time.Hour)
 				x.takeOver("alpha")
 			}
-			x.unreadable = ""
+			x.database.unreadable = ""
 			code, effects := rkcyv1.Code(0), 1
 			if c.cancel {
 				x.cancel(s)
@@ -262,13 +262,13 @@ func TestAllThatIsDueIsLoadedTogether(t *testing.T) {
 	var all []*simTxn
 	for n := range 10 {
 		key := fmt.Sprint(n)
-		x.database["alpha/"+key] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(key)}), Version: 1}
-		x.history["alpha/"+key] = []state{{is: &list{Value: []byte(key)}}}
+		x.database.rows["alpha/"+key] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(key)}), Version: 1}
+		x.checker.history["alpha/"+key] = []state{{is: &list{Value: []byte(key)}}}
 		all = append(all, x.submitAs(request{notBefore: due}, "alpha/"+key+" Look"))
 	}
 	x.work("alpha")
 	x.takeOver("alpha") // empties the cache
-	x.engines["alpha"].engine.loader.put(x.part("alpha"), "9", x.database["alpha/9"])
+	x.engines["alpha"].engine.loader.put(x.part("alpha"), "9", x.database.rows["alpha/9"])
 	x.now = due
 	x.work("alpha")
 	wantCode(t, all[9], 0)

@@ -74,7 +74,7 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	}
 	failpoint.Disable(failpoint.WireCheck) // the upgrade
 	t.Cleanup(failpoint.Reset)
-	x.append([]record.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
+	x.brokers.append([]record.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
 	x.restAll()
 	wantCode(t, s, 0)
 	wantCode(t, waits, 0)
