@@ -311,7 +311,7 @@ func TestACLs(t *testing.T) {
 		g.refused(c.user, c.roles)
 	}
 	if refused, _ = g.denied(log); len(refused) == 0 {
-		t.Error("the broker has refused nothing, so its log says nothing")
+		t.Error("the broker logged no denials, so its log proves nothing")
 	}
 	purge := &adminv1.PurgeRequest{Concern: "character", Kinds: []string{"dead-letter"}, OlderThanMs: 1, Reason: "tidy"}
 	if _, err := operator.Purge(t.Context(), purge); status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "platform acls") {
@@ -403,7 +403,7 @@ func (g *guardedKafka) mutualTLS() {
 		g.t.Fatal(err)
 	}
 	defer p.Close()
-	eventually(g.t, "the certificate lets in", func() error { return p.Send(ctx, topic, 0, []byte("k"), []byte("v")) })
+	eventually(g.t, "the certificate is accepted", func() error { return p.Send(ctx, topic, 0, []byte("k"), []byte("v")) })
 	without, err := kafka.NewAdmin(kafka.Config{Bootstrap: g.kafka.TLSBootstrap(), Security: kafka.Security{CAFile: g.ca.CertFile}})
 	if err != nil {
 		g.t.Fatal(err)
@@ -423,7 +423,7 @@ func TestACLsCommand(t *testing.T) {
 	}
 	text := s.want(t, 0, []string{"kafka-acls --bootstrap-server 127.0.0.1:1", "'User:x-process'", "'User:x-edge'", "prefixed"}, "platform", "acls").out
 	if strings.Contains(text, "--operation All") {
-		t.Error("somebody may do all")
+		t.Error("an ACL allows all operations")
 	}
 	var acls []kafka.ACL
 	if err := json.Unmarshal([]byte(s.want(t, 0, nil, "platform", "acls", "--role", "storage", "--principal", "storage=User:CN=store", "--json").out), &acls); err != nil {
@@ -436,7 +436,7 @@ func TestACLsCommand(t *testing.T) {
 		}
 	}
 	if len(acls) == 0 {
-		t.Error("storage needs nothing")
+		t.Error("the storage role has no ACLs")
 	}
 	for want, args := range map[string][]string{
 		`did you mean "storage"`: {"--role", "storag"}, "is not a role": {"--principal", "boss=User:x"}, "User:NAME": {"--principal", "edge=x"},

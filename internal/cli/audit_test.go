@@ -75,7 +75,7 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	}
 	longer.want(t, 0, []string{"dry run", "change topic"}, "platform", "update", "--dry-run")
 	if out := longer.want(t, 0, nil, "doctor", "--data-dir", t.TempDir()).out; strings.Count(out, "not published") != 1 {
-		t.Errorf("doctor tells of a change more than once:\n%s", out)
+		t.Errorf("doctor reports a change more than once:\n%s", out)
 	}
 	longer.want(t, 0, []string{"done: version 2", "acknowledged by 1 member"}, "platform", "update", "--reason", "more time", "--ack-timeout", "1m")
 	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff", "1", "2")

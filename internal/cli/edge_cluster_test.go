@@ -72,7 +72,7 @@ func TestEdgeCluster(t *testing.T) {
 		return err
 	})
 	if out, err := command(t, "edge", "nodes", "--replica-set", "edge/none", "--edge", two.at.GRPC).Output(); err != nil || !strings.HasPrefix(string(out), "no node is in that replica set") {
-		t.Errorf("a replica set of nobody: %s, %v", out, err)
+		t.Errorf("an empty replica set: %s, %v", out, err)
 	}
 	twice := start(t, "edge", "serve", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--store-dir", kept)
 	if code := twice.exit(); code != edgecmd.ExitRefused || !strings.Contains(twice.out.String(), "in use by another process") {
@@ -80,7 +80,7 @@ func TestEdgeCluster(t *testing.T) {
 	}
 	_ = one.cmd.Process.Kill()
 	one.exit()
-	eventually(t, "a killed node stays", func() error {
+	eventually(t, "a killed node is still listed", func() error {
 		seen, err := two.nodes()
 		if err == nil && len(seen.Nodes) != 2 {
 			err = fmt.Errorf("%+v", seen)

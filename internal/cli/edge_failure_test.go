@@ -150,7 +150,7 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	one = edge("--store-dir", kept)
 	one.tells(every)
 	if aside, _ := filepath.Glob(filepath.Join(kept, "damaged-*")); len(aside) != 1 {
-		t.Errorf("the store was not put aside: %v", aside)
+		t.Errorf("the damaged store was not moved aside: %v", aside)
 	}
 
 	// Freeze an owner. Another processor takes over, and the edge finds it.

@@ -63,7 +63,7 @@ func TestEdgeWatch(t *testing.T) {
 		}
 	}
 	if out, errOut, code := run("--edge", "127.0.0.1:1", id); code != edgecmd.ExitUnavailable || out != "" {
-		t.Errorf("nobody there: exit %d %s %s", code, errOut, out)
+		t.Errorf("without an edge: exit %d %s %s", code, errOut, out)
 	}
 }
 

@@ -103,7 +103,7 @@ func TestOutputCannotBeForged(t *testing.T) {
 				t.Errorf("lines or columns were added:\n%s\ninstead of\n%s", forged.String(), honest.String())
 			}
 			if strings.ContainsAny(forged.String(), "\x1b\u009b\u202e\r") {
-				t.Errorf("the terminal is controlled: %q", forged.String())
+				t.Errorf("the output contains control characters: %q", forged.String())
 			}
 		})
 	}

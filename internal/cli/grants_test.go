@@ -101,12 +101,12 @@ func TestGrants(t *testing.T) {
 	if _, err := c.FundCharacter(t.Context(), &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 5}}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the row is there", func() error {
+	eventually(t, "the row is stored", func() error {
 		var version int
 		return admin.QueryRow(t.Context(), `SELECT rkcy_version FROM character WHERE id = 'c1' AND rkcy_version = 2`).Scan(&version)
 	})
 	if _, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "not there"}); err == nil { // a cache miss queries the database
-		t.Error("read what is not there")
+		t.Error("reading a missing player succeeded")
 	}
 
 	for _, bad := range [][2]string{

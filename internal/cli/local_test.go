@@ -52,7 +52,7 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if hint := brokersHint("game"); !strings.Contains(hint, "Start it again with: game run --embedded") {
-		t.Errorf("who looks for the broker of a run that has ended is told: %s", hint)
+		t.Errorf("hint for a stopped run: %s", hint)
 	}
 	if at, err := localEdge("game"); at != "" || err != nil {
 		t.Errorf("the edge of a run that was killed: %q, %v", at, err)
@@ -79,7 +79,7 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	t.Setenv(platformfile.EnvKafkaBootstrap, named)
 	want(named, fileFlags{})
 	if at, err := localEdge("game"); at != "" || err != nil {
-		t.Errorf("with servers of others: %q, %v", at, err)
+		t.Errorf("with external servers: %q, %v", at, err)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestWithoutEmbeddedServers(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	_, err := startEmbedded(t.Context(), node.Application{Name: "game"}, runFlags{dataDir: dir}, nil, nil)
 	if ExitCode(err) != 2 || !strings.Contains(err.Error(), "Embedded: embedded.Servers{}") {
-		t.Errorf("the error does not say what to do: %v", err)
+		t.Errorf("the error has no remedy: %v", err)
 	}
 	if _, err := os.Stat(dir); err == nil {
 		t.Error("the data directory was made")

@@ -329,7 +329,7 @@ func printRecords(w io.Writer, out *adminv1.ReadRecordsResponse) {
 
 func printDeadLetter(w io.Writer, e *adminv1.DeadLetter) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
-	p("%s %d, quarantined %s: %s", e.GetConcern(), e.GetOffset(), formatTime(e.GetTimeMs()), e.GetReason())
+	p("%s %d, dead-lettered %s: %s", e.GetConcern(), e.GetOffset(), formatTime(e.GetTimeMs()), e.GetReason())
 	p("from %s[%d]@%d, transaction %s, key %q", e.GetSourceTopic(), e.GetSourcePartition(), e.GetSourceOffset(), firstOf(e.GetTxnId(), "none"), e.GetKey())
 	p("disposition: %s; redrive: %s", e.GetDisposition(), firstOf(e.GetRedriveState(), "nothing"))
 	_, _ = io.WriteString(w, indentedJSON(e.GetRecord(), "    ")+"\n")

@@ -252,13 +252,13 @@ func TestInspectionCommands(t *testing.T) {
 	three := strings.Split(strings.TrimSpace(ended.out), "\n")
 	fields := strings.Fields(three[len(three)-1])
 	if len(three) != 3 || len(fields) < 3 || fields[1] != "aborted" {
-		t.Fatalf("the last of three is not the one that was refused: %s", ended.out)
+		t.Fatalf("the third transaction is not the aborted one: %s", ended.out)
 	}
 	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, asked by 127.0.0.1, was refused at step 1: the handler of Fund panicked", "character.Fund c1, write, visit 1: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", `error ""`}, "txn", "show", fields[2])
 	s.want(t, 2, []string{"--since", "a search has what ended before"}, "txn", "tail", "--since", "2h")
 	s.want(t, 2, []string{"--since", "say where to begin"}, "txn", "tail", "--once")
 	s.want(t, 0, []string{fields[2]}, "txn", "tail", "--once", "--since", "1h", "--state", "aborted")
-	eventually(t, "what has ended is found", func() error {
+	eventually(t, "the search finds ended transactions", func() error {
 		r := s.game(t.Context(), "txn", "search", "anna", "-f", s.file)
 		if lines := strings.Split(r.out, "\n"); r.code != 0 || len(lines) < 2 || !strings.Contains(lines[0], fields[2]) {
 			return fmt.Errorf("%d: %s%s", r.code, r.out, r.err)
@@ -394,7 +394,7 @@ func TestInspectionCommands(t *testing.T) {
 
 	// Once characters have a processor again, all of these transactions end.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")
-	eventually(t, "nobody holds p1", func() error {
+	eventually(t, "p1 is unlocked", func() error {
 		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,waiting", "-f", s.file, "--json"); !strings.Contains(r.out, `"total":"0"`) {
 			return fmt.Errorf("%s%s", r.out, r.err)
 		}
@@ -430,7 +430,7 @@ func TestWatchLive(t *testing.T) {
 	})
 	cancel()
 	if err := <-done; err != nil {
-		t.Errorf("press Ctrl-C to stop with %v", err)
+		t.Errorf("the interrupted watch returned %v", err)
 	}
 }
 
@@ -445,7 +445,7 @@ func TestDoctorWithoutServers(t *testing.T) {
 	s := servers{file: file, postgres: "secret"}
 	r := s.want(t, 1, []string{"failed", "127.0.0.1:1", "RKCY_KAFKA_BOOTSTRAP", "RKCY_POSTGRES_DSN", "none in"}, "doctor", "--timeout", "3s", "--data-dir", dir)
 	if strings.Contains(r.out, "\uFFFD") {
-		t.Errorf("what pgx says has tabs: %s", r.out)
+		t.Errorf("the pgx error contains tabs: %s", r.out)
 	}
 }
 

@@ -78,7 +78,7 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 		t.Errorf("once more: %+v", c)
 	}
 	if r := s.want(t, 3, []string{"there is no version 7"}, "platform", "rollback", "7", "--json"); strings.Contains(r.out, "{") {
-		t.Errorf("a refusal prints an object: %s", r.out)
+		t.Errorf("a rejected command printed an object: %s", r.out)
 	}
 	s.node(t, node.AllRoles())
 	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
@@ -148,7 +148,7 @@ func TestUpdateFencesUnacknowledgedMember(t *testing.T) {
 	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
 	c := longer.change(t, 4, "update", "--ack-timeout", "100ms")
 	if c.Result != "published" || c.Version != 2 || len(c.Missing) != 1 || c.Missing[0].ID != "deaf" || c.Missing[0].Host != "elsewhere" || len(c.Fenced) != 1 || len(c.Acknowledged) != 0 {
-		t.Errorf("an update that somebody does not hear: %+v", c)
+		t.Errorf("an update with an unresponsive member: %+v", c)
 	}
 	join("numb", 8) // an already fenced process is not reported again
 	s.want(t, 4, []string{"done: version 3", "not acknowledged: numb", "fenced: transactions from numb", "1 member did not acknowledge it in time"}, "platform", "rollback", "1", "--ack-timeout", "100ms")

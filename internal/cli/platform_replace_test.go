@@ -48,7 +48,7 @@ func TestReplace(t *testing.T) {
 		return r
 	}
 	if r := ask("yes\n"); r.code != 2 || !strings.Contains(r.err, "nothing was done") {
-		t.Errorf("a wrong answer: %+v", r)
+		t.Errorf("a wrong confirmation: %+v", r)
 	}
 	s.want(t, 0, []string{"version 2"}, "platform", "show")
 	r := ask("")

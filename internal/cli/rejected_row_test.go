@@ -60,7 +60,7 @@ func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 		return nil
 	})
 	if there("bad") == nil {
-		t.Fatal("the row was not refused")
+		t.Fatal("the row was not rejected")
 	}
 	operator := adminv1.NewPlatformServiceClient(edge)
 	eventually(t, "the portal shows it", func() error {

@@ -266,7 +266,7 @@ func TestRunnerProcess(t *testing.T) {
 		t.Error("there is no line that begins with ready")
 	}
 	if !regexp.MustCompile(`(?m)^edge    \| ready role=edge http=`).MatchString(out) {
-		t.Error("the output of the edge has not its role in front")
+		t.Error("the edge's output lacks its role prefix")
 	}
 	all := g.children()
 	g.stop()
@@ -280,7 +280,7 @@ func TestRunnerProcess(t *testing.T) {
 	for role, pids := range all {
 		for _, pid := range pids {
 			if alive(pid) {
-				t.Errorf("%s %d is still there", role, pid)
+				t.Errorf("%s %d is still running", role, pid)
 			}
 		}
 	}
@@ -318,7 +318,7 @@ func TestRunnerFailsIfRoleCannotStart(t *testing.T) {
 		t.Errorf("exit code %d, want 3", code)
 	}
 	if !strings.Contains(g.out.String(), "platform update") || !strings.Contains(g.out.String(), "exited before it was ready") {
-		t.Error("the output does not say what is wrong")
+		t.Error("the output lacks the child's error")
 	}
 }
 

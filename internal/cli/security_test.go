@@ -121,7 +121,7 @@ func TestKeyFile(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "other")); !os.IsNotExist(err) {
-		t.Errorf("a key that no edge knows stays: %v", err)
+		t.Errorf("the key file remains although its hash was not recorded: %v", err)
 	}
 	// Simulate a shell redirection with ">".
 	for mode, code := range map[os.FileMode]int{0o644: 2, 0o600: 0} {

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// live runs a command until the test ends, and returns what it writes.
+// live runs a command until the test ends, and returns its output.
 func (s servers) live(t *testing.T, args ...string) *lockedBuffer {
 	t.Helper()
 	out, notes := &lockedBuffer{}, &lockedBuffer{}

@@ -202,7 +202,7 @@ processor: 7
 	}
 	for i := range faults {
 		if i > 0 && faults[i].Line < faults[i-1].Line {
-			t.Errorf("fault %d is out of order", i)
+			t.Errorf("error %d is out of order", i)
 		}
 	}
 }
@@ -310,7 +310,7 @@ func TestQuantities(t *testing.T) {
 		}
 	}
 	if quantity.Duration("forever") != quantity.Forever || quantity.RetentionText(-1) != "forever" {
-		t.Error("forever has an end")
+		t.Error("\"forever\" is parsed as a finite duration")
 	}
 }
 

@@ -43,6 +43,6 @@ func TestACLsOfRoles(t *testing.T) {
 		}
 	}
 	if rollout.ACLs(cfg, "nobody", "User:x") != nil {
-		t.Error("a role that there is not may do something")
+		t.Error("an unknown role has ACLs")
 	}
 }

@@ -42,12 +42,12 @@ func TestGenerations(t *testing.T) {
 		}
 	}
 	if strings.Contains(all, "player.dead-letter.0002") {
-		t.Errorf("a second error topic:\n%s", all)
+		t.Errorf("a second dead-letter topic:\n%s", all)
 	}
 	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "platform update") {
 		t.Errorf("apply: %v", err)
 	}
 	if plan("2").Repartitions() != nil {
-		t.Error("the same number is a change")
+		t.Error("an unchanged partition count is planned as a repartitioning")
 	}
 }

@@ -117,7 +117,7 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	}
 	_, err = rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, other))
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), topic+" exists with 7 partitions, but the configuration needs 2") {
-		t.Errorf("a topic in the way: %v", err)
+		t.Errorf("a conflicting topic: %v", err)
 	}
 }
 

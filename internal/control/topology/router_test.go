@@ -49,7 +49,7 @@ func TestNames(t *testing.T) {
 	}
 	for _, other := range []string{"", "x", "rkcy.a.b.c.d", "rkcy.a.b.c.d.1", "rkcy.a.b.c.d.xxxx", "other.a.b.c.d.0001"} {
 		if _, _, _, _, _, ok := topology.ParseTopic(other); ok {
-			t.Errorf("%q is taken for ours", other)
+			t.Errorf("%q is parsed as a platform topic", other)
 		}
 	}
 }
