@@ -211,7 +211,7 @@ func TestPages(t *testing.T) {
 	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
 	p.press("they were looked at")
 	p.press(kb.Enter)
-	p.await("it is deleted", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('shortened')")
+	p.await("it is deleted", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('purged')")
 	p.visit("#/dead-letters")
 	p.shows("No dead letters")
 	p.visit("#/platform/audit")
