@@ -61,7 +61,7 @@ func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 		}
 		slices.Sort(known)
 		if known = slices.Compact(known); !slices.Contains(known, t) {
-			return txn.Errorf(errcode.InvalidArgument, "platform %s has no storage target or consumer %q%s; it has %s", p.GetName(), t,
+			return txn.Errorf(errcode.InvalidArgument, "platform %s has no storage target or change handler %q%s; it has %s", p.GetName(), t,
 				suggest.Hint(t, known), strings.Join(known, ", "))
 		}
 		return nil
@@ -77,7 +77,7 @@ func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 		return err
 	}
 	if n := scope.GetPartition(); n >= k.GetPartitions() {
-		return txn.Errorf(errcode.InvalidArgument, "Concern %s has no partition %d; it has 0 to %d", k.GetName(), n, k.GetPartitions()-1)
+		return txn.Errorf(errcode.InvalidArgument, "Concern %s has no partition %d; its partitions are 0 to %d", k.GetName(), n, k.GetPartitions()-1)
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func (c catalog) topic(name string) (string, error) {
 	case topology.KindDeadLetter:
 		return names.DeadLetterTopic(concern), nil
 	}
-	return "", invalid("topic", "%q is not a topic; allowed are its name, platform, config, response, and CONCERN.process, .state, .storage, .dead-letter", name)
+	return "", invalid("topic", "%q is not a topic of this platform; use a full topic name, platform, config, response, or CONCERN.KIND with the kind process, state, storage or dead-letter", name)
 }
 
 func (c catalog) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartition {

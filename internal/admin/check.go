@@ -82,10 +82,10 @@ func Check(in proto.Message) error {
 		return first(oneOf("states", in.GetStates(), waitingStates()...), notNegative("older_than_ms", in.GetOlderThanMs()))
 	case *adminv1.SearchTransactionsRequest:
 		if in.GetUntilMs() > 0 && in.GetUntilMs() <= in.GetSinceMs() {
-			return invalid("until_ms", "it is before since, so nothing is between them")
+			return invalid("until_ms", "the end of the time range must be after its start")
 		}
 		if in.GetText() != "" && in.GetKey() == "" {
-			return invalid("text", "name a key, too: there are too many transactions to read them all")
+			return invalid("text", "a text search requires a key, because it cannot use an index")
 		}
 		return first(oneOf("states", in.GetStates(), endedStates...), notNegative("longer_than_ms", in.GetLongerThanMs()))
 	case *adminv1.BulkRequest:
@@ -95,10 +95,10 @@ func Check(in proto.Message) error {
 	case *adminv1.RedriveRequest:
 		filtered := in.GetConcern()+in.GetKey()+in.GetError() != "" || in.GetSinceMs() > 0 || in.GetUntilMs() > 0
 		if len(in.GetOffsets()) > 0 && in.GetConcern() == "" {
-			return invalid("offsets", "name the Concern whose error topic they are in")
+			return invalid("offsets", "offsets require the Concern whose dead-letter topic they refer to")
 		}
 		if ms := in.GetDeadlineMs(); ms != 0 && (ms < 1000 || ms > maxDeadline.Milliseconds()) {
-			return invalid("deadline_ms", "%v is not allowed; allowed are 1s to %v", time.Duration(ms)*time.Millisecond, maxDeadline)
+			return invalid("deadline_ms", "%v is out of range; use 1s to %v", time.Duration(ms)*time.Millisecond, maxDeadline)
 		}
 		return first(notNegative("offsets", in.GetOffsets()...), all(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk),
 			within("rate", int64(in.GetRate()), maxRate), reason(in))
@@ -108,7 +108,7 @@ func Check(in proto.Message) error {
 		return first(endless(in.GetOnce(), in.GetSinceMs() > 0 || in.GetTxnId() != ""), oneOf("kinds", in.GetKinds(), recordKinds...), transactionID("txn_id", in.GetTxnId()))
 	case *adminv1.WatchActivityRequest:
 		if in.GetSinceMs() > 0 && time.Since(time.UnixMilli(in.GetSinceMs())) > activityAge+time.Minute {
-			return invalid("since_ms", "%v ago at most; a search has what ended before", activityAge)
+			return invalid("since_ms", "must be at most %v ago; use a search for older transactions", activityAge)
 		}
 		return first(endless(in.GetOnce(), in.GetSinceMs() > 0), oneOf("states", in.GetStates(), States()...), notNegative("count", int64(in.GetCount())))
 	case *adminv1.ListActivityRequest:
@@ -137,7 +137,7 @@ func Check(in proto.Message) error {
 			}
 		}
 		if named != 1 || s.GetConcern() == "" && s.Partition != nil {
-			return invalid("scope", "name a Concern, a Concern and a partition, a storage target, a consumer, a schedule, or a source")
+			return invalid("scope", "name exactly one Concern (optionally with a partition), storage target, change handler, schedule or source")
 		}
 		return first(notNegative("partition", int64(in.GetScope().GetPartition())), reason(in))
 	}
@@ -147,7 +147,7 @@ func Check(in proto.Message) error {
 // endless refuses to follow something that ends before it has begun.
 func endless(once, begins bool) error {
 	if once && !begins {
-		return invalid("since_ms", "once ends at what is there now, so say where to begin")
+		return invalid("since_ms", "once stops at the current end of the log, so it requires a start time")
 	}
 	return nil
 }
@@ -179,7 +179,7 @@ func transactionID(field, id string) error {
 func oneOf(field string, values []string, allowed ...string) error {
 	for _, v := range values {
 		if !slices.Contains(allowed, v) {
-			return invalid(field, "%q is not allowed%s; allowed are %s", v, suggest.Hint(v, allowed), strings.Join(allowed, ", "))
+			return invalid(field, "%q is not allowed%s; use one of %s", v, suggest.Hint(v, allowed), strings.Join(allowed, ", "))
 		}
 	}
 	return nil
@@ -197,7 +197,7 @@ func notNegative(field string, values ...int64) error {
 // within bounds a number whose default is 0.
 func within(field string, value, most int64) error {
 	if value < 0 || value > most {
-		return invalid(field, "%d is not allowed; allowed are 1 to %d", value, most)
+		return invalid(field, "%d is out of range; use 1 to %d", value, most)
 	}
 	return nil
 }
@@ -205,7 +205,7 @@ func within(field string, value, most int64) error {
 // all sees to it that nobody acts on everything by leaving the filter out.
 func all(filtered, everything bool) error {
 	if !filtered && !everything {
-		return invalid("all", "name a filter, or say that all are meant")
+		return invalid("all", "specify a filter, or set this option to select everything")
 	}
 	return nil
 }
@@ -216,14 +216,14 @@ func reason(in interface{ GetReason() string }) error {
 		return nil
 	}
 	if strings.TrimSpace(in.GetReason()) == "" {
-		return invalid("reason", "why is it done? The audit log needs it")
+		return invalid("reason", "a reason is required for the audit log")
 	}
 	return shortReason(in)
 }
 
 func shortReason(in interface{ GetReason() string }) error {
 	if n := len(in.GetReason()); n > maxReason {
-		return invalid("reason", "it has %d bytes; at most %d are allowed", n, maxReason)
+		return invalid("reason", "the reason has %d bytes; the limit is %d", n, maxReason)
 	}
 	return nil
 }
@@ -239,7 +239,7 @@ const (
 func PageSize(size int32) (int, error) {
 	switch {
 	case size < 0 || size > MaxPage:
-		return 0, txn.Errorf(errcode.InvalidArgument, "page_size is %d; allowed are 1 to %d", size, MaxPage)
+		return 0, txn.Errorf(errcode.InvalidArgument, "page_size %d is out of range; use 1 to %d", size, MaxPage)
 	case size == 0:
 		return DefaultPage, nil
 	}
@@ -255,7 +255,7 @@ func pageBounds(size int32, token string) (from, to int, err error) {
 	}
 	if token != "" {
 		if from, err = strconv.Atoi(token); err != nil || from < 0 || from > math.MaxInt32 {
-			return 0, 0, txn.Errorf(errcode.InvalidArgument, "page_token is not one that was given out")
+			return 0, 0, txn.Errorf(errcode.InvalidArgument, "page_token is invalid; use the token from the previous page")
 		}
 	}
 	return from, from + wanted, nil

@@ -25,7 +25,7 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 		return nil, err
 	}
 	if s.List == nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the primary database is needed to list instances, and cannot be asked here")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "listing instances requires the primary database, whose address is not configured in this process")
 	}
 	if err := s.Types.searchable(in.GetConcern(), in.GetFilter()+" "+in.GetOrderBy()); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func (t Types) searchable(concern, text string) error {
 				break
 			}
 			if sensitive.Field(f) {
-				return txn.Errorf(errcode.PermissionDenied, "%s is sensitive, so it cannot be searched here; if it is meant as a value, put it in quotes", path)
+				return txn.Errorf(errcode.PermissionDenied, "field %s is sensitive and cannot be used to filter or sort; if it is meant as a value, put it in quotes", path)
 			}
 			d = f.Message()
 		}
@@ -136,7 +136,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	}
 	switch nothing := committed == nil && len(waiting) == 0 && change.offset < 0; {
 	case nothing && !known:
-		return nil, txn.Errorf(errcode.Unavailable, "what was read of the change feed has nothing of %s %q, and the primary database cannot be asked here", concern, key)
+		return nil, txn.Errorf(errcode.Unavailable, "%s %q was not found in the recent changes, and the primary database is unavailable to this process", concern, key)
 	case nothing:
 		return nil, txn.Errorf(errcode.NotFound, "%s %q does not exist", concern, key)
 	}
@@ -149,11 +149,11 @@ func differences(a, b any) []string {
 	case a == nil && b == nil:
 		return []string{}
 	case b == nil:
-		return []string{"there is no row"}
+		return []string{"the database has no row"}
 	case a == nil:
-		return []string{"there is a row of what does not exist"}
+		return []string{"the database has a row, but the instance does not exist"}
 	}
-	return paths(a, b, func(path, a, b string) string { return fmt.Sprintf("%s: %s here, %s in the database", path, a, b) })
+	return paths(a, b, func(path, a, b string) string { return fmt.Sprintf("%s: %s committed, %s in the database", path, a, b) })
 }
 
 // Changes says what changed between two states of an instance, as Types.Value returns them.

@@ -50,7 +50,7 @@ func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv
 	if len(paused) == 0 {
 		paused = []string{"nothing"}
 	}
-	return nil, txn.Errorf(errcode.FailedPrecondition, "%s is not paused; paused is %s", text, strings.Join(paused, ", "))
+	return nil, txn.Errorf(errcode.FailedPrecondition, "%s is not paused; currently paused: %s", text, strings.Join(paused, ", "))
 }
 
 func (s *Service) pause(ctx context.Context, reason, action string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
@@ -94,7 +94,7 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 	}
 	at := slices.IndexFunc(failing, func(c *adminv1.SkippableChange) bool { return c.GetId() == in.GetId() })
 	if at < 0 {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "consumer %q does not fail at change %q; the status names those at which it does", in.GetChangeHandler(), in.GetId())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "change handler %q is not failing on change %q; the status lists the changes that can be skipped", in.GetChangeHandler(), in.GetId())
 	}
 	if _, err := s.Begin(ctx, in.GetReason(), registry.ActionSkip, registry.SkipText(in.GetChangeHandler(), in.GetId()), nil); err != nil {
 		return nil, err

@@ -84,7 +84,7 @@ func (l *looker) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitio
 	case slices.Contains(l.service.Router.Config().GetStorageTargets(), target):
 		subject = "storage target " + target + " of " + subject
 	case target != "":
-		subject = "consumer " + target + " of " + subject
+		subject = "change handler " + target + " of " + subject
 	}
 	return Problem(fmt.Sprintf("%s is stalled (%s, reported by %s since %s): %s", subject, s.GetReason(), reporter.GetClient(),
 		time.UnixMilli(s.GetSinceMs()).UTC().Format(time.RFC3339), s.GetCause()), s.GetRemedy())

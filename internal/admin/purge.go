@@ -41,7 +41,7 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 		age := retention
 		if olderThan > 0 {
 			if age = olderThan; kind != "dead-letter" && (retention < 0 || age < retention) {
-				faults = append(faults, fmt.Sprintf("topic %s keeps records for %v, so those older than %v cannot go", topic, quantity.RetentionText(retention.Milliseconds()), age))
+				faults = append(faults, fmt.Sprintf("topic %s has a retention of %v, so records cannot be purged after only %v", topic, quantity.RetentionText(retention.Milliseconds()), age))
 			}
 		}
 		out = append(out, purgeable{topic: topic, partitions: partitions, age: age, group: group})
@@ -136,7 +136,7 @@ func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) 
 		f := &adminv1.PurgedPartition{Topic: tp.Topic, Partition: tp.Partition, From: from[tp], To: to[tp]}
 		if position := max(read[tp].Done(), f.From); t.group != "" && position < f.To {
 			f.To = position
-			f.Kept = fmt.Sprintf("what lies behind offset %d was not processed yet", f.To)
+			f.Kept = fmt.Sprintf("records from offset %d on have not been processed yet", f.To)
 		}
 		out = append(out, f)
 	}

@@ -162,7 +162,7 @@ func (s *Service) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRe
 	case err != nil && !errors.Is(err, errEnough):
 		return nil, kafkalog.Unavailable(err)
 	case found == nil:
-		return nil, txn.Errorf(errcode.NotFound, "the error topic of %s has no quarantined record at offset %d", in.GetConcern(), in.GetOffset())
+		return nil, txn.Errorf(errcode.NotFound, "Concern %s has no dead letter at offset %d", in.GetConcern(), in.GetOffset())
 	}
 	return found, nil
 }

@@ -90,7 +90,7 @@ func (d *Decoder) Decode(r record.Record) *Record {
 	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, noteOn: -1}
 	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
 	if !ok {
-		e.What, e.Text = "undecodable", "the topic is not one of a platform"
+		e.What, e.Text = "undecodable", "the topic does not belong to a platform"
 		return e
 	}
 	e.Kind = string(kind)
@@ -149,7 +149,7 @@ func (d *Decoder) Decode(r record.Record) *Record {
 			d.expand(e, m, nil)
 		}
 	default:
-		e.What, e.Text = "undecodable", fmt.Sprintf("there is no kind of topic %q", kind)
+		e.What, e.Text = "undecodable", fmt.Sprintf("unknown topic kind %q", kind)
 	}
 	return e
 }
@@ -176,7 +176,7 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 	case *rkcyv1.PlatformRecord_Fence:
 		e.What, e.Text = "fence", fmt.Sprintf("%d edges, by %s", len(k.Fence.GetEdges()), k.Fence.GetAuthor())
 	case *rkcyv1.PlatformRecord_Snapshot:
-		e.What, e.Text = "snapshot", "all that counts is repeated"
+		e.What, e.Text = "snapshot", "repeats all live records of the topic"
 	case *rkcyv1.PlatformRecord_RepartitionAbort:
 		e.What, e.Text = "repartition_abort", fmt.Sprintf("aborts repartitionings announced up to offset %d", k.RepartitionAbort.GetAnnouncement())
 	case *rkcyv1.PlatformRecord_ReaderStart:
@@ -188,7 +188,7 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 			e.Text += ", has ended"
 		}
 	default:
-		e.What, e.Text = "undecodable", "a platform record of a kind that is not known here"
+		e.What, e.Text = "undecodable", "unknown kind of platform record"
 	}
 	d.expand(e, m, nil)
 }
@@ -240,9 +240,9 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 		e.What, e.Key = "related", k.Related.GetParent()
 		e.Text = relatedText(k.Related)
 	case *rkcyv1.ProcessRecord_PositionRequest:
-		e.What, e.Text = "position", "a list waits until the database has everything before this"
+		e.What, e.Text = "position", "a read requests the partition's position in the change feed"
 	default:
-		e.What, e.Text = "undecodable", "a process record of a kind that is not known here"
+		e.What, e.Text = "undecodable", "unknown kind of process record"
 	}
 	var steps []*rkcyv1.Step
 	if id, err := txn.ParseID(e.GetTxnId()); err == nil {
@@ -354,7 +354,7 @@ func (d *Decoder) state(e *Record, r record.Record) {
 	case *rkcyv1.StateRecord_Received:
 		e.What, e.Text = "received", fmt.Sprintf("the sequence numbers accepted from writer %016x", k.Received.GetWriter())
 	case *rkcyv1.StateRecord_Snapshot:
-		e.What, e.Text = "snapshot", fmt.Sprintf("all that is live follows: %d records", k.Snapshot.GetRecords())
+		e.What, e.Text = "snapshot", fmt.Sprintf("%d live records follow", k.Snapshot.GetRecords())
 	case *rkcyv1.StateRecord_Checkpoint:
 		c := k.Checkpoint
 		e.What, e.Text = "checkpoint", fmt.Sprintf("epoch %d, next offset %d, change %d", c.GetEpoch(), c.GetNext(), c.GetChanges())
@@ -362,13 +362,13 @@ func (d *Decoder) state(e *Record, r record.Record) {
 			e.Text += fmt.Sprintf(", journal %s[%d]@%d", c.GetJournalTopic(), c.GetJournalPartition(), c.GetJournalOffset())
 		}
 	case *rkcyv1.StateRecord_ReadEpoch:
-		e.What, e.Text = "read_epoch", fmt.Sprintf("snapshots have what was decided before read epoch %d", k.ReadEpoch.GetNumber())
+		e.What, e.Text = "read_epoch", fmt.Sprintf("the partition has reached read epoch %d", k.ReadEpoch.GetNumber())
 	case *rkcyv1.StateRecord_Deferred:
 		e.What, e.Text = "deferred", fmt.Sprintf("a message at offset %d waits for the next batch", k.Deferred.GetOffset())
 	case *rkcyv1.StateRecord_Related:
 		e.What, e.Key, e.Text = "related", k.Related.GetParent(), relatedText(k.Related)
 	default:
-		e.What, e.Text = "undecodable", "a state record of a kind that is not known here"
+		e.What, e.Text = "undecodable", "unknown kind of state record"
 	}
 	d.expand(e, m, nil)
 }

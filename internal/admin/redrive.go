@@ -64,7 +64,7 @@ func pick(in *adminv1.RedriveRequest, all []*quarantined) ([]*quarantined, error
 		out = append(out, q)
 	}
 	if len(missing) > 0 {
-		return nil, txn.Errorf(errcode.NotFound, "the error topic of %s has no quarantined record at offset %d", in.GetConcern(), missing[0]).
+		return nil, txn.Errorf(errcode.NotFound, "Concern %s has no dead letter at offset %d", in.GetConcern(), missing[0]).
 			With(errdetail.Concern, in.GetConcern())
 	}
 	slices.SortFunc(out, (*quarantined).compare)
@@ -123,7 +123,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	if discard {
 		action = "discard"
 	}
-	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d quarantined records: %s", len(picked), filterText(in)), nil)
+	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d dead letters: %s", len(picked), filterText(in)), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -134,7 +134,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	}
 	outcome := d.outcome()
 	if failure != nil {
-		failure = fmt.Errorf("%s; then: %w", outcome, failure)
+		failure = fmt.Errorf("%s, then failed: %w", outcome, failure)
 		outcome = failure.Error()
 	}
 	if err := errors.Join(failure, s.End(ctx, op, outcome)); err != nil {
@@ -266,7 +266,7 @@ func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-			return nil, txn.Errorf(errcode.DeadlineExceeded, "the time is over before record %s was sent", r.place())
+			return nil, txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before dead letter %s was sent", r.place())
 		}
 	}
 	d.last = time.Now()
@@ -292,7 +292,7 @@ func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive
 		return refused, nil
 	}
 	if _, err := d.producer.Deliver(ctx, s.records).Wait(ctx); err != nil {
-		return nil, kafkalog.Unavailable(fmt.Errorf("record %s may have been sent or not; redrive it again, which does nothing twice: %w", r.place(), err))
+		return nil, kafkalog.Unavailable(fmt.Errorf("dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.place(), err))
 	}
 	failpoint.Hit(failpoint.RedriveSent)
 	note.Sent = true
@@ -309,7 +309,7 @@ func (d *redriver) tell(ctx context.Context, r *quarantined, note *rkcyv1.Redriv
 	}
 	last, err := d.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx)
 	if err != nil {
-		return 0, kafkalog.Unavailable(fmt.Errorf("the note on record %s may have been written or not; try again: %w", r.place(), err))
+		return 0, kafkalog.Unavailable(fmt.Errorf("the redrive note for dead letter %s may or may not have been written; try again: %w", r.place(), err))
 	}
 	at = last[record.TopicPartition{Topic: rec.Topic}]
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
@@ -355,7 +355,7 @@ func (d *redriver) awaitEnd(ctx context.Context, r, earlier *quarantined, id txn
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
 	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // its deadline has passed, and its answer was deleted
 	default:
-		return txn.Errorf(errcode.FailedPrecondition, "record %s is older, shares an instance, and was redriven as transaction %v, whose end is not known: it is %s",
+		return txn.Errorf(errcode.FailedPrecondition, "the older dead letter %s involves the same instance and was redriven as transaction %v, which has no outcome yet (it is %s); try again later",
 			earlier.place(), id, StateText(state)).With(errdetail.Concern, r.concern), nil
 	}
 	return nil, nil

@@ -94,7 +94,7 @@ func (r *quarantined) read() {
 		_, r.fault = protocol.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_Outcome, *rkcyv1.ProcessRecord_Related:
 	default:
-		r.fault = txn.Errorf(errcode.InvalidArgument, "a record of a kind that is not known here")
+		r.fault = txn.Errorf(errcode.InvalidArgument, "unknown kind of record")
 	}
 	if r.fault == nil {
 		r.other = pr

@@ -62,12 +62,12 @@ func (r *quarantined) place() string { return fmt.Sprintf("%s %d", r.concern, r.
 
 // errDone says what others have done with a record.
 func (r *quarantined) errDone() *txn.Error {
-	what := "it was redriven by %s: %s"
+	what := "already redriven by %s: %s"
 	switch {
 	case r.done.GetDiscarded():
-		what = "it was discarded by %s: %s"
+		what = "already discarded by %s: %s"
 	case r.begun():
-		what = "a redrive was begun by %s, and is not confirmed yet: %s; if it was interrupted, redrive the record again, which does nothing twice"
+		what = "a redrive by %s is not confirmed yet: %s; if it was interrupted, it is safe to redrive the dead letter again"
 	}
 	return txn.Errorf(errcode.FailedPrecondition, what, r.done.GetAuthor(), r.done.GetReason()).With(errdetail.Concern, r.concern)
 }
@@ -84,27 +84,27 @@ func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
 	switch r.q.GetDisposition() {
 	case rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_UNREADABLE:
 	case rkcyv1.Disposition_DISPOSITION_UNDOING:
-		return refuse("it is of a saga whose steps were undone; to run them again, send the request again")
+		return refuse("the saga's steps were undone; to run them again, resend the request")
 	case rkcyv1.Disposition_DISPOSITION_COMPENSATING:
-		return refuse("it is a compensation, which is tried again by itself; once its saga is stuck, use \"txn retry\"")
+		return refuse("the step is a compensation, which is retried automatically; if its saga gets stuck, use \"txn retry\"")
 	case rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE:
-		return refuse("it is of a saga whose first steps took effect and stay; to start it again would do them twice")
+		return refuse("the saga's first steps took effect and were not undone, so a redrive would repeat them")
 	case rkcyv1.Disposition_DISPOSITION_UNCERTAIN:
-		return refuse("nobody can say whether it took effect; if it did not, send the record to its topic again")
+		return refuse("it is unknown whether the record took effect; if it did not, send it to its topic again")
 	case rkcyv1.Disposition_DISPOSITION_LOST:
 		return refuse("it reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
 	case rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED:
-		return refuse("a parent was not told of a child; it is told again when the child changes, and what this record says may be old")
+		return refuse("the record is an update to a parent and may be out of date; the parent is updated when the child next changes")
 	default:
-		return refuse("it is not known here what became of its transaction (%v); if a newer program wrote it, redrive it with that one", r.q.GetDisposition())
+		return refuse("unknown disposition %v; if a newer version of the program wrote the dead letter, redrive it with that version", r.q.GetDisposition())
 	}
 	switch {
 	case r.fault != nil:
-		return refuse("it cannot be read here either: %v; if a newer program wrote it, redrive it with that one, else discard it", r.fault)
+		return refuse("the record still cannot be read: %v; if a newer version of the program wrote it, redrive it with that version, otherwise discard it", r.fault)
 	case r.q.GetSource() != "" && !slices.ContainsFunc(p.router.Config().GetSources(), func(s *platformv1.Source) bool { return s.GetName() == r.q.GetSource() }):
-		return refuse("the platform file has no source %s any more", r.q.GetSource())
+		return refuse("the platform file no longer has the source %s", r.q.GetSource())
 	case r.q.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED && r.visit == nil && r.q.GetSource() == "":
-		return refuse("it has no transaction in it")
+		return refuse("the dead letter contains no transaction")
 	}
 	send := p.asItIs
 	switch {
@@ -213,12 +213,12 @@ func (p plan) turn(all []*quarantined, r *quarantined) (after []*quarantined, he
 		switch {
 		case !shared:
 		case o.open():
-			how := "or both together, or discard it"
+			how := "redrive or discard it first, or redrive both together"
 			if o.begun() {
-				how = "which was begun and not confirmed, or both together"
+				how = "its redrive is not confirmed, so redrive it again first, or redrive both together"
 			}
 			return nil, txn.Errorf(errcode.FailedPrecondition,
-				"record %s is older and is on %s %q, too: redrive that one first, %s", o.place(), at.concern, at.key, how).With(errdetail.Concern, r.concern)
+				"the older dead letter %s also involves %s %q; %s", o.place(), at.concern, at.key, how).With(errdetail.Concern, r.concern)
 		case o.done != nil && !o.done.GetDiscarded():
 			after = append(after, o)
 		}
@@ -242,7 +242,7 @@ func (r *quarantined) became() (txn.ID, bool) {
 func (p plan) note(r *quarantined, n *rkcyv1.Redrive) (record.Record, error) {
 	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.q.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
 	if err != nil {
-		return record.Record{}, txn.Errorf(errcode.InvalidArgument, "the note on the record: %w", err)
+		return record.Record{}, txn.Errorf(errcode.InvalidArgument, "encoding the redrive note: %w", err)
 	}
 	return record.Record{Topic: p.router.Names().DeadLetterTopic(r.concern), Key: r.q.GetKey(), Value: value}, nil
 }

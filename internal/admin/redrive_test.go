@@ -128,8 +128,8 @@ func TestRedriveInterrupted(t *testing.T) {
 		sent          int // in all
 	}{
 		{failpoint.RedriveBefore, "", "", 1},
-		{failpoint.RedriveRecorded, doneRedriving, "rejected FAILED_PRECONDITION: a redrive was begun by ann", 1},
-		{failpoint.RedriveSent, doneRedriving, "rejected FAILED_PRECONDITION: a redrive was begun by ann", 2},
+		{failpoint.RedriveRecorded, doneRedriving, "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
+		{failpoint.RedriveSent, doneRedriving, "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 2},
 	} {
 		key := string(c.at)
 		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+key))))
@@ -156,7 +156,7 @@ func TestRedriveInterrupted(t *testing.T) {
 		if got := w.done(offset); got != doneRedriven {
 			t.Errorf("%s: in the end it is %q", c.at, got)
 		}
-		if got := w.act("bob", false, offset); !strings.HasPrefix(got, "rejected FAILED_PRECONDITION: it was redriven by") {
+		if got := w.act("bob", false, offset); !strings.HasPrefix(got, "rejected FAILED_PRECONDITION: already redriven by") {
 			t.Errorf("%s: once more: %s", c.at, got)
 		}
 		if times, ids := w.sent(key); times != c.sent || ids != 1 {
@@ -176,10 +176,10 @@ func TestRedriveAgainstOthers(t *testing.T) {
 		bob     string
 		sent    int
 	}{
-		"redriven first":  {failpoint.RedriveBefore, false, "rejected FAILED_PRECONDITION: it was redriven by bob", "redriven ", 1},
-		"discarded first": {failpoint.RedriveBefore, true, "rejected FAILED_PRECONDITION: it was discarded by bob", "discarded ", 0},
+		"redriven first":  {failpoint.RedriveBefore, false, "rejected FAILED_PRECONDITION: already redriven by bob", "redriven ", 1},
+		"discarded first": {failpoint.RedriveBefore, true, "rejected FAILED_PRECONDITION: already discarded by bob", "discarded ", 0},
 		"redriven later":  {failpoint.RedriveRecorded, false, "redriven ", "redriven ", 2},
-		"discarded later": {failpoint.RedriveRecorded, true, "redriven ", "rejected FAILED_PRECONDITION: a redrive was begun by ann", 1},
+		"discarded later": {failpoint.RedriveRecorded, true, "redriven ", "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
 	} {
 		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+name))))
 		bob := ""

@@ -36,7 +36,7 @@ func (s *Service) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReques
 		return nil, err
 	}
 	if open := registry.OpenRun(state.Schedule(in.GetSchedule())); open != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "schedule %s runs since %s; one run ends before the next one begins",
+		return nil, txn.Errorf(errcode.FailedPrecondition, "schedule %s has been running since %s; wait for that run to end",
 			in.GetSchedule(), time.UnixMilli(max(open.GetBegunMs(), open.GetPlannedMs())).UTC().Format(time.RFC3339))
 	}
 	scope := &rkcyv1.PauseScope{Schedule: in.GetSchedule(), Partition: -1}
@@ -85,7 +85,7 @@ func (s *Service) scheduleProblems(state *registry.State) (problems []string) {
 	for _, x := range s.schedules(state) {
 		switch x.GetState() {
 		case "late":
-			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has begun its run", x.GetName()), s.startRemedy("edge serve")))
+			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has started its run", x.GetName()), s.startRemedy("edge serve")))
 		case "failed":
 			problems = append(problems, Problem(fmt.Sprintf("schedule %s failed at %s: %s", x.GetName(), time.UnixMilli(x.GetLastMs()).UTC().Format(time.RFC3339), x.GetError()),
 				"fix the error; "+s.command("schedule run "+x.GetName())+" repeats the run"))

@@ -33,7 +33,7 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 		return nil, err
 	}
 	if s.History == nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "ended transactions are in the primary database, whose address is not known here; ask the portal, or a program that has it")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the history is in the primary database, whose address is not configured in this process; use the portal, or supply the address")
 	}
 	q := history.Query{
 		Request: in.GetRequest(), Caller: in.GetCaller(), States: in.GetStates(), Error: in.GetError(),
@@ -114,7 +114,7 @@ func placeOf(token string) (p history.Place, err error) {
 		p.ID, err = txn.ParseID(id)
 	}
 	if err != nil {
-		return p, txn.Errorf(errcode.InvalidArgument, "page_token is not one that was given out")
+		return p, txn.Errorf(errcode.InvalidArgument, "page_token is invalid; use the token from the previous page")
 	}
 	return p, nil
 }
@@ -134,7 +134,7 @@ func (s *Service) commands(concern, command string, keyed bool) (out []history.C
 		}
 	}
 	if len(out) == 0 {
-		return nil, invalid("command", "there is no %q%s", command, suggest.Hint(command, slices.Sorted(maps.Keys(known))))
+		return nil, invalid("command", "unknown command %q%s", command, suggest.Hint(command, slices.Sorted(maps.Keys(known))))
 	}
 	return out, nil
 }
@@ -219,7 +219,7 @@ func Summary(t *adminv1.TransactionTrace) string {
 		}
 	}
 	if t.GetCaller() != "" {
-		what += ", asked by " + t.GetCaller() + ","
+		what += ", requested by " + t.GetCaller() + ","
 	}
 	changed := map[string]bool{}
 	outcomes := map[string][]string{}
@@ -234,22 +234,22 @@ func Summary(t *adminv1.TransactionTrace) string {
 		return what + " took effect on " + count(len(changed), "instance") + "."
 	case txnlog.StateAborted, txnlog.StateStuck:
 	case txnlog.StateUnknown:
-		return what + ": what came of it is not known any more."
+		return what + ": the outcome is no longer known."
 	default:
 		return what + " has not ended; it is " + t.GetState() + "."
 	}
-	text := what + " was refused"
+	text := what + " was aborted"
 	if failed := outcomes["failed"]; len(failed) > 0 {
 		text += " at step " + failed[0]
 	}
 	text += ": " + strings.TrimSuffix(t.GetError().GetMessage(), ".") + "."
-	for _, o := range []struct{ outcome, text string }{{"undone", "undone"}, {"to be undone", "not undone yet"}, {"kept", "done, and stays"}} {
+	for _, o := range []struct{ outcome, text string }{{"undone", "undone"}, {"to be undone", "not undone yet"}, {"kept", "done and not undone"}} {
 		if steps := outcomes[o.outcome]; len(steps) > 0 {
 			text += choose(len(steps) == 1, " Step ", " Steps ") + strings.Join(steps, ", ") + choose(len(steps) == 1, " was ", " were ") + o.text + "."
 		}
 	}
 	if t.GetState() == txnlog.StateStuck {
-		text += " It waits for somebody to try again: " + t.GetError().GetDetails()[errdetail.CompensationError] + "."
+		text += " The saga is stuck until an operator retries it: " + t.GetError().GetDetails()[errdetail.CompensationError] + "."
 	}
 	return text
 }

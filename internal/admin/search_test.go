@@ -39,24 +39,24 @@ func TestOutcomes(t *testing.T) {
 		want    []string
 		summary string
 	}{
-		"committed": {rkcyv1.Mode_MODE_ISOLATED, txnlog.StateCommitted, nil, []string{"done", "done", "done", "done", "skipped"}, "Buy, asked by key:shop, took effect on 5 instances."},
+		"committed": {rkcyv1.Mode_MODE_ISOLATED, txnlog.StateCommitted, nil, []string{"done", "done", "done", "done", "skipped"}, "Buy, requested by key:shop, took effect on 5 instances."},
 		"refused": {
 			rkcyv1.Mode_MODE_ISOLATED, txnlog.StateAborted, at, []string{"without effect", "without effect", "without effect", "failed", "not run"},
-			"Buy, asked by key:shop, was refused at step 4: it is empty.",
+			"Buy, requested by key:shop, was aborted at step 4: it is empty.",
 		},
-		"too late": {rkcyv1.Mode_MODE_ISOLATED, txnlog.StateAborted, nil, []string{"without effect", "without effect", "without effect", "without effect", "without effect"}, "Buy, asked by key:shop, was refused: it is empty."},
+		"too late": {rkcyv1.Mode_MODE_ISOLATED, txnlog.StateAborted, nil, []string{"without effect", "without effect", "without effect", "without effect", "without effect"}, "Buy, requested by key:shop, was aborted: it is empty."},
 		"saga": {
 			rkcyv1.Mode_MODE_SAGA, txnlog.StateAborted, with(errdetail.Saga, errdetail.SagaCompensated), []string{"undone", "kept", "undone", "failed", "not run"},
-			"Buy, asked by key:shop, was refused at step 4: it is empty. Steps 1, 3 were undone. Step 2 was done, and stays.",
+			"Buy, requested by key:shop, was aborted at step 4: it is empty. Steps 1, 3 were undone. Step 2 was done and not undone.",
 		},
 		"saga that was too late": {
 			rkcyv1.Mode_MODE_SAGA, txnlog.StateAborted, map[string]string{errdetail.Step: "2"}, []string{"undone", "not run", "not run", "not run", "not run"},
-			"Buy, asked by key:shop, was refused: it is empty. Step 1 was undone.",
+			"Buy, requested by key:shop, was aborted: it is empty. Step 1 was undone.",
 		},
 		"stuck saga": {
-			rkcyv1.Mode_MODE_SAGA, txnlog.StateStuck, with(errdetail.CompensationError, "the shop is closed"), []string{"to be undone", "kept", "to be undone", "failed", "not run"}, "It waits for somebody to try again: the shop is closed.",
+			rkcyv1.Mode_MODE_SAGA, txnlog.StateStuck, with(errdetail.CompensationError, "the shop is closed"), []string{"to be undone", "kept", "to be undone", "failed", "not run"}, "The saga is stuck until an operator retries it: the shop is closed.",
 		},
-		"running": {rkcyv1.Mode_MODE_ISOLATED, txnlog.StateRunning, nil, make([]string, 5), "Buy, asked by key:shop, has not ended; it is running."},
+		"running": {rkcyv1.Mode_MODE_ISOLATED, txnlog.StateRunning, nil, make([]string, 5), "Buy, requested by key:shop, has not ended; it is running."},
 	} {
 		t.Run(name, func(t *testing.T) {
 			own := &rkcyv1.Transaction{Mode: c.mode, Steps: steps, Visits: visits}

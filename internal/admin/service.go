@@ -90,7 +90,7 @@ func New(cfg Config) *Service {
 func (s *Service) state(ctx context.Context) (*registry.State, error) {
 	state, err := registry.Read(ctx, s.Log, s.Router.Names())
 	if err == nil && state.Current == nil {
-		err = txn.Errorf(errcode.NotFound, "nothing is published")
+		err = txn.Errorf(errcode.NotFound, "no platform configuration has been published")
 	}
 	return state, err
 }

@@ -108,7 +108,7 @@ func (l *looker) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]st
 		s.Workers = append(s.Workers, worker)
 	}
 	if len(s.GetWorkers()) == 0 {
-		s.Problems = append(s.Problems, Problem("no processor runs", l.service.startRemedy("process")))
+		s.Problems = append(s.Problems, Problem("no processor is running", l.service.startRemedy("process")))
 	}
 	return owners
 }
@@ -382,13 +382,13 @@ func (l *looker) concern(s *adminv1.PlatformStatus, name string, owners map[reco
 			orphans = append(orphans, tp.Partition)
 		}
 		if committed[tp] >= 0 && committed[tp] < low[tp] {
-			s.Problems = append(s.Problems, Problem(fmt.Sprintf("%s[%d]: records were deleted before they were processed: the log begins at %d, the processors are at %d",
+			s.Problems = append(s.Problems, Problem(fmt.Sprintf("%s[%d]: records were deleted before they were processed: the log starts at offset %d, but the processors are at %d",
 				name, tp.Partition, low[tp], committed[tp]), "follow the runbook partition-stalled, section data_loss"))
 		}
 		out.Partitions = append(out.Partitions, ps)
 	}
 	if len(orphans) > 0 {
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf("nobody serves the partitions %v of %s", orphans, name),
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no processor owns partitions %v of %s", orphans, name),
 			"unless the group is rebalancing, start "+l.service.command("process")+" for this Concern"))
 	}
 }
@@ -402,14 +402,14 @@ func (l *looker) storage(s *adminv1.PlatformStatus, concern, target string) {
 	group := names.StorageGroup(concern, target)
 	out.Members = l.members(group)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
-		told := "nobody brings changes of %s into storage target %s"
+		told := "no storage worker is writing changes of %s to storage target %s"
 		if !slices.Contains(router.Config().GetStorageTargets(), target) {
-			told = "nobody gives changes of %s to consumer %s"
+			told = "no process is delivering changes of %s to change handler %s"
 		}
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf(told, concern, target), l.service.startRemedy("storage")))
 	}
 	for _, fault := range l.at.faults[group] {
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf("consumer %s of %s: %s", target, concern, fault),
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("change handler %s of %s: %s", target, concern, fault),
 			"fix the error; "+l.service.command("skip "+target+" ID")+" skips a change that can never succeed"))
 	}
 	if l.usable(topic, n) {
@@ -435,7 +435,7 @@ func (l *looker) source(s *adminv1.PlatformStatus, c *platformv1.Source) {
 	out := &adminv1.SourceStatus{Name: c.GetName(), Topic: c.GetTopic(), Members: l.members(group), Exact: true, Paused: l.state.SourcePaused(c.GetName()) != nil}
 	s.Sources = append(s.Sources, out)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge uses the records of source %s", c.GetName()), l.service.startRemedy("edge serve")))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge is consuming source %s", c.GetName()), l.service.startRemedy("edge serve")))
 	}
 	if l.topics[c.GetTopic()] == 0 {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("topic %s of source %s does not exist, or has no leader", c.GetTopic(), c.GetName()),
@@ -465,7 +465,7 @@ func (s *Service) askDatabases(ctx context.Context, published *rkcyv1.PlatformCo
 				return
 			}
 			own.State = "unreachable"
-			problem := fmt.Sprintf("the database of storage target %s does not answer", d.Target)
+			problem := fmt.Sprintf("the database of storage target %s is unreachable", d.Target)
 			if d.Address != "" {
 				own.Error = err.Error()
 				problem += ": " + own.GetError()

@@ -28,7 +28,7 @@ func versionOf(s *registry.State, number uint64) (*rkcyv1.PlatformVersion, error
 	if v := s.Version(number); v != nil {
 		return v, nil
 	}
-	return nil, txn.Errorf(errcode.NotFound, "there is no version %d; there are %d to %d", number, s.Versions[0].GetVersion(), s.Current.GetVersion())
+	return nil, txn.Errorf(errcode.NotFound, "version %d not found; the available versions are %d to %d", number, s.Versions[0].GetVersion(), s.Current.GetVersion())
 }
 
 // versionEntries returns the published versions, the oldest first, each with what it
@@ -116,7 +116,7 @@ func (s *Service) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatform
 		return nil, err
 	}
 	if p := s.Router.Config(); cfg.GetName() != p.GetName() || cfg.GetEnvironment() != p.GetEnvironment() {
-		return nil, txn.Errorf(errcode.InvalidArgument, "this edge belongs to platform %s in %s, and the file is one of %s in %s", p.GetName(), p.GetEnvironment(), cfg.GetName(), cfg.GetEnvironment())
+		return nil, txn.Errorf(errcode.InvalidArgument, "this edge belongs to platform %s in %s, but the file is for platform %s in %s", p.GetName(), p.GetEnvironment(), cfg.GetName(), cfg.GetEnvironment())
 	}
 	u, err := rollout.PrepareUpdate(ctx, s.Log, cfg)
 	if err != nil {
@@ -188,7 +188,7 @@ func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 	}
 	report, err := registry.AwaitAcks(ctx, s.Log, topology.NewNames(u.Wanted), registry.AckQuery{Version: v.GetVersion(), Timeout: timeout, Author: author})
 	if err != nil {
-		return nil, fmt.Errorf("version %d is published; then: %w", v.GetVersion(), err)
+		return nil, fmt.Errorf("version %d is published, but waiting for acknowledgements failed: %w", v.GetVersion(), err)
 	}
 	out.Acknowledged, out.Missing, out.Fenced = members(report.Acknowledged, nil, nil), members(report.Missing, nil, nil), members(report.Fenced, nil, nil)
 	return out, nil

@@ -134,7 +134,7 @@ func CallsText(p *rkcyv1.SuspendedVisit) string {
 		text = protocol.StepAt(v, protocol.StepsOf(v)[0]).GetCommand() + " " + text
 	}
 	if c.GetFailed() > 0 {
-		text += fmt.Sprintf(", %s, the last one: %s", choose(c.GetFailed() == 1, "1 call has failed", fmt.Sprint(c.GetFailed(), " calls have failed")), c.GetError())
+		text += fmt.Sprintf(", %s, most recently with: %s", choose(c.GetFailed() == 1, "1 call has failed", fmt.Sprint(c.GetFailed(), " calls have failed")), c.GetError())
 	}
 	return text
 }

@@ -40,7 +40,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 		return nil, err
 	}
 	if in.GetOffset() < low || in.GetOffset() >= end {
-		return nil, txn.Errorf(errcode.NotFound, "there is no record at offset %d: the log of %s[%d] has %d up to %d", in.GetOffset(), tp.Topic, tp.Partition, low, end-1)
+		return nil, txn.Errorf(errcode.NotFound, "no record at offset %d: %s[%d] has offsets %d to %d", in.GetOffset(), tp.Topic, tp.Partition, low, end-1)
 	}
 	reader, err := kafka.NewReader(s.Log)
 	if err != nil {
@@ -68,9 +68,9 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 	case err != nil && !errors.Is(err, errEnough):
 		return nil, kafkalog.Unavailable(err)
 	case len(out.GetRecords()) == 0 && next >= 0:
-		return nil, txn.Errorf(errcode.NotFound, "there is no record at offset %d any more; the next one is at %d", in.GetOffset(), next)
+		return nil, txn.Errorf(errcode.NotFound, "no record at offset %d; the next record is at offset %d", in.GetOffset(), next)
 	case len(out.GetRecords()) == 0:
-		return nil, txn.Errorf(errcode.NotFound, "there is no record at offset %d, nor behind it", in.GetOffset())
+		return nil, txn.Errorf(errcode.NotFound, "no record at or after offset %d", in.GetOffset())
 	}
 	return out, nil
 }
@@ -90,7 +90,7 @@ func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, en
 	case !exists:
 		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s does not exist", tp.Topic)
 	case n > 0 && int(tp.Partition) >= n:
-		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s has the partitions 0 to %d", tp.Topic, n-1)
+		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s has only partitions 0 to %d", tp.Topic, n-1)
 	}
 	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {

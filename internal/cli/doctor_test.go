@@ -73,7 +73,7 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 	expect(found, "published version", "ok: version 1")
 	expect(found, "replication", "warning", "one replica")
 	expect(found, "storage target main", "failed", "table", "► game db migrate")
-	expect(found, "processes", `no processor runs ► start "game process"`, `storage target main ► start "game storage"`)
+	expect(found, "processes", `no processor is running ► start "game process"`, `storage target main ► start "game storage"`)
 	expect(found, "transactions", "ok")
 	expect(found, "embedded data", "ok", "none")
 

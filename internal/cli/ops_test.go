@@ -196,8 +196,8 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 3, []string{"platform update"}, "status")
 	s.want(t, 1, []string{"game platform update", "no configuration"}, "doctor")
 	s.want(t, 0, nil, "platform", "update")
-	s.want(t, 1, []string{"no processor runs", "nobody brings changes of character", "nobody"}, "status")
-	s.want(t, 1, []string{"game db migrate", "no processor runs"}, "doctor", "--data-dir", t.TempDir())
+	s.want(t, 1, []string{"no processor is running", "no storage worker is writing changes of character", "nobody"}, "status")
+	s.want(t, 1, []string{"game db migrate", "no processor is running"}, "doctor", "--data-dir", t.TempDir())
 	s.want(t, 0, nil, "db", "migrate")
 
 	_, stopStorage := s.node(t, node.Roles{Storage: true})
@@ -242,7 +242,7 @@ func TestInspectionCommands(t *testing.T) {
 		}
 	}
 	s.want(t, 0, []string{"PARTITION", "player_username[0]", "main", "game@", "reachable"}, "status")
-	if r := s.want(t, 1, []string{"the database of storage target main does not answer", "127.0.0.1:1/b"}, "status", "--postgres", "postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
+	if r := s.want(t, 1, []string{"the database of storage target main is unreachable", "127.0.0.1:1/b"}, "status", "--postgres", "postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
 		t.Errorf("a password is shown: %s %s", r.out, r.err)
 	}
 	s.want(t, 0, []string{"every partition has an owner (2 workers)", "version 1 matches the file", "schema up to date"}, "doctor", "--data-dir", t.TempDir())
@@ -319,13 +319,13 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 3, nil, "dead-letters", "show", "player", "0")
 	s.want(t, 0, []string{"aborted"}, "dead-letters", "list")
 	s.want(t, 0, []string{"0", "redriven", "dry run: nothing was done"}, "dead-letters", "redrive", "--all", "--dry-run")
-	s.want(t, 3, []string{"no quarantined record at offset 7"}, "dead-letters", "redrive", "character", "7", "--reason", "mended")
+	s.want(t, 3, []string{"no dead letter at offset 7"}, "dead-letters", "redrive", "character", "7", "--reason", "mended")
 	s.want(t, 2, []string{"--reason"}, "dead-letters", "redrive", "character", "0")
 	s.want(t, 2, []string{"did you mean"}, "dead-letters", "redrive", "charactr", "0", "--reason", "mended")
 	s.want(t, 0, []string{"no dead letter matches"}, "dead-letters", "redrive", "--error", "fourteen", "--reason", "mended")
 	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive", "character", "--error", "THIRTEEN", "--wait", "--reason", "mended?")
 	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "dead-letters", "redrive", "character", "0", "--reason", "again", "--json").out)
-	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" || !strings.Contains(fmt.Sprint(again.Items[0]["error"]), "it was redriven by") {
+	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" || !strings.Contains(fmt.Sprint(again.Items[0]["error"]), "already redriven by") {
 		t.Errorf("redriven again: %v", again)
 	}
 	s.want(t, 0, []string{"discarded", "done, audit entry"}, "dead-letters", "discard", "character", "--reason", "13 is no amount")
@@ -336,7 +336,7 @@ func TestInspectionCommands(t *testing.T) {
 	// visited first, and a second one waits for that lock.
 	stopEdge()
 	stopCharacters()
-	s.want(t, 1, []string{"nobody serves the partitions [0 1] of character"}, "status")
+	s.want(t, 1, []string{"no processor owns partitions [0 1] of character"}, "status")
 	create := func(id string) func(*txn.Builder) {
 		return func(b *txn.Builder) {
 			player := txn.Add(b, rpgv1.PlayerAddCharacter("p1", &rpgv1.CharacterRef{Id: id}))
@@ -389,8 +389,8 @@ func TestInspectionCommands(t *testing.T) {
 	stopStorage()
 	made := s.submit(t, 5*time.Minute, func(b *txn.Builder) { txn.Add(b, rpgv1.PlayerCreate(&rpgv1.Player{Id: "p3", Username: "carl"})) })
 	s.shows(t, "of the change feed", "instance", "show", "player", "p3")
-	s.want(t, 0, []string{made, "there is no row"}, "instance", "show", "player", "p3")
-	s.want(t, 1, []string{"nobody brings changes of player into storage target main"}, "status")
+	s.want(t, 0, []string{made, "the database has no row"}, "instance", "show", "player", "p3")
+	s.want(t, 1, []string{"no storage worker is writing changes of player to storage target main"}, "status")
 
 	// Once characters have a processor again, all of these transactions end.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")

@@ -220,7 +220,7 @@ func TestSecuredEdge(t *testing.T) {
 	ask(3, []string{"NOT_FOUND"}, "dead-letters", "show", "player", "7")
 	ask(3, []string{"role operator"}, "pause", "player", "--reason", "x")
 	t.Setenv("GAME_API_KEY_FILE", key["operator"])
-	ask(2, []string{"it has 0 to"}, "pause", "player", "77", "--reason", "x")
+	ask(2, []string{"its partitions are 0 to"}, "pause", "player", "77", "--reason", "x")
 	raw, err := os.ReadFile(key["submitter"])
 	if err != nil {
 		t.Fatal(err)

@@ -173,7 +173,7 @@ func TestPausedTargetCatchesUpOnResume(t *testing.T) {
 	})
 	w.cast(p)
 	awaitChanges(t, o, "character", "c1", 1)
-	if v := view(); v.GetSource() != "feed" || len(v.GetDatabases()) != 1 || !slices.Equal(v.GetDatabases()[0].GetDiffers(), []string{"there is no row"}) {
+	if v := view(); v.GetSource() != "feed" || len(v.GetDatabases()) != 1 || !slices.Equal(v.GetDatabases()[0].GetDiffers(), []string{"the database has no row"}) {
 		t.Errorf("paused: %v", v)
 	}
 	if _, err := o.Resume(t.Context(), &adminv1.PauseRequest{Scope: scope, Reason: "done"}); err != nil {

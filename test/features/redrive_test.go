@@ -123,7 +123,7 @@ func TestRedrive(t *testing.T) {
 	want(do(&adminv1.RedriveRequest{All: true, Reason: "again"}), "")
 	out = do(&adminv1.RedriveRequest{Concern: "character", Offsets: []int64{offsets[1]}, Reason: "again"})
 	want(out, "%d rejected", offsets[1])
-	if why := out.GetItems()[0].GetError(); !strings.Contains(why, "it was redriven by") {
+	if why := out.GetItems()[0].GetError(); !strings.Contains(why, "already redriven by") {
 		t.Error(why)
 	}
 	w.wantGold(p, 200, 0)
@@ -198,7 +198,7 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 		t.Fatal(out, err)
 	}
 	for _, i := range out.GetItems() {
-		if i.GetOffset() == rubbish && (i.GetOutcome() != "rejected" || !strings.Contains(i.GetError(), "cannot be read here either")) {
+		if i.GetOffset() == rubbish && (i.GetOutcome() != "rejected" || !strings.Contains(i.GetError(), "still cannot be read")) {
 			t.Errorf("%v", i)
 		}
 	}

@@ -62,7 +62,7 @@ func TestHistoryFindsTradeByPlayerName(t *testing.T) {
 	p.picture("history")
 	p.key("j")
 	p.press(kb.Enter)
-	p.shows("Trade, asked by 127.0.0.1, took effect on 2 instances.", "DebitFunds", "done")
+	p.shows("Trade, requested by 127.0.0.1, took effect on 2 instances.", "DebitFunds", "done")
 	p.await("it shows who has the sword", "[...document.querySelectorAll('.diff td.is')].some((td) => td.innerText.includes('Balmung'))")
 	p.accessible("what happened")
 	// Navigate to the instance, and from there to its transactions.

@@ -105,7 +105,7 @@ func TestTraceWithoutResponse(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if !strings.HasSuffix(got.GetSummary(), "since 1970-01-01T00:00:00Z, 2 calls have failed, the last one: busy.") {
+	if !strings.HasSuffix(got.GetSummary(), "since 1970-01-01T00:00:00Z, 2 calls have failed, most recently with: busy.") {
 		t.Errorf("%q", got.GetSummary())
 	}
 	idle, err := NewJournal(j.cfg) // never run
