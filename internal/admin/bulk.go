@@ -15,10 +15,10 @@ const itemTimeout = 10 * time.Second
 
 // CancelTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) CancelTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
-	may := func(w *adminv1.WaitingTransaction) bool {
+	eligible := func(w *adminv1.WaitingTransaction) bool {
 		return w.GetState() != txnlog.StateStuck && w.GetReason() == ""
 	}
-	return s.bulk(ctx, in, "cancel", may, (*platformLog).cancel)
+	return s.bulk(ctx, in, "cancel", eligible, (*platformLog).cancel)
 }
 
 // RetryTransactions implements adminv1.PlatformServiceServer.
@@ -26,11 +26,11 @@ func (s *Service) RetryTransactions(ctx context.Context, in *adminv1.BulkRequest
 	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateStuck }, (*platformLog).retry)
 }
 
-func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action string, may func(*adminv1.WaitingTransaction) bool, do transactionFunc) (*adminv1.BulkResponse, error) {
+func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action string, eligible func(*adminv1.WaitingTransaction) bool, do transactionFunc) (*adminv1.BulkResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
-	found, err := s.waiting(ctx, in.GetFilter())
+	found, err := s.listWaits(ctx, in.GetFilter())
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 	out := &adminv1.BulkResponse{}
 	seen := map[string]bool{}
 	for _, w := range found {
-		if seen[w.GetTxnId()] || !may(w) {
+		if seen[w.GetTxnId()] || !eligible(w) {
 			continue
 		}
 		seen[w.GetTxnId()] = true

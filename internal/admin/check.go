@@ -79,7 +79,7 @@ func Values(in proto.Message, field string) []string {
 func Check(in proto.Message) error {
 	switch in := in.(type) {
 	case *adminv1.ListTransactionsRequest:
-		return first(oneOf("states", in.GetStates(), waitingStates()...), notNegative("older_than_ms", in.GetOlderThanMs()))
+		return firstError(oneOf("states", in.GetStates(), waitingStates()...), notNegative("older_than_ms", in.GetOlderThanMs()))
 	case *adminv1.SearchTransactionsRequest:
 		if in.GetUntilMs() > 0 && in.GetUntilMs() <= in.GetSinceMs() {
 			return invalid("until_ms", "the end of the time range must be after its start")
@@ -87,11 +87,11 @@ func Check(in proto.Message) error {
 		if in.GetText() != "" && in.GetKey() == "" {
 			return invalid("text", "a text search requires a key, because it cannot use an index")
 		}
-		return first(oneOf("states", in.GetStates(), endedStates...), notNegative("longer_than_ms", in.GetLongerThanMs()))
+		return firstError(oneOf("states", in.GetStates(), endedStates...), notNegative("longer_than_ms", in.GetLongerThanMs()))
 	case *adminv1.BulkRequest:
 		f := in.GetFilter()
 		filtered := len(f.GetStates()) > 0 || f.GetConcern()+f.GetKey()+f.GetError() != "" || f.GetOlderThanMs() > 0
-		return first(Check(f), all(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk), reason(in))
+		return firstError(Check(f), requireFilter(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk), requireReason(in))
 	case *adminv1.RedriveRequest:
 		filtered := in.GetConcern()+in.GetKey()+in.GetError() != "" || in.GetSinceMs() > 0 || in.GetUntilMs() > 0
 		if len(in.GetOffsets()) > 0 && in.GetConcern() == "" {
@@ -100,35 +100,35 @@ func Check(in proto.Message) error {
 		if ms := in.GetDeadlineMs(); ms != 0 && (ms < 1000 || ms > maxDeadline.Milliseconds()) {
 			return invalid("deadline_ms", "%v is out of range; use 1s to %v", time.Duration(ms)*time.Millisecond, maxDeadline)
 		}
-		return first(notNegative("offsets", in.GetOffsets()...), all(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk),
-			within("rate", int64(in.GetRate()), maxRate), reason(in))
+		return firstError(notNegative("offsets", in.GetOffsets()...), requireFilter(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk),
+			within("rate", int64(in.GetRate()), maxRate), requireReason(in))
 	case *adminv1.ReadRecordsRequest:
-		return first(notNegative("partition", int64(in.GetPartition())), notNegative("offset", in.GetOffset()), within("count", int64(in.GetCount()), maxBulk))
+		return firstError(notNegative("partition", int64(in.GetPartition())), notNegative("offset", in.GetOffset()), within("count", int64(in.GetCount()), maxBulk))
 	case *adminv1.WatchRecordsRequest:
-		return first(endless(in.GetOnce(), in.GetSinceMs() > 0 || in.GetTxnId() != ""), oneOf("kinds", in.GetKinds(), recordKinds...), transactionID("txn_id", in.GetTxnId()))
+		return firstError(checkOnce(in.GetOnce(), in.GetSinceMs() > 0 || in.GetTxnId() != ""), oneOf("kinds", in.GetKinds(), recordKinds...), transactionID("txn_id", in.GetTxnId()))
 	case *adminv1.WatchActivityRequest:
 		if in.GetSinceMs() > 0 && time.Since(time.UnixMilli(in.GetSinceMs())) > activityAge+time.Minute {
 			return invalid("since_ms", "must be at most %v ago; use a search for older transactions", activityAge)
 		}
-		return first(endless(in.GetOnce(), in.GetSinceMs() > 0), oneOf("states", in.GetStates(), States()...), notNegative("count", int64(in.GetCount())))
+		return firstError(checkOnce(in.GetOnce(), in.GetSinceMs() > 0), oneOf("states", in.GetStates(), States()...), notNegative("count", int64(in.GetCount())))
 	case *adminv1.ListActivityRequest:
-		return first(oneOf("states", in.GetStates(), States()...), notNegative("older_than_ms", in.GetOlderThanMs()), notNegative("newer_than_ms", in.GetNewerThanMs()),
+		return firstError(oneOf("states", in.GetStates(), States()...), notNegative("older_than_ms", in.GetOlderThanMs()), notNegative("newer_than_ms", in.GetNewerThanMs()),
 			notNegative("skip", int64(in.GetSkip())), transactionID("not_after", in.GetNotAfter()))
 	case *adminv1.TraceTransactionRequest:
 		return transactionID("id", cmp.Or(in.GetId(), "none"))
 	case *adminv1.GetDeadLetterRequest:
 		return notNegative("offset", in.GetOffset())
 	case *adminv1.PurgeRequest:
-		return first(oneOf("kinds", in.GetKinds(), purgeKinds...), notNegative("older_than_ms", in.GetOlderThanMs()), reason(in))
+		return firstError(oneOf("kinds", in.GetKinds(), purgeKinds...), notNegative("older_than_ms", in.GetOlderThanMs()), requireReason(in))
 	case *adminv1.ResolveTransactionRequest:
 		if in.GetCommit() && in.GetAbort() {
 			return invalid("abort", "choose either commit or abort")
 		}
-		return first(transactionID("id", cmp.Or(in.GetId(), "none")), reason(in))
+		return firstError(transactionID("id", cmp.Or(in.GetId(), "none")), requireReason(in))
 	case *adminv1.SkipRequest:
-		return reason(in)
+		return requireReason(in)
 	case *adminv1.RunScheduleRequest:
-		return reason(in)
+		return requireReason(in)
 	case *adminv1.PauseRequest:
 		s, named := in.GetScope(), 0
 		for _, name := range []string{s.GetConcern(), s.GetTarget(), s.GetSchedule(), s.GetSource()} {
@@ -139,20 +139,20 @@ func Check(in proto.Message) error {
 		if named != 1 || s.GetConcern() == "" && s.Partition != nil {
 			return invalid("scope", "name exactly one Concern (optionally with a partition), storage target, change handler, schedule or source")
 		}
-		return first(notNegative("partition", int64(in.GetScope().GetPartition())), reason(in))
+		return firstError(notNegative("partition", int64(in.GetScope().GetPartition())), requireReason(in))
 	}
 	return nil
 }
 
-// endless refuses to follow something that ends before it has begun.
-func endless(once, begins bool) error {
+// checkOnce refuses to follow something that ends before it has begun.
+func checkOnce(once, begins bool) error {
 	if once && !begins {
 		return invalid("since_ms", "once stops at the current end of the log, so it requires a start time")
 	}
 	return nil
 }
 
-func first(errs ...error) error {
+func firstError(errs ...error) error {
 	for _, err := range errs {
 		if err != nil {
 			return err
@@ -195,33 +195,33 @@ func notNegative(field string, values ...int64) error {
 }
 
 // within bounds a number whose default is 0.
-func within(field string, value, most int64) error {
-	if value < 0 || value > most {
-		return invalid(field, "%d is out of range; use 1 to %d", value, most)
+func within(field string, value, limit int64) error {
+	if value < 0 || value > limit {
+		return invalid(field, "%d is out of range; use 1 to %d", value, limit)
 	}
 	return nil
 }
 
-// all sees to it that nobody acts on everything by leaving the filter out.
-func all(filtered, everything bool) error {
+// requireFilter sees to it that nobody acts on everything by leaving the filter out.
+func requireFilter(filtered, everything bool) error {
 	if !filtered && !everything {
 		return invalid("all", "specify a filter, or set this option to select everything")
 	}
 	return nil
 }
 
-// reason sees to it that the audit log says why something was done.
-func reason(in interface{ GetReason() string }) error {
+// requireReason sees to it that the audit log says why something was done.
+func requireReason(in interface{ GetReason() string }) error {
 	if dry, ok := in.(interface{ GetDryRun() bool }); ok && dry.GetDryRun() {
 		return nil
 	}
 	if strings.TrimSpace(in.GetReason()) == "" {
 		return invalid("reason", "a reason is required for the audit log")
 	}
-	return shortReason(in)
+	return checkReasonLength(in)
 }
 
-func shortReason(in interface{ GetReason() string }) error {
+func checkReasonLength(in interface{ GetReason() string }) error {
 	if n := len(in.GetReason()); n > maxReason {
 		return invalid("reason", "the reason has %d bytes; the limit is %d", n, maxReason)
 	}

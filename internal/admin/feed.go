@@ -20,25 +20,25 @@ type changeFeed struct {
 	catalog catalog
 }
 
-// place is where the changes of an instance are, in one generation of its Concern.
-type place struct {
+// feedPartition is where the changes of an instance are, in one generation of its Concern.
+type feedPartition struct {
 	generation uint32
 	at         record.TopicPartition
 	// low is the first offset that is there, and end the high watermark.
 	low, end int64
 }
 
-// places returns where the changes of an instance are, the present generation
+// partitions returns where the changes of an instance are, the present generation
 // last. complete is false if records of the feed were deleted, or the topic of a former
 // generation.
-func (f changeFeed) places(ctx context.Context, concern, key string) (list []place, complete bool, err error) {
+func (f changeFeed) partitions(ctx context.Context, concern, key string) (list []feedPartition, complete bool, err error) {
 	c, err := f.catalog.concern(concern)
 	if err != nil {
 		return nil, false, err
 	}
 	names := f.cfg.Router.Names()
-	of := func(generation uint32, partitions int32) place {
-		return place{generation: generation, at: record.TopicPartition{Topic: names.Of(concern, topology.KindStorage, generation), Partition: record.PartitionFor([]byte(key), partitions)}}
+	of := func(generation uint32, partitions int32) feedPartition {
+		return feedPartition{generation: generation, at: record.TopicPartition{Topic: names.Of(concern, topology.KindStorage, generation), Partition: record.PartitionFor([]byte(key), partitions)}}
 	}
 	admin, err := kafka.NewAdmin(f.cfg.Log)
 	if err != nil {
@@ -58,7 +58,7 @@ func (f changeFeed) places(ctx context.Context, concern, key string) (list []pla
 				complete = false
 			}
 		}
-		slices.SortFunc(list, func(a, b place) int { return int(a.generation) - int(b.generation) })
+		slices.SortFunc(list, func(a, b feedPartition) int { return int(a.generation) - int(b.generation) })
 	}
 	list = append(list, of(c.GetGeneration(), c.GetPartitions()))
 	tps := make([]record.TopicPartition, len(list))
@@ -79,10 +79,10 @@ func (f changeFeed) places(ctx context.Context, concern, key string) (list []pla
 	return list, complete && list[0].low == 0, nil
 }
 
-// part returns where to read a place from an offset on, kafka.OffsetBeginning for all that
+// start returns where to read a place from an offset on, kafka.OffsetBeginning for all that
 // there is. whole is false if MaxFeed does not reach as far back: what a database
 // lacks is read in any case, or an old row would pass for the committed state.
-func (f changeFeed) part(p place, from int64) (begin int64, whole bool) {
+func (f changeFeed) start(p feedPartition, from int64) (begin int64, whole bool) {
 	begin = max(from, p.low)
 	if least := p.end - f.cfg.MaxFeed; f.cfg.MaxFeed > 0 && from == kafka.OffsetBeginning && least > begin {
 		return least, false
@@ -90,9 +90,9 @@ func (f changeFeed) part(p place, from int64) (begin int64, whole bool) {
 	return begin, true
 }
 
-// feed reads a part of a partition of the change feed, and gives visit the changes of an
+// readChanges reads a part of a partition of the change feed, and gives visit the changes of an
 // instance.
-func feed(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64, visit func(record.Record, *rkcyv1.Change)) error {
+func readChanges(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64, visit func(record.Record, *rkcyv1.Change)) error {
 	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r record.Record) error {
 		change := &rkcyv1.Change{}
 		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // else storage workers have the last word on it
@@ -106,8 +106,8 @@ func feed(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, k
 	return nil
 }
 
-// committed is what the change feed has of an instance.
-type committed struct {
+// latestChange is what the change feed has of an instance.
+type latestChange struct {
 	partition int32
 	// offset of the last change, -1 if the part of the feed that was read has none, and the
 	// transaction that made it.
@@ -120,8 +120,8 @@ type committed struct {
 // lastChange returns the last change of an instance that the change feed of its partition
 // has from an offset on, kafka.OffsetBeginning for all that there is, former generations
 // included. It looks from the end on, so what has changed lately is found soon.
-func (f changeFeed) lastChange(ctx context.Context, concern, key string, from int64) (*committed, error) {
-	places, _, err := f.places(ctx, concern, key)
+func (f changeFeed) lastChange(ctx context.Context, concern, key string, from int64) (*latestChange, error) {
+	places, _, err := f.partitions(ctx, concern, key)
 	if err != nil {
 		return nil, err
 	}
@@ -131,12 +131,12 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 	}
 	defer reader.Close()
 	var newest order.Newest
-	out := &committed{partition: places[len(places)-1].at.Partition, offset: -1}
+	out := &latestChange{partition: places[len(places)-1].at.Partition, offset: -1}
 	for _, p := range slices.Backward(places) {
-		begin, _ := f.part(p, from)
+		begin, _ := f.start(p, from)
 		for end, back := p.end, int64(1000); out.offset < 0 && end > begin; back *= 10 {
 			least := max(begin, end-back)
-			err := feed(ctx, reader, p.at, key, least, end, func(r record.Record, c *rkcyv1.Change) {
+			err := readChanges(ctx, reader, p.at, key, least, end, func(r record.Record, c *rkcyv1.Change) {
 				if !newest.Take(&r) {
 					return
 				}
@@ -156,8 +156,8 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 	return out, nil
 }
 
-// watermark returns how far the primary target has come in the partition of a key.
-func (f changeFeed) watermark(ctx context.Context, concern, key string) (int64, error) {
+// appliedOffset returns how far the primary target has come in the partition of a key.
+func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int64, error) {
 	at := slices.IndexFunc(f.cfg.Databases, func(d Database) bool { return d.Primary })
 	if at < 0 {
 		return kafka.OffsetBeginning, nil

@@ -14,8 +14,8 @@ import (
 type change struct {
 	*adminv1.InstanceChange
 	// value is the instance as it was then, nil if it was deleted; number that of the record.
-	value  any
-	number uint64
+	value    any
+	sequence uint64
 }
 
 // InstanceHistory implements adminv1.PlatformServiceServer. It has the changes of all
@@ -24,11 +24,11 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 	if err := s.catalog.checkInstance(in.GetConcern(), in.GetKey()); err != nil {
 		return nil, err
 	}
-	_, most, err := pageBounds(in.GetPageSize(), in.GetPageToken())
+	_, limit, err := pageBounds(in.GetPageSize(), in.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	places, complete, err := s.feed.places(ctx, in.GetConcern(), in.GetKey())
+	places, complete, err := s.feed.partitions(ctx, in.GetConcern(), in.GetKey())
 	if err != nil {
 		return nil, err
 	}
@@ -40,23 +40,23 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 	out := &adminv1.InstanceHistoryResponse{Incomplete: !complete}
 	var all []change
 	for _, p := range places {
-		begin, whole := s.feed.part(p, kafka.OffsetBeginning)
+		begin, whole := s.feed.start(p, kafka.OffsetBeginning)
 		out.Incomplete = out.GetIncomplete() || !whole
-		err = feed(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r record.Record, m *rkcyv1.Change) {
+		err = readChanges(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r record.Record, m *rkcyv1.Change) {
 			c := change{InstanceChange: &adminv1.InstanceChange{
 				Generation: p.generation, Offset: r.Offset, TimeMs: ms(r.Time), TxnId: idText(m.GetTxnId()), Version: m.GetAfter().GetVersion(), Deleted: m.GetAfter().GetVersion() == 0,
-			}, number: r.Sequence}
+			}, sequence: r.Sequence}
 			n := len(all)
 			for n > 0 && all[n-1].after(c) {
 				n-- // it comes late, or again
 			}
-			if n > 0 && all[n-1].again(c) {
+			if n > 0 && all[n-1].duplicates(c) {
 				return
 			}
 			if !c.GetDeleted() {
 				c.value = s.Types.Value(in.GetConcern(), m.GetAfter())
 			}
-			if all = slices.Insert(all, n, c); len(all) > most+2 { // a next page, and what its last one differs from
+			if all = slices.Insert(all, n, c); len(all) > limit+2 { // a next page, and what its last one differs from
 				all = slices.Clone(all[1:])
 			}
 		})
@@ -81,14 +81,14 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 
 // after reports whether another change came before this one, though its record did not.
 func (c change) after(other change) bool {
-	return other.number != 0 && c.GetGeneration() == other.GetGeneration() && c.number > other.number
+	return other.sequence != 0 && c.GetGeneration() == other.GetGeneration() && c.sequence > other.sequence
 }
 
-// again reports whether another change is this one. Its record can come twice, and a new
+// duplicates reports whether another change is this one. Its record can come twice, and a new
 // generation begins with it if the primary target did not have it yet.
-func (c change) again(other change) bool {
-	if c.number != 0 && c.GetGeneration() == other.GetGeneration() {
-		return c.number == other.number
+func (c change) duplicates(other change) bool {
+	if c.sequence != 0 && c.GetGeneration() == other.GetGeneration() {
+		return c.sequence == other.sequence
 	}
 	return c.GetGeneration() != other.GetGeneration() && c.GetTxnId() == other.GetTxnId() && c.GetVersion() == other.GetVersion()
 }

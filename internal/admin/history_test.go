@@ -15,8 +15,8 @@ import (
 
 // The feed is read as far back as is allowed, which is told; the last change of an
 // instance is found wherever it is.
-func TestFeedWithin(t *testing.T) {
-	l := newLab(t)
+func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
+	l := newFixture(t)
 	changes := func(n int, key string) {
 		l.write(l.names.StorageTopic("thing"), n, func(i int) (string, proto.Message) {
 			own := txn.NewID()
@@ -58,8 +58,8 @@ func TestFeedWithin(t *testing.T) {
 }
 
 // The lag of a target counts changes, however many share an offset.
-func TestLagOfPacks(t *testing.T) {
-	l := newLab(t)
+func TestLagCountsAggregatedChanges(t *testing.T) {
+	l := newFixture(t)
 	written := 0
 	for _, changes := range []int{30, 3*countLimit + 30} {
 		var records []record.Record

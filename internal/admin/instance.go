@@ -80,7 +80,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	}
 	// The watermark first, then the rows, then the feed: what a row has and the
 	// feed's part lacks cannot be.
-	from, err := s.feed.watermark(ctx, concern, key)
+	from, err := s.feed.appliedOffset(ctx, concern, key)
 	if err != nil {
 		return nil, err
 	}
@@ -123,7 +123,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 			d.Differs = differences(value, rows[i])
 		}
 	}
-	waiting, err := s.waiting(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key})
+	waiting, err := s.listWaits(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key})
 	if err != nil {
 		return nil, err
 	}
@@ -153,16 +153,16 @@ func differences(a, b any) []string {
 	case a == nil:
 		return []string{"the database has a row, but the instance does not exist"}
 	}
-	return paths(a, b, func(path, a, b string) string { return fmt.Sprintf("%s: %s committed, %s in the database", path, a, b) })
+	return diffTrees(a, b, func(path, a, b string) string { return fmt.Sprintf("%s: %s committed, %s in the database", path, a, b) })
 }
 
 // Changes says what changed between two states of an instance, as Types.Value returns them.
 func Changes(before, after any) []string {
-	return paths(before, after, func(path, a, b string) string { return fmt.Sprintf("%s: %s instead of %s", path, b, a) })
+	return diffTrees(before, after, func(path, a, b string) string { return fmt.Sprintf("%s: %s instead of %s", path, b, a) })
 }
 
-// paths lists where two trees differ.
-func paths(a, b any, say func(path, a, b string) string) []string {
+// diffTrees lists where two trees differ.
+func diffTrees(a, b any, describe func(path, a, b string) string) []string {
 	out := []string{}
 	var compare func(path string, a, b any)
 	compare = func(path string, a, b any) {
@@ -171,7 +171,7 @@ func paths(a, b any, say func(path, a, b string) string) []string {
 		if !okX || !okY {
 			// Masks of two values look alike.
 			if s, t := canonical(a), canonical(b); s != t || masksDiffer(a, b) {
-				out = append(out, say(path, s, t))
+				out = append(out, describe(path, s, t))
 			}
 			return
 		}

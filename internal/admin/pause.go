@@ -88,7 +88,7 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 	if err := Check(in); err != nil {
 		return nil, err
 	}
-	failing, err := s.failing(ctx, in.GetChangeHandler())
+	failing, err := s.failingChanges(ctx, in.GetChangeHandler())
 	if err != nil {
 		return nil, err
 	}
@@ -102,8 +102,8 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 	return &adminv1.SkipResponse{Failing: slices.Delete(failing, at, at+1)}, nil
 }
 
-// failing returns the first change of each partition that a consumer fails at.
-func (s *Service) failing(ctx context.Context, name string) (out []*adminv1.SkippableChange, err error) {
+// failingChanges returns the first change of each partition that a consumer fails at.
+func (s *Service) failingChanges(ctx context.Context, name string) (out []*adminv1.SkippableChange, err error) {
 	brokers, err := kafka.NewAdmin(s.Log)
 	if err != nil {
 		return nil, err

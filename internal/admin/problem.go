@@ -36,7 +36,7 @@ func (c *Config) startRemedy(args string) string {
 
 // stallProblems describes the stalls that live members have published. Several members can
 // observe that a partition makes no progress; that is reported once, and only if no member knows the cause.
-func (l *looker) stallProblems() (problems []string) {
+func (l *statusCollector) stallProblems() (problems []string) {
 	type subject struct {
 		concern, target string
 		partition       int32 // -1: all partitions
@@ -68,11 +68,11 @@ func (l *looker) stallProblems() (problems []string) {
 }
 
 // hasHandlerError reports whether s belongs to a change handler whose error is already shown from its offset metadata.
-func (l *looker) hasHandlerError(s *rkcyv1.Stall) bool {
-	return s.GetTarget() != "" && len(l.at.faults[l.service.Router.Names().StorageGroup(s.GetConcern(), s.GetTarget())]) > 0
+func (l *statusCollector) hasHandlerError(s *rkcyv1.Stall) bool {
+	return s.GetTarget() != "" && len(l.positions.handlerErrors[l.service.Router.Names().StorageGroup(s.GetConcern(), s.GetTarget())]) > 0
 }
 
-func (l *looker) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {
+func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {
 	subject := s.GetConcern()
 	if s.GetSource() != "" {
 		subject = "source " + s.GetSource()

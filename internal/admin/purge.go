@@ -17,8 +17,8 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// purgeable is a topic, and how old its records are when they may go.
-type purgeable struct {
+// purgeTarget is a topic, and how old its records are when they may go.
+type purgeTarget struct {
 	topic      string
 	partitions int32
 	age        time.Duration
@@ -26,14 +26,14 @@ type purgeable struct {
 	group string
 }
 
-// purgeable returns the topics that a request names. What it may not delete is an error.
-func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
+// purgeTargets returns the topics that a request names. What it may not delete is an error.
+func (s *Service) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) {
 	kinds, olderThan := in.GetKinds(), time.Duration(in.GetOlderThanMs())*time.Millisecond
 	if len(kinds) == 0 {
 		kinds = purgeKinds
 	}
-	var out []purgeable
-	var faults []string
+	var out []purgeTarget
+	var violations []string
 	add := func(kind, topic string, partitions int32, retention time.Duration, group string) {
 		if !slices.Contains(kinds, kind) || retention < 0 && olderThan == 0 {
 			return
@@ -41,10 +41,10 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 		age := retention
 		if olderThan > 0 {
 			if age = olderThan; kind != "dead-letter" && (retention < 0 || age < retention) {
-				faults = append(faults, fmt.Sprintf("topic %s has a retention of %v, so records cannot be purged after only %v", topic, quantity.RetentionText(retention.Milliseconds()), age))
+				violations = append(violations, fmt.Sprintf("topic %s has a retention of %v, so records cannot be purged after only %v", topic, quantity.RetentionText(retention.Milliseconds()), age))
 			}
 		}
-		out = append(out, purgeable{topic: topic, partitions: partitions, age: age, group: group})
+		out = append(out, purgeTarget{topic: topic, partitions: partitions, age: age, group: group})
 	}
 	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond } // negative: for ever
 	names, config := s.Router.Names(), s.Router.Config()
@@ -57,18 +57,18 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 	if in.GetConcern() == "" {
 		add("response", names.ResponseTopic(), config.GetEdgeSlots(), time.Hour, "")
 	}
-	if len(faults) > 0 {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%s", strings.Join(faults, "; "))
+	if len(violations) > 0 {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s", strings.Join(violations, "; "))
 	}
 	return out, nil
 }
 
 // Purge implements adminv1.PlatformServiceServer.
 func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
-	if err := first(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
+	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
-	topics, err := s.purgeable(in)
+	topics, err := s.purgeTargets(in)
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	out := &adminv1.PurgeResponse{}
 	before := map[record.TopicPartition]int64{}
 	for _, t := range topics {
-		found, err := t.look(ctx, admin, time.Now())
+		found, err := t.ranges(ctx, admin, time.Now())
 		if err != nil {
 			return nil, kafkalog.Unavailable(err)
 		}
@@ -111,8 +111,8 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	return out, s.End(ctx, op, "done")
 }
 
-// look returns what may go of each partition.
-func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) ([]*adminv1.PurgedPartition, error) {
+// ranges returns what may go of each partition.
+func (t purgeTarget) ranges(ctx context.Context, admin *kafka.Admin, now time.Time) ([]*adminv1.PurgedPartition, error) {
 	tps := make([]record.TopicPartition, t.partitions)
 	for i := range t.partitions {
 		tps[i] = record.TopicPartition{Topic: t.topic, Partition: i}

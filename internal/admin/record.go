@@ -24,12 +24,12 @@ import (
 // Record is a record of any of the platform's topics, decoded.
 type Record struct {
 	*adminv1.WatchedRecord
-	// touches has the instances of the transaction, as far as the record tells.
-	touches []instance
-	// quarantined is what a record of an error topic says; nil of a note on an earlier one,
+	// instances has the instances of the transaction, as far as the record tells.
+	instances []instance
+	// deadLetter is what a record of an error topic says; nil of a note on an earlier one,
 	// whose offset is noteOn, else -1.
-	quarantined *adminv1.DeadLetter
-	noteOn      int64
+	deadLetter *adminv1.DeadLetter
+	noteTarget int64
 }
 
 type instance struct{ concern, key string }
@@ -40,11 +40,11 @@ func (e *Record) Touches(concern, key string) bool {
 	if e.GetKey() == key && (concern == "" || concern == e.GetConcern()) {
 		return true
 	}
-	return slices.ContainsFunc(e.touches, func(i instance) bool { return i.key == key && (concern == "" || concern == i.concern) })
+	return slices.ContainsFunc(e.instances, func(i instance) bool { return i.key == key && (concern == "" || concern == i.concern) })
 }
 
-// remembered is how many transactions a Decoder knows the steps of.
-const remembered = 10_000
+// maxTrackedTransactions is how many transactions a Decoder knows the steps of.
+const maxTrackedTransactions = 10_000
 
 // Decoder tells what records say. It remembers the steps of the transactions
 // that it has seen, to tell what the results in a response are. It is used by
@@ -76,7 +76,7 @@ func (d *Decoder) remember(t *rkcyv1.Transaction) {
 		return
 	}
 	if _, known := d.steps[id]; !known {
-		if len(d.order) == remembered {
+		if len(d.order) == maxTrackedTransactions {
 			delete(d.steps, d.order[0])
 			d.order = d.order[1:]
 		}
@@ -87,7 +87,7 @@ func (d *Decoder) remember(t *rkcyv1.Transaction) {
 
 // Decode returns what a record says. It never fails: one that cannot be decoded says so.
 func (d *Decoder) Decode(r record.Record) *Record {
-	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, noteOn: -1}
+	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, noteTarget: -1}
 	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
 	if !ok {
 		e.What, e.Text = "undecodable", "the topic does not belong to a platform"
@@ -125,7 +125,7 @@ func (d *Decoder) Decode(r record.Record) *Record {
 	case topology.KindDeadLetter:
 		m := &rkcyv1.DeadLetter{}
 		if d.unmarshal(e, r.Value, m) {
-			d.quarantine(e, m)
+			d.deadLetter(e, m)
 		}
 	case topology.KindResponse:
 		m := &rkcyv1.Response{}
@@ -264,7 +264,7 @@ func (d *Decoder) visit(e *Record, v *rkcyv1.Visit) {
 	d.remember(v.GetTxn())
 	e.TxnId = idText(v.GetTxn().GetId())
 	for _, s := range v.GetTxn().GetSteps() {
-		e.touches = append(e.touches, instance{s.GetConcern(), s.GetKey()})
+		e.instances = append(e.instances, instance{s.GetConcern(), s.GetKey()})
 	}
 	visits := v.GetTxn().GetVisits()
 	var commands []string
@@ -304,7 +304,7 @@ func (d *Decoder) response(e *Record, m *rkcyv1.Response) {
 	}
 	d.expand(e, m, d.steps[id])
 	for _, s := range d.steps[id] {
-		e.touches = append(e.touches, instance{s.GetConcern(), s.GetKey()})
+		e.instances = append(e.instances, instance{s.GetConcern(), s.GetKey()})
 	}
 }
 
@@ -375,23 +375,23 @@ func (d *Decoder) state(e *Record, r record.Record) {
 
 // quarantined reads a record of an error topic: what was quarantined, or a note on
 // an earlier one.
-func (d *Decoder) quarantine(e *Record, m *rkcyv1.DeadLetter) {
+func (d *Decoder) deadLetter(e *Record, m *rkcyv1.DeadLetter) {
 	d.expand(e, m, nil)
 	e.Key = text(m.GetKey())
 	if note := m.GetRedrive(); note != nil {
-		e.What, e.TxnId, e.noteOn = doneRedriving, idText(note.GetTxnId()), note.GetOffset()
+		e.What, e.TxnId, e.noteTarget = stateRedriving, idText(note.GetTxnId()), note.GetOffset()
 		switch {
 		case note.GetDiscarded():
-			e.What = doneDiscarded
+			e.What = stateDiscarded
 		case note.GetSent():
-			e.What = doneRedriven
+			e.What = stateRedriven
 		}
 		e.Text = fmt.Sprintf("the record at offset %d, by %s: %s", note.GetOffset(), note.GetAuthor(), note.GetReason())
 		return
 	}
 	e.What, e.TxnId = "dead_letter", idText(m.GetTxnId())
 	e.Text = fmt.Sprintf("%s[%d]@%d: %s", m.GetTopic(), m.GetPartition(), m.GetOffset(), m.GetReason())
-	e.quarantined = &adminv1.DeadLetter{
+	e.deadLetter = &adminv1.DeadLetter{
 		Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), TxnId: e.GetTxnId(), Key: e.GetKey(), Reason: m.GetReason(), Record: e.GetRecord(),
 		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(), Disposition: strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
 	}

@@ -34,7 +34,7 @@ func entry(t testing.TB, owner string) []byte {
 
 // What is in records as bytes is shown as what it is: payloads, results also of
 // responses, which do not say themselves, instances, those of quarantined steps.
-func TestDecodeBytes(t *testing.T) {
+func TestDecodeExpandsApplicationMessages(t *testing.T) {
 	id := txn.NewID()
 	transaction := &rkcyv1.Transaction{
 		Id: id[:], SubmitTimeMs: 1_700_000_000_123,

@@ -27,8 +27,8 @@ import (
 // What a Redrive leads to.
 const (
 	// OutcomeRedriven: it was sent. OutcomeDiscarded: it is not to be sent.
-	OutcomeRedriven  = doneRedriven
-	OutcomeDiscarded = doneDiscarded
+	OutcomeRedriven  = stateRedriven
+	OutcomeDiscarded = stateDiscarded
 	// OutcomeRefused: it cannot be redriven. outcomeHeld: not now, since an earlier
 	// record of the same instance comes first.
 	OutcomeRejected  = "rejected"
@@ -43,22 +43,22 @@ func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
 	return in
 }
 
-// pick returns the records that a request names, by age. It reports an offset that
+// selectDeadLetters returns the records that a request names, by age. It reports an offset that
 // there is not. Records with which something was done already are only named by their
 // offset.
-func pick(in *adminv1.RedriveRequest, all []*quarantined) ([]*quarantined, error) {
-	var out []*quarantined
+func selectDeadLetters(in *adminv1.RedriveRequest, all []*deadLetter) ([]*deadLetter, error) {
+	var out []*deadLetter
 	missing := slices.Clone(in.GetOffsets())
 	for _, q := range all {
 		named := slices.Contains(in.GetOffsets(), q.offset)
-		over := q.done != nil && (!q.begun() || !q.open())
+		over := q.decision != nil && (!q.unconfirmed() || !q.pending())
 		if in.GetConcern() != "" && q.concern != in.GetConcern() || len(in.GetOffsets()) > 0 && !named || len(in.GetOffsets()) == 0 && over {
 			continue
 		}
 		missing = slices.DeleteFunc(missing, func(n int64) bool { return n == q.offset })
-		at := q.q.GetTimeMs()
-		if in.GetKey() != "" && string(q.q.GetKey()) != in.GetKey() || at < in.GetSinceMs() || in.GetUntilMs() > 0 && at > in.GetUntilMs() ||
-			!strings.Contains(strings.ToLower(q.q.GetReason()), strings.ToLower(in.GetError())) {
+		at := q.message.GetTimeMs()
+		if in.GetKey() != "" && string(q.message.GetKey()) != in.GetKey() || at < in.GetSinceMs() || in.GetUntilMs() > 0 && at > in.GetUntilMs() ||
+			!strings.Contains(strings.ToLower(q.message.GetReason()), strings.ToLower(in.GetError())) {
 			continue
 		}
 		out = append(out, q)
@@ -67,7 +67,7 @@ func pick(in *adminv1.RedriveRequest, all []*quarantined) ([]*quarantined, error
 		return nil, txn.Errorf(errcode.NotFound, "Concern %s has no dead letter at offset %d", in.GetConcern(), missing[0]).
 			With(errdetail.Concern, in.GetConcern())
 	}
-	slices.SortFunc(out, (*quarantined).compare)
+	slices.SortFunc(out, (*deadLetter).compare)
 	return out, nil
 }
 
@@ -82,20 +82,20 @@ func (s *Service) Discard(ctx context.Context, in *adminv1.RedriveRequest) (*adm
 	return s.redrive(ctx, in, true)
 }
 
-// answerReserve is what is left of a caller's time to be answered in.
-const answerReserve = time.Second
+// responseReserve is what is left of a caller's time to be answered in.
+const responseReserve = time.Second
 
 func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, discard bool) (*adminv1.RedriveResponse, error) {
-	if err := first(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
+	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
 	if at, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, at.Add(-min(answerReserve, time.Until(at)/4)))
+		ctx, cancel = context.WithDeadline(ctx, at.Add(-min(responseReserve, time.Until(at)/4)))
 		defer cancel()
 	}
 	in = redriveDefaults(in)
-	d := &redriver{cfg: &s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newErrorLog(s.Router.Config())}
+	d := &redriver{cfg: &s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newDeadLetterLog(s.Router.Config())}
 	var err error
 	if d.reader, err = kafka.NewReader(s.Log); err != nil {
 		return nil, err
@@ -108,31 +108,31 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	if err := d.log.read(ctx, d.reader); err != nil {
 		return nil, err
 	}
-	in.Offsets = d.log.firsts(in.GetConcern(), in.GetOffsets())
-	picked, err := pick(in, d.log.all)
+	in.Offsets = d.log.originalOffsets(in.GetConcern(), in.GetOffsets())
+	selected, err := selectDeadLetters(in, d.log.all)
 	if err != nil {
 		return nil, err
 	}
-	if d.out.More = len(picked) > int(in.GetLimit()); d.out.More {
-		picked = picked[:in.GetLimit()]
+	if d.out.More = len(selected) > int(in.GetLimit()); d.out.More {
+		selected = selected[:in.GetLimit()]
 	}
-	if in.GetDryRun() || len(picked) == 0 {
-		return d.out, d.run(ctx, picked)
+	if in.GetDryRun() || len(selected) == 0 {
+		return d.out, d.run(ctx, selected)
 	}
 	action := "redrive"
 	if discard {
 		action = "discard"
 	}
-	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d dead letters: %s", len(picked), filterText(in)), nil)
+	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d dead letters: %s", len(selected), filterText(in)), nil)
 	if err != nil {
 		return nil, err
 	}
 	d.out.AuditId = op.GetId()
-	failure := d.run(ctx, picked)
+	failure := d.run(ctx, selected)
 	if ctx.Err() != nil {
 		d.out.More, failure = true, nil // what was done so far is told
 	}
-	outcome := d.outcome()
+	outcome := d.summary()
 	if failure != nil {
 		failure = fmt.Errorf("%s, then failed: %w", outcome, failure)
 		outcome = failure.Error()
@@ -149,21 +149,21 @@ type redriver struct {
 	in       *adminv1.RedriveRequest
 	discard  bool
 	out      *adminv1.RedriveResponse
-	log      *errorLog
+	log      *deadLetterLog
 	reader   *kafka.Reader
 	producer *kafka.Producer
-	last     time.Time // when the last was sent
+	lastSend time.Time // when the last was sent
 }
 
-func (d *redriver) plan() plan {
-	return plan{router: d.cfg.Router, now: time.Now(), timeout: d.deadline()}
+func (d *redriver) planner() redrivePlanner {
+	return redrivePlanner{router: d.cfg.Router, now: time.Now(), timeout: d.deadline()}
 }
 
 func (d *redriver) deadline() time.Duration {
 	return time.Duration(d.in.GetDeadlineMs()) * time.Millisecond
 }
 
-func (d *redriver) outcome() string {
+func (d *redriver) summary() string {
 	n := map[string]int{}
 	for _, i := range d.out.GetItems() {
 		n[i.GetOutcome()]++
@@ -180,14 +180,14 @@ func (d *redriver) outcome() string {
 	return strings.Join(parts, ", ")
 }
 
-func (d *redriver) run(ctx context.Context, picked []*quarantined) error {
+func (d *redriver) run(ctx context.Context, selected []*deadLetter) error {
 	sent := map[int]txn.ID{}
-	for _, r := range picked {
+	for _, r := range selected {
 		if ctx.Err() != nil {
 			d.out.More = true
 			break
 		}
-		item, id, err := d.one(ctx, r)
+		item, id, err := d.handle(ctx, r)
 		if err != nil {
 			return err
 		}
@@ -201,7 +201,7 @@ func (d *redriver) run(ctx context.Context, picked []*quarantined) error {
 	}
 	for i, item := range d.out.GetItems() {
 		if id, ok := sent[i]; ok && ctx.Err() == nil {
-			state, failure, err := d.end(ctx, id, d.deadline()+itemTimeout)
+			state, failure, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
 			if err != nil {
 				return err
 			}
@@ -214,114 +214,114 @@ func (d *redriver) run(ctx context.Context, picked []*quarantined) error {
 	return nil
 }
 
-// one does what can be done with a record. An error ends the whole.
-func (d *redriver) one(ctx context.Context, r *quarantined) (*adminv1.RedriveItem, txn.ID, error) {
+// handle does what can be done with a record. An error ends the whole.
+func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveItem, txn.ID, error) {
 	item := &adminv1.RedriveItem{Concern: r.concern, Offset: r.offset, Outcome: OutcomeDiscarded}
-	told := func(outcome string, why *txn.Error) (*adminv1.RedriveItem, txn.ID, error) {
+	withOutcome := func(outcome string, why *txn.Error) (*adminv1.RedriveItem, txn.ID, error) {
 		item.Outcome, item.Error = outcome, why.Error()
 		return item, txn.ID{}, nil
 	}
 	note := &rkcyv1.Redrive{Offset: r.offset, Discarded: d.discard, Author: d.cfg.Author(ctx), Reason: d.in.GetReason()}
 	id := txn.ID{}
 	if d.discard {
-		if r.done != nil {
-			return told(OutcomeRejected, r.errDone())
+		if r.decision != nil {
+			return withOutcome(OutcomeRejected, r.errDecided())
 		}
 	} else {
-		s, why := d.plan().prepare(r)
+		s, why := d.planner().prepare(r)
 		if why != nil {
-			return told(OutcomeRejected, why)
+			return withOutcome(OutcomeRejected, why)
 		}
-		held, err := d.awaitTurn(ctx, r)
+		postponed, err := d.awaitPredecessors(ctx, r)
 		if err != nil {
 			return item, id, err
 		}
-		if held != nil {
-			return told(outcomePostponed, held)
+		if postponed != nil {
+			return withOutcome(outcomePostponed, postponed)
 		}
 		item.Outcome = OutcomeRedriven
 		if id = s.id; id != (txn.ID{}) {
 			item.TxnId = id.String()
 		}
-		if s.fresh {
+		if s.isNew {
 			note.TxnId = id[:]
 		}
 	}
 	if d.in.GetDryRun() {
 		note.Sent = true
-		r.note(note, 0, time.Now().UnixMilli())
+		r.applyNote(note, 0, time.Now().UnixMilli())
 		return item, id, nil
 	}
-	why, err := d.act(ctx, r, note)
+	why, err := d.execute(ctx, r, note)
 	if why != nil {
-		return told(OutcomeRejected, why)
+		return withOutcome(OutcomeRejected, why)
 	}
 	return item, id, err
 }
 
-// act does it: the first note on a record decides who may, and the last one says that it was
+// execute does it: the first note on a record decides who may, and the last one says that it was
 // done. What happens in between can happen again (docs/design/dead-letters.md).
-func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive) (refused *txn.Error, err error) {
-	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.last); pause > 0 {
+func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (refused *txn.Error, err error) {
+	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.lastSend); pause > 0 {
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-			return nil, txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before dead letter %s was sent", r.place())
+			return nil, txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before dead letter %s was sent", r.name())
 		}
 	}
-	d.last = time.Now()
+	d.lastSend = time.Now()
 	// What is begun is ended, also if the caller does not wait any more.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), itemTimeout)
 	defer cancel()
 	failpoint.Hit(failpoint.RedriveBefore)
-	if r.done == nil {
-		at, err := d.tell(ctx, r, note)
+	if r.decision == nil {
+		at, err := d.appendNote(ctx, r, note)
 		if err != nil {
 			return nil, err
 		}
-		if r.decidedAt != at {
-			return r.errDone(), nil
+		if r.decisionOffset != at {
+			return r.errDecided(), nil
 		}
 	}
 	if d.discard {
 		return nil, nil
 	}
 	failpoint.Hit(failpoint.RedriveRecorded)
-	s, refused := d.plan().prepare(r)
+	s, refused := d.planner().prepare(r)
 	if refused != nil {
 		return refused, nil
 	}
 	if _, err := d.producer.Deliver(ctx, s.records).Wait(ctx); err != nil {
-		return nil, kafkalog.Unavailable(fmt.Errorf("dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.place(), err))
+		return nil, kafkalog.Unavailable(fmt.Errorf("dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.name(), err))
 	}
 	failpoint.Hit(failpoint.RedriveSent)
 	note.Sent = true
-	_, err = d.tell(ctx, r, note)
+	_, err = d.appendNote(ctx, r, note)
 	return nil, err
 }
 
-// tell appends a note, and reads up to it, so that what others have noted before is known. The
+// appendNote appends a note, and reads up to it, so that what others have noted before is known. The
 // acknowledgement proves that the topic goes that far.
-func (d *redriver) tell(ctx context.Context, r *quarantined, note *rkcyv1.Redrive) (at int64, err error) {
-	rec, err := d.plan().note(r, note)
+func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (at int64, err error) {
+	rec, err := d.planner().noteRecord(r, note)
 	if err != nil {
 		return 0, err
 	}
 	last, err := d.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx)
 	if err != nil {
-		return 0, kafkalog.Unavailable(fmt.Errorf("the redrive note for dead letter %s may or may not have been written; try again: %w", r.place(), err))
+		return 0, kafkalog.Unavailable(fmt.Errorf("the redrive note for dead letter %s may or may not have been written; try again: %w", r.name(), err))
 	}
 	at = last[record.TopicPartition{Topic: rec.Topic}]
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
 }
 
-// awaitTurn waits until those of the same instances that come before a record have
+// awaitPredecessors waits until those of the same instances that come before a record have
 // ended.
-func (d *redriver) awaitTurn(ctx context.Context, r *quarantined) (held *txn.Error, err error) {
-	for waited := map[*quarantined]bool{}; ; {
-		after, held := d.plan().turn(d.log.all, r)
-		if held != nil || d.in.GetDryRun() {
-			return held, nil
+func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postponed *txn.Error, err error) {
+	for waited := map[*deadLetter]bool{}; ; {
+		after, postponed := d.planner().predecessors(d.log.all, r)
+		if postponed != nil || d.in.GetDryRun() {
+			return postponed, nil
 		}
 		more := false
 		for _, o := range after {
@@ -329,10 +329,10 @@ func (d *redriver) awaitTurn(ctx context.Context, r *quarantined) (held *txn.Err
 				continue
 			}
 			waited[o] = true
-			if id, ok := o.became(); ok {
+			if id, ok := o.redrivenTransaction(); ok {
 				more = true
-				if held, err := d.awaitEnd(ctx, r, o, id); held != nil || err != nil {
-					return held, err
+				if postponed, err := d.awaitPredecessor(ctx, r, o, id); postponed != nil || err != nil {
+					return postponed, err
 				}
 			}
 		}
@@ -346,23 +346,23 @@ func (d *redriver) awaitTurn(ctx context.Context, r *quarantined) (held *txn.Err
 	}
 }
 
-// awaitEnd waits for the end of a transaction that an earlier record has become.
-func (d *redriver) awaitEnd(ctx context.Context, r, earlier *quarantined, id txn.ID) (held *txn.Error, err error) {
-	state, _, err := d.end(ctx, id, d.deadline()+itemTimeout)
-	switch old := time.Since(time.UnixMilli(earlier.doneMs)) > maxDeadline+itemTimeout; {
+// awaitPredecessor waits for the end of a transaction that an earlier record has become.
+func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter, id txn.ID) (postponed *txn.Error, err error) {
+	state, _, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
+	switch old := time.Since(time.UnixMilli(earlier.updateMs)) > maxDeadline+itemTimeout; {
 	case err != nil:
 		return nil, err
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
 	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // its deadline has passed, and its answer was deleted
 	default:
 		return txn.Errorf(errcode.FailedPrecondition, "the older dead letter %s involves the same instance and was redriven as transaction %v, which has no outcome yet (it is %s); try again later",
-			earlier.place(), id, StateText(state)).With(errdetail.Concern, r.concern), nil
+			earlier.name(), id, StateText(state)).With(errdetail.Concern, r.concern), nil
 	}
 	return nil, nil
 }
 
-// end waits for the end of a transaction.
-func (d *redriver) end(ctx context.Context, id txn.ID, limit time.Duration) (adminv1.TransactionStatus_State, error, error) {
+// awaitOutcome waits for the end of a transaction.
+func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID, limit time.Duration) (adminv1.TransactionStatus_State, error, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	log, err := d.cfg.openLog()
@@ -380,8 +380,8 @@ func (d *redriver) end(ctx context.Context, id txn.ID, limit time.Duration) (adm
 	return statusState(t.State()), nil, nil
 }
 
-// settings are fields of requests that say how something is done, not with what.
-var settings = map[protoreflect.Name]bool{"dry_run": true, "reason": true, "limit": true, "rate": true, "deadline_ms": true, "wait": true, "all": true, "page_size": true, "page_token": true}
+// nonFilterFields are fields of requests that say how something is done, not with what.
+var nonFilterFields = map[protoreflect.Name]bool{"dry_run": true, "reason": true, "limit": true, "rate": true, "deadline_ms": true, "wait": true, "all": true, "page_size": true, "page_token": true}
 
 // filterText says with what something is done: the filter of a request.
 func filterText(in proto.Message) string {
@@ -389,7 +389,7 @@ func filterText(in proto.Message) string {
 	m := in.ProtoReflect()
 	for i := range m.Descriptor().Fields().Len() {
 		fd := m.Descriptor().Fields().Get(i)
-		if !m.Has(fd) || settings[fd.Name()] {
+		if !m.Has(fd) || nonFilterFields[fd.Name()] {
 			continue
 		}
 		name, value := string(fd.Name()), m.Get(fd).String()

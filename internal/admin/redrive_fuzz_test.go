@@ -12,9 +12,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// FuzzErrorLog reads any record of an error topic. What may be redriven is a record
+// FuzzDeadLetterLog reads any record of an error topic. What may be redriven is a record
 // that a processor takes, at a place that there is.
-func FuzzErrorLog(f *testing.F) {
+func FuzzDeadLetterLog(f *testing.F) {
 	for _, pattern := range []string{"dead_letter*.pb", "process*.pb"} {
 		files, err := filepath.Glob("../../internal/engine/testdata/wire/" + pattern)
 		if err != nil || len(files) == 0 {
@@ -35,13 +35,13 @@ func FuzzErrorLog(f *testing.F) {
 			}
 		}
 	}
-	own, err := proto.Marshal(refused(transaction(0, "alpha/a", "beta/b")))
+	own, err := proto.Marshal(abortedLetter(transaction(0, "alpha/a", "beta/b")))
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Add(own)
 	f.Fuzz(func(t *testing.T, value []byte) {
-		l, p := newErrorLog(testConfig()), testPlan()
+		l, p := newDeadLetterLog(testConfig()), testPlan()
 		for offset := range int64(2) {
 			l.add(record.Record{Topic: "rkcy.game.test.alpha.dead-letter.0001", Offset: offset, Value: value})
 		}
@@ -50,7 +50,7 @@ func FuzzErrorLog(f *testing.F) {
 			if (s == nil) == (refusal == nil) {
 				t.Fatalf("%v and %v", s, refusal)
 			}
-			p.turn(l.all, r)
+			p.predecessors(l.all, r)
 			if s == nil {
 				continue
 			}

@@ -18,116 +18,116 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// quarantined is a record of an error topic, and what was done with it.
-type quarantined struct {
+// deadLetter is a record of an error topic, and what was done with it.
+type deadLetter struct {
 	concern string
 	offset  int64
-	q       *rkcyv1.DeadLetter
-	// done is the note on it that decides, nil if nothing was done yet, and decidedAt its offset.
+	message *rkcyv1.DeadLetter
+	// decision is the note on it that decides, nil if nothing was done yet, and decidedAt its offset.
 	// It is of begunMs, and the last word on the record of doneMs.
-	done            *rkcyv1.Redrive
-	decidedAt       int64
-	begunMs, doneMs int64
+	decision             *rkcyv1.Redrive
+	decisionOffset       int64
+	decisionMs, updateMs int64
 
 	// visit is what it has of a transaction, nil if it has none or cannot be read;
 	// other is any other record that can be read, and fault says why none can.
-	visit *rkcyv1.Visit
-	other *rkcyv1.ProcessRecord
-	fault error
-	age   protocol.Age
-	on    []instance
+	visit     *rkcyv1.Visit
+	other     *rkcyv1.ProcessRecord
+	decodeErr error
+	age       protocol.Age
+	instances []instance
 }
 
-// newQuarantined reads what is in a quarantined record.
-func newQuarantined(concern string, offset int64, q *rkcyv1.DeadLetter) *quarantined {
-	r := &quarantined{concern: concern, offset: offset, q: q, age: protocol.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
+// newDeadLetter reads what is in a quarantined record.
+func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLetter {
+	r := &deadLetter{concern: concern, offset: offset, message: q, age: protocol.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
 	if q.GetTxn() != nil {
 		r.visit = &rkcyv1.Visit{Txn: q.GetTxn(), Attempt: 1}
-		r.check()
+		r.checkVisit()
 	} else if q.GetSource() == "" {
-		r.read()
+		r.decode()
 	}
-	if r.visit == nil || r.fault != nil {
+	if r.visit == nil || r.decodeErr != nil {
 		r.visit = nil
 		if key := string(q.GetKey()); key != "" {
-			r.on = []instance{{cmp.Or(q.GetSource(), concern), key}} // no Concern has the name of a source, or they wait for each other
+			r.instances = []instance{{cmp.Or(q.GetSource(), concern), key}} // no Concern has the name of a source, or they wait for each other
 		}
 		return r
 	}
 	r.age = protocol.AgeOf(r.visit.GetTxn())
 	for _, s := range r.visit.GetTxn().GetSteps() {
-		if at := (instance{s.GetConcern(), s.GetKey()}); !slices.Contains(r.on, at) {
-			r.on = append(r.on, at)
+		if at := (instance{s.GetConcern(), s.GetKey()}); !slices.Contains(r.instances, at) {
+			r.instances = append(r.instances, at)
 		}
 	}
 	return r
 }
 
-func (r *quarantined) check() {
+func (r *deadLetter) checkVisit() {
 	if err := protocol.CheckWire(r.visit.GetTxn()); err != nil && !failpoint.Off(failpoint.WireCheck) {
-		r.fault = err
+		r.decodeErr = err
 		return
 	}
-	r.fault = protocol.CheckVisit(r.visit)
+	r.decodeErr = protocol.CheckVisit(r.visit)
 }
 
-// read reads the record as it was on its process topic.
-func (r *quarantined) read() {
+// decode reads the record as it was on its process topic.
+func (r *deadLetter) decode() {
 	pr := &rkcyv1.ProcessRecord{}
-	if r.fault = proto.Unmarshal(r.q.GetValue(), pr); r.fault != nil {
+	if r.decodeErr = proto.Unmarshal(r.message.GetValue(), pr); r.decodeErr != nil {
 		return
 	}
 	switch k := pr.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
 		r.visit = k.Visit
-		if r.q.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNREADABLE {
+		if r.message.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNREADABLE {
 			// Only its transaction counts, which starts again.
 			r.visit = &rkcyv1.Visit{Txn: k.Visit.GetTxn(), Attempt: 1}
 		}
-		r.check()
+		r.checkVisit()
 		return
 	case *rkcyv1.ProcessRecord_Marker:
-		_, r.fault = protocol.IDFromBytes(k.Marker.GetTxnId())
+		_, r.decodeErr = protocol.IDFromBytes(k.Marker.GetTxnId())
 	case *rkcyv1.ProcessRecord_Cancel:
-		_, r.fault = protocol.IDFromBytes(k.Cancel.GetTxnId())
+		_, r.decodeErr = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:
-		_, r.fault = protocol.IDFromBytes(k.Retry.GetTxnId())
+		_, r.decodeErr = protocol.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_Outcome, *rkcyv1.ProcessRecord_Related:
 	default:
-		r.fault = txn.Errorf(errcode.InvalidArgument, "unknown kind of record")
+		r.decodeErr = txn.Errorf(errcode.InvalidArgument, "unknown kind of record")
 	}
-	if r.fault == nil {
+	if r.decodeErr == nil {
 		r.other = pr
 	}
 }
 
-// begun says that it is not known whether what a redrive leads to was sent.
-func (r *quarantined) begun() bool {
-	return r.done != nil && !r.done.GetDiscarded() && !r.done.GetSent()
+// unconfirmed says that it is not known whether what a redrive leads to was sent.
+func (r *deadLetter) unconfirmed() bool {
+	return r.decision != nil && !r.decision.GetDiscarded() && !r.decision.GetSent()
 }
 
-// open says that the record may still be redriven, so that others wait for it.
-func (r *quarantined) open() bool {
-	f := r.q.GetDisposition()
-	return (f == rkcyv1.Disposition_DISPOSITION_ABORTED || f == rkcyv1.Disposition_DISPOSITION_UNREADABLE) && (r.done == nil || r.begun())
+// pending says that the record may still be redriven, so that others wait for it.
+func (r *deadLetter) pending() bool {
+	f := r.message.GetDisposition()
+	return (f == rkcyv1.Disposition_DISPOSITION_ABORTED || f == rkcyv1.Disposition_DISPOSITION_UNREADABLE) && (r.decision == nil || r.unconfirmed())
 }
 
-// note takes a note on the record: the first decides, and a later one can only say that what it
+// applyNote takes a note on the record: the first decides, and a later one can only say that what it
 // announces was sent.
-func (r *quarantined) note(n *rkcyv1.Redrive, offset, timeMs int64) {
+func (r *deadLetter) applyNote(n *rkcyv1.Redrive, offset, timeMs int64) {
 	switch {
-	case r.done == nil:
-		r.done, r.decidedAt, r.begunMs, r.doneMs = n, offset, timeMs, timeMs
-	case r.begun() && n.GetSent():
-		r.done, r.doneMs = proto.CloneOf(r.done), timeMs
-		r.done.Sent = true
+	case r.decision == nil:
+		r.decision, r.decisionOffset, r.decisionMs, r.updateMs = n, offset, timeMs, timeMs
+	case r.unconfirmed() && n.GetSent():
+		r.decision, r.updateMs = proto.CloneOf(r.decision), timeMs
+		r.decision.Sent = true
 	}
 }
 
 // before orders by age: of two that share an instance the first goes first.
-func (r *quarantined) before(o *quarantined) bool { return r.compare(o) < 0 }
+func (r *deadLetter) before(o *deadLetter) bool { return r.compare(o) < 0 }
 
-func (r *quarantined) compare(o *quarantined) int {
+func (r *deadLetter) compare(o *deadLetter) int {
 	switch {
 	case r.age.Older(o.age):
 		return -1
@@ -137,51 +137,51 @@ func (r *quarantined) compare(o *quarantined) int {
 	return cmp.Or(cmp.Compare(r.concern, o.concern), cmp.Compare(r.offset, o.offset))
 }
 
-func (r *quarantined) shares(o *quarantined) (instance, bool) {
-	for _, at := range r.on {
-		if slices.Contains(o.on, at) {
+func (r *deadLetter) sharedInstance(o *deadLetter) (instance, bool) {
+	for _, at := range r.instances {
+		if slices.Contains(o.instances, at) {
 			return at, true
 		}
 	}
 	return instance{}, false
 }
 
-// errorLog is what the error topics have, up to where they were read.
-type errorLog struct {
-	names  topology.Names
-	topics map[string]string // Concern by topic
-	next   map[string]int64  // by topic
-	all    []*quarantined
-	at     map[string]map[int64]*quarantined // by Concern and offset
-	had    map[numbered]*quarantined
+// deadLetterLog is what the error topics have, up to where they were read.
+type deadLetterLog struct {
+	names      topology.Names
+	topics     map[string]string // Concern by topic
+	next       map[string]int64  // by topic
+	all        []*deadLetter
+	byOffset   map[string]map[int64]*deadLetter // by Concern and offset
+	bySequence map[sequenceKey]*deadLetter
 }
 
-// numbered tells records apart that are in a topic more than once.
-type numbered struct {
-	topic          string
-	writer, number uint64
+// sequenceKey tells records apart that are in a topic more than once.
+type sequenceKey struct {
+	topic            string
+	writer, sequence uint64
 }
 
-func newErrorLog(p *rkcyv1.PlatformConfig) *errorLog {
-	l := &errorLog{names: topology.NewNames(p), topics: map[string]string{}, next: map[string]int64{}, at: map[string]map[int64]*quarantined{}, had: map[numbered]*quarantined{}}
+func newDeadLetterLog(p *rkcyv1.PlatformConfig) *deadLetterLog {
+	l := &deadLetterLog{names: topology.NewNames(p), topics: map[string]string{}, next: map[string]int64{}, byOffset: map[string]map[int64]*deadLetter{}, bySequence: map[sequenceKey]*deadLetter{}}
 	for _, c := range p.GetConcerns() {
 		l.topics[l.names.DeadLetterTopic(c.GetName())] = c.GetName()
-		l.at[c.GetName()] = map[int64]*quarantined{}
+		l.byOffset[c.GetName()] = map[int64]*deadLetter{}
 	}
 	return l
 }
 
 // add takes a record of an error topic in. One that is none is passed over: nobody
 // can redrive it.
-func (l *errorLog) add(r record.Record) {
+func (l *deadLetterLog) add(r record.Record) {
 	concern, known := l.topics[r.Topic]
 	if !known {
 		return
 	}
 	l.next[r.Topic] = r.Offset + 1
-	id := numbered{r.Topic, r.Writer, r.Sequence}
-	if again := l.had[id]; again != nil {
-		l.at[concern][r.Offset] = again
+	id := sequenceKey{r.Topic, r.Writer, r.Sequence}
+	if again := l.bySequence[id]; again != nil {
+		l.byOffset[concern][r.Offset] = again
 		return
 	}
 	q := &rkcyv1.DeadLetter{}
@@ -189,24 +189,24 @@ func (l *errorLog) add(r record.Record) {
 		return
 	}
 	if note := q.GetRedrive(); note != nil {
-		if of := l.at[concern][note.GetOffset()]; of != nil {
-			of.note(note, r.Offset, q.GetTimeMs())
+		if of := l.byOffset[concern][note.GetOffset()]; of != nil {
+			of.applyNote(note, r.Offset, q.GetTimeMs())
 		}
 		return
 	}
-	n := newQuarantined(concern, r.Offset, q)
+	n := newDeadLetter(concern, r.Offset, q)
 	l.all = append(l.all, n)
-	l.at[concern][r.Offset] = n
+	l.byOffset[concern][r.Offset] = n
 	if r.Sequence != 0 {
-		l.had[id] = n
+		l.bySequence[id] = n
 	}
 }
 
-// firsts returns the offsets at which records that come again were at first.
-func (l *errorLog) firsts(concern string, offsets []int64) []int64 {
+// originalOffsets returns the offsets at which records that come again were at first.
+func (l *deadLetterLog) originalOffsets(concern string, offsets []int64) []int64 {
 	out := slices.Clone(offsets)
 	for i, offset := range out {
-		if q := l.at[concern][offset]; q != nil {
+		if q := l.byOffset[concern][offset]; q != nil {
 			out[i] = q.offset
 		}
 	}
@@ -214,7 +214,7 @@ func (l *errorLog) firsts(concern string, offsets []int64) []int64 {
 }
 
 // read reads on to the high watermarks.
-func (l *errorLog) read(ctx context.Context, reader *kafka.Reader) error {
+func (l *deadLetterLog) read(ctx context.Context, reader *kafka.Reader) error {
 	for topic := range l.topics {
 		if err := l.readPast(ctx, reader, topic, 0); err != nil {
 			return err
@@ -224,7 +224,7 @@ func (l *errorLog) read(ctx context.Context, reader *kafka.Reader) error {
 }
 
 // readPast reads on in one topic, to an offset that is known to be reached at least.
-func (l *errorLog) readPast(ctx context.Context, reader *kafka.Reader, topic string, least int64) error {
+func (l *deadLetterLog) readPast(ctx context.Context, reader *kafka.Reader, topic string, least int64) error {
 	from, begun := l.next[topic]
 	if !begun {
 		from = kafka.OffsetBeginning

@@ -20,29 +20,29 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// plan decides what may be done with quarantined records. It is pure: the log and
+// redrivePlanner decides what may be done with quarantined records. It is pure: the log and
 // the time come in.
-type plan struct {
+type redrivePlanner struct {
 	router  *topology.Router
 	now     time.Time
 	timeout time.Duration // of a transaction that starts again
 }
 
-// sending is what redriving a record writes.
-type sending struct {
+// delivery is what redriving a record writes.
+type delivery struct {
 	records []record.Record
 	// id is of the transaction whose end can be waited for; zero if there is none.
 	id txn.ID
-	// fresh says that it is a new transaction.
-	fresh bool
+	// isNew says that it is a new transaction.
+	isNew bool
 }
 
 // RedrivenID returns the id of the transaction that a quarantined record becomes: the
 // same each time, made of the record's place.
-func RedrivenID(errorTopic string, offset, timeMs int64) txn.ID {
+func RedrivenID(deadLetterTopic string, offset, timeMs int64) txn.ID {
 	var at [8]byte
 	binary.BigEndian.PutUint64(at[:], uint64(offset)) //nolint:gosec // offsets are not negative
-	sum := sha256.Sum256(append([]byte("redrive\x00"+errorTopic+"\x00"), at[:]...))
+	sum := sha256.Sum256(append([]byte("redrive\x00"+deadLetterTopic+"\x00"), at[:]...))
 	id := txn.ID(sum[:16])
 	binary.BigEndian.PutUint64(at[:], uint64(timeMs)<<16) //nolint:gosec // bits
 	copy(id[:6], at[:6])
@@ -51,77 +51,77 @@ func RedrivenID(errorTopic string, offset, timeMs int64) txn.ID {
 	return id
 }
 
-// numbered returns out with the sequence number of r's redrive. Every attempt uses the same one, so
+// withSequence returns out with the sequence number of r's redrive. Every attempt uses the same one, so
 // receivers accept the record once.
-func (p plan) numbered(r *quarantined, out record.Record) record.Record {
-	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.q.GetTimeMs())
+func (p redrivePlanner) withSequence(r *deadLetter, out record.Record) record.Record {
+	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.message.GetTimeMs())
 	return out
 }
 
-func (r *quarantined) place() string { return fmt.Sprintf("%s %d", r.concern, r.offset) }
+func (r *deadLetter) name() string { return fmt.Sprintf("%s %d", r.concern, r.offset) }
 
-// errDone says what others have done with a record.
-func (r *quarantined) errDone() *txn.Error {
+// errDecided says what others have done with a record.
+func (r *deadLetter) errDecided() *txn.Error {
 	what := "already redriven by %s: %s"
 	switch {
-	case r.done.GetDiscarded():
+	case r.decision.GetDiscarded():
 		what = "already discarded by %s: %s"
-	case r.begun():
+	case r.unconfirmed():
 		what = "a redrive by %s is not confirmed yet: %s; if it was interrupted, it is safe to redrive the dead letter again"
 	}
-	return txn.Errorf(errcode.FailedPrecondition, what, r.done.GetAuthor(), r.done.GetReason()).With(errdetail.Concern, r.concern)
+	return txn.Errorf(errcode.FailedPrecondition, what, r.decision.GetAuthor(), r.decision.GetReason()).With(errdetail.Concern, r.concern)
 }
 
 // prepare returns what is to be sent for a record, or why it cannot be redriven at
 // all.
-func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
-	refuse := func(format string, args ...any) (*sending, *txn.Error) {
+func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
+	reject := func(format string, args ...any) (*delivery, *txn.Error) {
 		return nil, txn.Errorf(errcode.FailedPrecondition, format, args...).With(errdetail.Concern, r.concern)
 	}
-	if r.done != nil && !r.begun() {
-		return nil, r.errDone()
+	if r.decision != nil && !r.unconfirmed() {
+		return nil, r.errDecided()
 	}
-	switch r.q.GetDisposition() {
+	switch r.message.GetDisposition() {
 	case rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_UNREADABLE:
 	case rkcyv1.Disposition_DISPOSITION_UNDOING:
-		return refuse("the saga's steps were undone; to run them again, resend the request")
+		return reject("the saga's steps were undone; to run them again, resend the request")
 	case rkcyv1.Disposition_DISPOSITION_COMPENSATING:
-		return refuse("the step is a compensation, which is retried automatically; if its saga gets stuck, use \"txn retry\"")
+		return reject("the step is a compensation, which is retried automatically; if its saga gets stuck, use \"txn retry\"")
 	case rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE:
-		return refuse("the saga's first steps took effect and were not undone, so a redrive would repeat them")
+		return reject("the saga's first steps took effect and were not undone, so a redrive would repeat them")
 	case rkcyv1.Disposition_DISPOSITION_UNCERTAIN:
-		return refuse("it is unknown whether the record took effect; if it did not, send it to its topic again")
+		return reject("it is unknown whether the record took effect; if it did not, send it to its topic again")
 	case rkcyv1.Disposition_DISPOSITION_LOST:
-		return refuse("it reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
+		return reject("it reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
 	case rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED:
-		return refuse("the record is an update to a parent and may be out of date; the parent is updated when the child next changes")
+		return reject("the record is an update to a parent and may be out of date; the parent is updated when the child next changes")
 	default:
-		return refuse("unknown disposition %v; if a newer version of the program wrote the dead letter, redrive it with that version", r.q.GetDisposition())
+		return reject("unknown disposition %v; if a newer version of the program wrote the dead letter, redrive it with that version", r.message.GetDisposition())
 	}
 	switch {
-	case r.fault != nil:
-		return refuse("the record still cannot be read: %v; if a newer version of the program wrote it, redrive it with that version, otherwise discard it", r.fault)
-	case r.q.GetSource() != "" && !slices.ContainsFunc(p.router.Config().GetSources(), func(s *platformv1.Source) bool { return s.GetName() == r.q.GetSource() }):
-		return refuse("the platform file no longer has the source %s", r.q.GetSource())
-	case r.q.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED && r.visit == nil && r.q.GetSource() == "":
-		return refuse("the dead letter contains no transaction")
+	case r.decodeErr != nil:
+		return reject("the record still cannot be read: %v; if a newer version of the program wrote it, redrive it with that version, otherwise discard it", r.decodeErr)
+	case r.message.GetSource() != "" && !slices.ContainsFunc(p.router.Config().GetSources(), func(s *platformv1.Source) bool { return s.GetName() == r.message.GetSource() }):
+		return reject("the platform file no longer has the source %s", r.message.GetSource())
+	case r.message.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED && r.visit == nil && r.message.GetSource() == "":
+		return reject("the dead letter contains no transaction")
 	}
-	send := p.asItIs
+	send := p.resend
 	switch {
-	case r.q.GetSource() != "":
+	case r.message.GetSource() != "":
 		send = p.toSource
-	case r.q.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED:
-		send = p.again
+	case r.message.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED:
+		send = p.restart
 	}
 	return send(r)
 }
 
-// again starts a transaction that had no effect from its first step, as a new one of
+// restart starts a transaction that had no effect from its first step, as a new one of
 // the same age.
-func (p plan) again(r *quarantined) (*sending, *txn.Error) {
+func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	was := protocol.Submitted(r.visit.GetTxn())
 	t := proto.CloneOf(was)
-	id := RedrivenID(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.q.GetTimeMs())
+	id := RedrivenID(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.message.GetTimeMs())
 	t.Id, t.Idempotency, t.NotBeforeMs, t.SubmittedSteps = id[:], nil, 0, 0
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
 	t.Accepted = true
@@ -141,20 +141,20 @@ func (p plan) again(r *quarantined) (*sending, *txn.Error) {
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "transaction: %w", err)
 	}
-	return &sending{
-		records: []record.Record{p.numbered(r, record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
-		id:      id, fresh: true,
+	return &delivery{
+		records: []record.Record{p.withSequence(r, record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
+		id:      id, isNew: true,
 	}, nil
 }
 
-// asItIs sends a record that nobody could read to where it belongs now.
-func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
-	out := &sending{}
+// resend sends a record that nobody could read to where it belongs now.
+func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
+	out := &delivery{}
 	idempotent := false
 	add := func(topic string, partition int32) {
-		record := record.Record{Topic: topic, Partition: partition, Key: r.q.GetKey(), Value: r.q.GetValue()}
+		record := record.Record{Topic: topic, Partition: partition, Key: r.message.GetKey(), Value: r.message.GetValue()}
 		if !idempotent {
-			record = p.numbered(r, record)
+			record = p.withSequence(r, record)
 		}
 		out.records = append(out.records, record)
 	}
@@ -172,8 +172,8 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 	default: // a marker, a cancel, a retry: it is about a transaction, and may come twice
 		idempotent = r.other != nil
 		topic := p.router.Names().ProcessTopic(r.concern)
-		if r.q.GetTopic() == topic && r.q.GetPartition() >= 0 && r.q.GetPartition() < p.router.Partitions(r.concern) {
-			add(topic, r.q.GetPartition())
+		if r.message.GetTopic() == topic && r.message.GetPartition() >= 0 && r.message.GetPartition() < p.router.Partitions(r.concern) {
+			add(topic, r.message.GetPartition())
 			return out, nil
 		}
 		// Partitions were moved since. Who is told of an end and holds nothing
@@ -192,44 +192,44 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 }
 
 // toSource gives a record back to the source that could not use it.
-func (p plan) toSource(r *quarantined) (*sending, *txn.Error) {
-	q := proto.CloneOf(r.q)
-	q.TimeMs = r.begunMs // the source cannot have used its idempotency key before this time
+func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
+	q := proto.CloneOf(r.message)
+	q.TimeMs = r.decisionMs // the source cannot have used its idempotency key before this time
 	value, err := proto.Marshal(q)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)
 	}
-	return &sending{records: []record.Record{p.numbered(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
+	return &delivery{records: []record.Record{p.withSequence(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
 }
 
-// turn says whether it is a record's turn among those that share an instance with it:
+// predecessors says whether it is a record's turn among those that share an instance with it:
 // a reason to hold it back, and earlier ones whose end has to be known before.
-func (p plan) turn(all []*quarantined, r *quarantined) (after []*quarantined, held *txn.Error) {
+func (p redrivePlanner) predecessors(all []*deadLetter, r *deadLetter) (after []*deadLetter, postponed *txn.Error) {
 	for _, o := range all {
 		if o == r || !o.before(r) {
 			continue
 		}
-		at, shared := r.shares(o)
+		at, shared := r.sharedInstance(o)
 		switch {
 		case !shared:
-		case o.open():
+		case o.pending():
 			how := "redrive or discard it first, or redrive both together"
-			if o.begun() {
+			if o.unconfirmed() {
 				how = "its redrive is not confirmed, so redrive it again first, or redrive both together"
 			}
 			return nil, txn.Errorf(errcode.FailedPrecondition,
-				"the older dead letter %s also involves %s %q; %s", o.place(), at.concern, at.key, how).With(errdetail.Concern, r.concern)
-		case o.done != nil && !o.done.GetDiscarded():
+				"the older dead letter %s also involves %s %q; %s", o.name(), at.concern, at.key, how).With(errdetail.Concern, r.concern)
+		case o.decision != nil && !o.decision.GetDiscarded():
 			after = append(after, o)
 		}
 	}
 	return after, nil
 }
 
-// became returns the transaction that a redriven record has become; false if it has none
+// redrivenTransaction returns the transaction that a redriven record has become; false if it has none
 // whose end could be known.
-func (r *quarantined) became() (txn.ID, bool) {
-	if id, err := protocol.IDFromBytes(r.done.GetTxnId()); err == nil {
+func (r *deadLetter) redrivenTransaction() (txn.ID, bool) {
+	if id, err := protocol.IDFromBytes(r.decision.GetTxnId()); err == nil {
 		return id, true
 	}
 	if r.visit == nil {
@@ -238,11 +238,11 @@ func (r *quarantined) became() (txn.ID, bool) {
 	return txn.ID(r.visit.GetTxn().GetId()), true
 }
 
-// note returns the record that tells of what is done with another.
-func (p plan) note(r *quarantined, n *rkcyv1.Redrive) (record.Record, error) {
-	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.q.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
+// noteRecord returns the record that tells of what is done with another.
+func (p redrivePlanner) noteRecord(r *deadLetter, n *rkcyv1.Redrive) (record.Record, error) {
+	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.message.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
 	if err != nil {
 		return record.Record{}, txn.Errorf(errcode.InvalidArgument, "encoding the redrive note: %w", err)
 	}
-	return record.Record{Topic: p.router.Names().DeadLetterTopic(r.concern), Key: r.q.GetKey(), Value: value}, nil
+	return record.Record{Topic: p.router.Names().DeadLetterTopic(r.concern), Key: r.message.GetKey(), Value: value}, nil
 }

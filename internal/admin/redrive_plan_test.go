@@ -25,10 +25,10 @@ func testConfig() *rkcyv1.PlatformConfig {
 	}}
 }
 
-var quarantineTime = time.UnixMilli(1_800_000_000_000)
+var deadLetterTime = time.UnixMilli(1_800_000_000_000)
 
-func testPlan() plan {
-	return plan{router: topology.NewRouter(testConfig()), now: quarantineTime.Add(time.Hour), timeout: time.Minute}
+func testPlan() redrivePlanner {
+	return redrivePlanner{router: topology.NewRouter(testConfig()), now: deadLetterTime.Add(time.Hour), timeout: time.Minute}
 }
 
 // transaction makes one with a visit to each instance, submitted so many ms after
@@ -61,47 +61,47 @@ func visitRecord(t *testing.T, v *rkcyv1.Visit) []byte {
 	return marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 }
 
-func refused(t *rkcyv1.Transaction) *rkcyv1.DeadLetter {
-	return &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(), TimeMs: quarantineTime.UnixMilli(), Reason: "handler panicked"}
+func abortedLetter(t *rkcyv1.Transaction) *rkcyv1.DeadLetter {
+	return &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(), TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked"}
 }
 
-func unread(key string, value []byte) *rkcyv1.DeadLetter {
+func unreadableLetter(key string, value []byte) *rkcyv1.DeadLetter {
 	return &rkcyv1.DeadLetter{
-		Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE, Key: []byte(key), Value: value, TimeMs: quarantineTime.UnixMilli(), Reason: "not a process record",
+		Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE, Key: []byte(key), Value: value, TimeMs: deadLetterTime.UnixMilli(), Reason: "not a process record",
 		Topic: "rkcy.game.test.alpha.process.0002", Partition: 3,
 	}
 }
 
-func TestRedrivenIDIsOfThePlace(t *testing.T) {
-	id := RedrivenID("errors", 7, quarantineTime.UnixMilli())
-	if again := RedrivenID("errors", 7, quarantineTime.UnixMilli()); again != id {
+func TestRedrivenIDDependsOnLocation(t *testing.T) {
+	id := RedrivenID("errors", 7, deadLetterTime.UnixMilli())
+	if again := RedrivenID("errors", 7, deadLetterTime.UnixMilli()); again != id {
 		t.Errorf("%v, then %v", id, again)
 	}
-	if !id.Time().Equal(quarantineTime) || id.String()[14] != '7' || !strings.ContainsAny(id.String()[19:20], "89ab") {
+	if !id.Time().Equal(deadLetterTime) || id.String()[14] != '7' || !strings.ContainsAny(id.String()[19:20], "89ab") {
 		t.Errorf("%v of %v is no UUIDv7", id, id.Time())
 	}
-	for _, other := range []txn.ID{RedrivenID("errors", 8, quarantineTime.UnixMilli()), RedrivenID("error", 7, quarantineTime.UnixMilli())} {
+	for _, other := range []txn.ID{RedrivenID("errors", 8, deadLetterTime.UnixMilli()), RedrivenID("error", 7, deadLetterTime.UnixMilli())} {
 		if other == id {
 			t.Error("two places have one id")
 		}
 	}
 }
 
-func TestRefusedStartsAgainAsNew(t *testing.T) {
+func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 	p := testPlan()
 	was := transaction(5, "alpha/a", "beta/b", "alpha/added")
 	was.SubmittedSteps = 2
 	for name, q := range map[string]*rkcyv1.DeadLetter{
-		"a step that panicked":          refused(was),
-		"a visit that could not be run": {Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: quarantineTime.UnixMilli(), Value: visitRecord(t, &rkcyv1.Visit{Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}}})},
+		"a step that panicked":          abortedLetter(was),
+		"a visit that could not be run": {Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: deadLetterTime.UnixMilli(), Value: visitRecord(t, &rkcyv1.Visit{Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}}})},
 	} {
-		r := newQuarantined("beta", 9, q)
+		r := newDeadLetter("beta", 9, q)
 		s, err := p.prepare(r)
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		want := RedrivenID("rkcy.game.test.beta.dead-letter.0001", 9, quarantineTime.UnixMilli())
-		if !s.fresh || s.id != want || len(s.records) != 1 {
+		want := RedrivenID("rkcy.game.test.beta.dead-letter.0001", 9, deadLetterTime.UnixMilli())
+		if !s.isNew || s.id != want || len(s.records) != 1 {
 			t.Fatalf("%s: %+v", name, s)
 		}
 		topic, partition, _ := p.router.Route("alpha", "a")
@@ -128,10 +128,10 @@ func TestRefusedStartsAgainAsNew(t *testing.T) {
 	}
 }
 
-func TestWhatIsNotRedriven(t *testing.T) {
+func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 	p := testPlan()
-	gone := refused(transaction(0, "alpha/a", "gamma/g"))
-	broken := refused(transaction(0, "alpha/a"))
+	gone := abortedLetter(transaction(0, "alpha/a", "gamma/g"))
+	broken := abortedLetter(transaction(0, "alpha/a"))
 	broken.Txn.Visits = nil
 	next := transaction(0, "alpha/a")
 	next.Wire = protocol.WireVersion + 1
@@ -139,36 +139,36 @@ func TestWhatIsNotRedriven(t *testing.T) {
 		q    *rkcyv1.DeadLetter
 		want string
 	}{
-		"of the next version": {refused(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
+		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
 		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
 		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_COMPENSATING}, "txn retry"},
 		"cut off":             {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "twice"},
 		"untold":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED}, "parent"},
 		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "unknown disposition"},
-		"without a kind":      {unread("a", marshal(t, &rkcyv1.ProcessRecord{})), "unknown kind of record"},
-		"garbage":             {unread("a", []byte("\xff")), "still cannot be read"},
-		"a short marker":      {unread("a", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("x")}}})), "cannot be read"},
+		"without a kind":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{})), "unknown kind of record"},
+		"garbage":             {unreadableLetter("a", []byte("\xff")), "still cannot be read"},
+		"a short marker":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("x")}}})), "cannot be read"},
 		"no transaction":      {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Value: marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{}}})}, "no transaction"},
 		"a Concern gone":      {gone, "gamma"},
 		"a broken plan":       {broken, "cannot be read"},
-		"a visit unready":     {unread("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
+		"a visit unready":     {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
 	} {
-		if s, err := p.prepare(newQuarantined("alpha", 0, c.q)); err == nil || !strings.Contains(err.Error(), c.want) {
+		if s, err := p.prepare(newDeadLetter("alpha", 0, c.q)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, %v; want %q", name, s, err, c.want)
 		}
 	}
-	r := newQuarantined("alpha", 0, refused(transaction(0, "alpha/a")))
-	r.done = &rkcyv1.Redrive{Author: "ann", Reason: "mended", Sent: true}
+	r := newDeadLetter("alpha", 0, abortedLetter(transaction(0, "alpha/a")))
+	r.decision = &rkcyv1.Redrive{Author: "ann", Reason: "mended", Sent: true}
 	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition || !strings.Contains(err.Error(), "redriven by ann: mended") {
 		t.Error(err)
 	}
-	r.done.Discarded = true
+	r.decision.Discarded = true
 	if _, err := p.prepare(r); err == nil || !strings.Contains(err.Error(), "discarded by ann") {
 		t.Error(err)
 	}
 }
 
-func TestUnreadGoesBackAsItIs(t *testing.T) {
+func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 	p := testPlan()
 	own := transaction(0, "alpha/a", "beta/b")
 	id := txn.NewID()
@@ -180,7 +180,7 @@ func TestUnreadGoesBackAsItIs(t *testing.T) {
 		return []record.TopicPartition{{Topic: topic, Partition: partition}}
 	}
 	marker := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}}})
-	moved := unread("m", marker)
+	moved := unreadableLetter("m", marker)
 	moved.Topic = "rkcy.game.test.alpha.process.0001"
 	var all []record.TopicPartition
 	for n := range int32(4) {
@@ -191,16 +191,16 @@ func TestUnreadGoesBackAsItIs(t *testing.T) {
 		want []record.TopicPartition
 		id   txn.ID
 	}{
-		"a visit":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Results: []*rkcyv1.StepResult{{}, {}}})), one("beta", "b"), txn.ID(own.GetId())},
-		"a claim":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
-		"a marker":                        {unread("m", marker), []record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
+		"a visit":                         {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Results: []*rkcyv1.StepResult{{}, {}}})), one("beta", "b"), txn.ID(own.GetId())},
+		"a claim":                         {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
+		"a marker":                        {unreadableLetter("m", marker), []record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
-		"an outcome": {unread("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
+		"an outcome": {unreadableLetter("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
 			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
-		"what a parent is told": {unread("p", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Parent: "p"}}})),
+		"what a parent is told": {unreadableLetter("p", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Parent: "p"}}})),
 			one("alpha", "p"), txn.ID{}},
 	} {
-		s, err := p.prepare(newQuarantined("alpha", 0, c.q))
+		s, err := p.prepare(newDeadLetter("alpha", 0, c.q))
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
@@ -212,93 +212,93 @@ func TestUnreadGoesBackAsItIs(t *testing.T) {
 				t.Errorf("%s: not as it was", name)
 			}
 		}
-		if !slices.Equal(at, c.want) || s.id != c.id || s.fresh {
+		if !slices.Equal(at, c.want) || s.id != c.id || s.isNew {
 			t.Errorf("%s: %+v, want %v of %v", name, s, c.want, c.id)
 		}
 	}
 }
 
-func TestOrderOfRedrivenRecords(t *testing.T) {
+func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
 	p := testPlan()
-	young := newQuarantined("alpha", 0, refused(transaction(9, "alpha/a", "beta/b")))
-	old := newQuarantined("beta", 5, refused(transaction(1, "beta/b")))
-	other := newQuarantined("beta", 1, refused(transaction(0, "alpha/z")))
-	cut := newQuarantined("alpha", 2, &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE, Value: visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})})
-	all := []*quarantined{young, old, other, cut}
-	if _, held := p.turn(all, young); held == nil || !strings.Contains(held.Error(), `record beta 5 is older and is on beta "b"`) {
-		t.Error(held)
+	young := newDeadLetter("alpha", 0, abortedLetter(transaction(9, "alpha/a", "beta/b")))
+	old := newDeadLetter("beta", 5, abortedLetter(transaction(1, "beta/b")))
+	other := newDeadLetter("beta", 1, abortedLetter(transaction(0, "alpha/z")))
+	cut := newDeadLetter("alpha", 2, &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE, Value: visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})})
+	all := []*deadLetter{young, old, other, cut}
+	if _, postponed := p.predecessors(all, young); postponed == nil || !strings.Contains(postponed.Error(), `record beta 5 is older and is on beta "b"`) {
+		t.Error(postponed)
 	}
-	if after, held := p.turn(all, old); held != nil || len(after) > 0 {
-		t.Error("the oldest waits", after, held)
+	if after, postponed := p.predecessors(all, old); postponed != nil || len(after) > 0 {
+		t.Error("the oldest waits", after, postponed)
 	}
-	old.done = &rkcyv1.Redrive{TxnId: bytes.Repeat([]byte{1}, 16), Sent: true}
-	if after, held := p.turn(all, young); held != nil || !slices.Equal(after, []*quarantined{old}) {
-		t.Errorf("after %v, held %v", after, held)
+	old.decision = &rkcyv1.Redrive{TxnId: bytes.Repeat([]byte{1}, 16), Sent: true}
+	if after, postponed := p.predecessors(all, young); postponed != nil || !slices.Equal(after, []*deadLetter{old}) {
+		t.Errorf("after %v, held %v", after, postponed)
 	}
-	if id, ok := old.became(); !ok || id != txn.ID(old.done.GetTxnId()) {
+	if id, ok := old.redrivenTransaction(); !ok || id != txn.ID(old.decision.GetTxnId()) {
 		t.Errorf("it became %v, %v", id, ok)
 	}
-	old.done.Discarded = true
-	if after, held := p.turn(all, young); held != nil || len(after) > 0 {
-		t.Error("waits for what was discarded", after, held)
+	old.decision.Discarded = true
+	if after, postponed := p.predecessors(all, young); postponed != nil || len(after) > 0 {
+		t.Error("waits for what was discarded", after, postponed)
 	}
 	// A record that nobody can read stands for the instance that its key names, by the
 	// time at which it came.
-	garbage := newQuarantined("alpha", 7, unread("a", []byte("\xff")))
-	later := refused(transaction(0, "alpha/a"))
-	later.Txn.SubmitTimeMs = quarantineTime.UnixMilli() + 1
-	if _, held := p.turn([]*quarantined{garbage}, newQuarantined("alpha", 8, later)); held == nil || !strings.Contains(held.Error(), "alpha 7") {
-		t.Error("overtakes what cannot be read", held)
+	garbage := newDeadLetter("alpha", 7, unreadableLetter("a", []byte("\xff")))
+	later := abortedLetter(transaction(0, "alpha/a"))
+	later.Txn.SubmitTimeMs = deadLetterTime.UnixMilli() + 1
+	if _, postponed := p.predecessors([]*deadLetter{garbage}, newDeadLetter("alpha", 8, later)); postponed == nil || !strings.Contains(postponed.Error(), "alpha 7") {
+		t.Error("overtakes what cannot be read", postponed)
 	}
-	came := unread("a", []byte("\xff"))
-	came.RecordTimeMs = later.Txn.SubmitTimeMs + 1 // quarantined late, it came later still
-	if _, held := p.turn([]*quarantined{newQuarantined("alpha", 7, came)}, newQuarantined("alpha", 8, later)); held != nil {
-		t.Error("waits for what came after it", held)
+	came := unreadableLetter("a", []byte("\xff"))
+	came.RecordTimeMs = later.Txn.SubmitTimeMs + 1 // deadLetter late, it came later still
+	if _, postponed := p.predecessors([]*deadLetter{newDeadLetter("alpha", 7, came)}, newDeadLetter("alpha", 8, later)); postponed != nil {
+		t.Error("waits for what came after it", postponed)
 	}
-	if _, held := p.turn([]*quarantined{garbage}, young); held != nil {
-		t.Error("an older one waits", held)
+	if _, postponed := p.predecessors([]*deadLetter{garbage}, young); postponed != nil {
+		t.Error("an older one waits", postponed)
 	}
 	// Quarantined again, it is as old as before.
-	again := newQuarantined("beta", 11, refused(old.q.GetTxn()))
-	if _, held := p.turn(append(all, again), young); held == nil || !strings.Contains(held.Error(), "beta 11") {
-		t.Error(held)
+	again := newDeadLetter("beta", 11, abortedLetter(old.message.GetTxn()))
+	if _, postponed := p.predecessors(append(all, again), young); postponed == nil || !strings.Contains(postponed.Error(), "beta 11") {
+		t.Error(postponed)
 	}
 }
 
 // A record that is in the topic twice is redriven once, whichever of the two is named.
-func TestErrorLogAgain(t *testing.T) {
-	l := newErrorLog(testConfig())
+func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
+	l := newDeadLetterLog(testConfig())
 	topic := "rkcy.game.test.alpha.dead-letter.0001"
 	put := func(offset int64, writer, number uint64, value []byte) {
 		l.add(record.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
 	}
-	one, two := marshal(t, refused(transaction(0, "alpha/a"))), marshal(t, refused(transaction(1, "alpha/a")))
+	one, two := marshal(t, abortedLetter(transaction(0, "alpha/a"))), marshal(t, abortedLetter(transaction(1, "alpha/a")))
 	put(0, 7, 1, one)
 	put(1, 7, 2, two)
 	put(2, 7, 1, one)
 	put(3, 8, 1, two)
-	note, err := testPlan().note(l.at["alpha"][2], &rkcyv1.Redrive{Author: "ann"})
+	note, err := testPlan().noteRecord(l.byOffset["alpha"][2], &rkcyv1.Redrive{Author: "ann"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	put(4, 0, 0, note.Value)
-	if len(l.all) != 3 || l.all[0].done == nil || l.all[1].done != nil || l.all[2].done != nil || l.at["alpha"][2] != l.all[0] ||
-		!slices.Equal(l.firsts("alpha", []int64{2, 3, 9}), []int64{0, 3, 9}) {
+	if len(l.all) != 3 || l.all[0].decision == nil || l.all[1].decision != nil || l.all[2].decision != nil || l.byOffset["alpha"][2] != l.all[0] ||
+		!slices.Equal(l.originalOffsets("alpha", []int64{2, 3, 9}), []int64{0, 3, 9}) {
 		t.Errorf("%+v", l)
 	}
 }
 
-func TestErrorLogTakesNotes(t *testing.T) {
-	l := newErrorLog(testConfig())
+func TestFirstRedriveNoteDecides(t *testing.T) {
+	l := newDeadLetterLog(testConfig())
 	topic := "rkcy.game.test.alpha.dead-letter.0001"
 	put := func(offset int64, value []byte) { l.add(record.Record{Topic: topic, Offset: offset, Value: value}) }
-	put(0, marshal(t, refused(transaction(0, "alpha/a"))))
+	put(0, marshal(t, abortedLetter(transaction(0, "alpha/a"))))
 	put(1, []byte("\xff\xff"))
-	put(2, marshal(t, refused(transaction(1, "alpha/a"))))
+	put(2, marshal(t, abortedLetter(transaction(1, "alpha/a"))))
 	p := testPlan()
 	note := func(offset int64, n *rkcyv1.Redrive) {
 		t.Helper()
-		r, err := p.note(l.all[0], n)
+		r, err := p.noteRecord(l.all[0], n)
 		if err != nil || r.Topic != topic {
 			t.Fatal(r, err)
 		}
@@ -306,7 +306,7 @@ func TestErrorLogTakesNotes(t *testing.T) {
 	}
 	want := func(author string, begun bool) {
 		t.Helper()
-		if r := l.all[0]; r.done.GetAuthor() != author || r.done.GetDiscarded() || r.begun() != begun || r.decidedAt != 3 {
+		if r := l.all[0]; r.decision.GetAuthor() != author || r.decision.GetDiscarded() || r.unconfirmed() != begun || r.decisionOffset != 3 {
 			t.Errorf("%+v", r)
 		}
 	}
@@ -318,12 +318,12 @@ func TestErrorLogTakesNotes(t *testing.T) {
 	note(7, &rkcyv1.Redrive{Author: "bob", Discarded: true})
 	want("ann", false)
 	note(8, &rkcyv1.Redrive{Offset: 77, Author: "bob", Discarded: true})
-	if len(l.all) != 2 || l.all[1].done != nil || l.next[topic] != 9 {
+	if len(l.all) != 2 || l.all[1].decision != nil || l.next[topic] != 9 {
 		t.Errorf("%+v", l)
 	}
-	picked := func(r *adminv1.RedriveRequest) (out []int64) {
+	selected := func(r *adminv1.RedriveRequest) (out []int64) {
 		t.Helper()
-		qs, err := pick(r, l.all)
+		qs, err := selectDeadLetters(r, l.all)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -341,22 +341,22 @@ func TestErrorLogTakesNotes(t *testing.T) {
 		{&adminv1.RedriveRequest{Concern: "beta"}, nil},
 		{&adminv1.RedriveRequest{Error: "HANDLER"}, []int64{2}},
 		{&adminv1.RedriveRequest{Error: "other"}, nil},
-		{&adminv1.RedriveRequest{SinceMs: quarantineTime.UnixMilli() + 1}, nil},
-		{&adminv1.RedriveRequest{UntilMs: quarantineTime.UnixMilli() - 1}, nil},
-		{&adminv1.RedriveRequest{SinceMs: quarantineTime.UnixMilli(), UntilMs: quarantineTime.UnixMilli()}, []int64{2}},
+		{&adminv1.RedriveRequest{SinceMs: deadLetterTime.UnixMilli() + 1}, nil},
+		{&adminv1.RedriveRequest{UntilMs: deadLetterTime.UnixMilli() - 1}, nil},
+		{&adminv1.RedriveRequest{SinceMs: deadLetterTime.UnixMilli(), UntilMs: deadLetterTime.UnixMilli()}, []int64{2}},
 		{&adminv1.RedriveRequest{Key: "b"}, nil},
 	} {
-		if got := picked(c.r); !slices.Equal(got, c.want) {
+		if got := selected(c.r); !slices.Equal(got, c.want) {
 			t.Errorf("%+v names %v, want %v", c.r, got, c.want)
 		}
 	}
-	if _, err := pick(&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{0, 1}}, l.all); err == nil || !strings.Contains(err.Error(), "at offset 1") {
+	if _, err := selectDeadLetters(&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{0, 1}}, l.all); err == nil || !strings.Contains(err.Error(), "at offset 1") {
 		t.Error(err)
 	}
 }
 
 // A redrive that was begun is repeated with the same ids, as long as processors remember them.
-func TestBegunIsRepeated(t *testing.T) {
+func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 	p := testPlan()
 	id := txn.NewID()
 	marker := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}}})
@@ -364,13 +364,13 @@ func TestBegunIsRepeated(t *testing.T) {
 		q          *rkcyv1.DeadLetter
 		idempotent bool
 	}{
-		"a transaction": {refused(transaction(0, "alpha/a")), false},
-		"a visit":       {unread("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})), false},
-		"a marker":      {unread("m", marker), true},
+		"a transaction": {abortedLetter(transaction(0, "alpha/a")), false},
+		"a visit":       {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})), false},
+		"a marker":      {unreadableLetter("m", marker), true},
 	} {
-		r := newQuarantined("alpha", 4, c.q)
-		r.note(&rkcyv1.Redrive{Author: "ann"}, 5, p.now.UnixMilli())
-		at := func(after time.Duration) (*sending, *txn.Error) {
+		r := newDeadLetter("alpha", 4, c.q)
+		r.applyNote(&rkcyv1.Redrive{Author: "ann"}, 5, p.now.UnixMilli())
+		at := func(after time.Duration) (*delivery, *txn.Error) {
 			later := p
 			later.now = p.now.Add(after)
 			return later.prepare(r)
@@ -386,10 +386,10 @@ func TestBegunIsRepeated(t *testing.T) {
 		if a, b := first.records[0], again.records[0]; again.id != first.id || a.Writer != b.Writer || a.Sequence != b.Sequence || (a.Sequence == 0) != c.idempotent {
 			t.Errorf("%s: %+v, then %+v", name, first, again)
 		}
-		young := newQuarantined("alpha", 6, refused(transaction(quarantineTime.UnixMilli(), "alpha/a")))
-		young.on = r.on
-		if _, held := p.turn([]*quarantined{r, young}, young); held == nil || !strings.Contains(held.Error(), "begun and not confirmed") {
-			t.Errorf("%s is overtaken: %v", name, held)
+		young := newDeadLetter("alpha", 6, abortedLetter(transaction(deadLetterTime.UnixMilli(), "alpha/a")))
+		young.instances = r.instances
+		if _, postponed := p.predecessors([]*deadLetter{r, young}, young); postponed == nil || !strings.Contains(postponed.Error(), "begun and not confirmed") {
+			t.Errorf("%s is overtaken: %v", name, postponed)
 		}
 	}
 }

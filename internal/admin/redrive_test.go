@@ -17,15 +17,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ward is a platform with one Concern, alpha, of one partition, that nobody works on.
-type ward struct {
+// redriveFixture is a platform with one Concern, alpha, of one partition, that nobody works on.
+type redriveFixture struct {
 	*testing.T
 	*Service
 	names    topology.Names
 	producer *kafka.Producer
 }
 
-func newWard(t *testing.T) *ward {
+func newRedriveFixture(t *testing.T) *redriveFixture {
 	t.Helper()
 	log := kafkatest.Config(t)
 	cfg, err := platformfile.Parse([]byte("name: "+kafkatest.Name("redrive")+"\nconcerns: [{name: alpha, partitions: 1}]\n"), "test.yaml")
@@ -40,7 +40,7 @@ func newWard(t *testing.T) *ward {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &ward{T: t, Service: New(Config{Log: log, Router: topology.NewRouter(v.GetConfig()), Author: who}), names: cfg.Names()}
+	w := &redriveFixture{T: t, Service: New(Config{Log: log, Router: topology.NewRouter(v.GetConfig()), Author: authorOf}), names: cfg.Names()}
 	if w.producer, err = kafka.NewProducer(log); err != nil {
 		t.Fatal(err)
 	}
@@ -50,18 +50,18 @@ func newWard(t *testing.T) *ward {
 
 type actor struct{}
 
-// as returns a context in which somebody acts.
-func as(ctx context.Context, name string) context.Context {
+// withAuthor returns a context in which somebody acts.
+func withAuthor(ctx context.Context, name string) context.Context {
 	return context.WithValue(ctx, actor{}, name)
 }
 
-func who(ctx context.Context) string {
+func authorOf(ctx context.Context) string {
 	name, _ := ctx.Value(actor{}).(string)
 	return name
 }
 
 // send appends a record and returns its offset.
-func (w *ward) send(topic string, key, value []byte) int64 {
+func (w *redriveFixture) send(topic string, key, value []byte) int64 {
 	w.Helper()
 	last, err := w.producer.Deliver(w.Context(), []record.Record{{Topic: topic, Key: key, Value: value}}).Wait(w.Context())
 	if err != nil {
@@ -71,12 +71,12 @@ func (w *ward) send(topic string, key, value []byte) int64 {
 }
 
 // act redrives or discards one record and returns the outcome, with the reason.
-func (w *ward) act(author string, discard bool, offset int64) string {
+func (w *redriveFixture) act(author string, discard bool, offset int64) string {
 	do := w.Redrive
 	if discard {
 		do = w.Discard
 	}
-	out, err := do(as(w.Context(), author), &adminv1.RedriveRequest{Reason: "test", Concern: "alpha", Offsets: []int64{offset}, Rate: maxRate})
+	out, err := do(withAuthor(w.Context(), author), &adminv1.RedriveRequest{Reason: "test", Concern: "alpha", Offsets: []int64{offset}, Rate: maxRate})
 	if err != nil || len(out.Items) != 1 {
 		w.Errorf("%+v, %v", out, err)
 		return ""
@@ -85,7 +85,7 @@ func (w *ward) act(author string, discard bool, offset int64) string {
 }
 
 // sent returns how often a transaction was sent, and under how many ids.
-func (w *ward) sent(key string) (times, ids int) {
+func (w *redriveFixture) sent(key string) (times, ids int) {
 	w.Helper()
 	r, err := kafka.NewReader(w.Service.Log)
 	if err != nil {
@@ -108,7 +108,7 @@ func (w *ward) sent(key string) (times, ids int) {
 	return times, len(seen)
 }
 
-func (w *ward) done(offset int64) string {
+func (w *redriveFixture) done(offset int64) string {
 	w.Helper()
 	e, err := w.GetDeadLetter(w.Context(), &adminv1.GetDeadLetterRequest{Concern: "alpha", Offset: offset})
 	if err != nil {
@@ -120,7 +120,7 @@ func (w *ward) done(offset int64) string {
 // A redriver that ends anywhere leaves a record that can be redriven again, and that counts
 // once. It is not parallel, since fail points are global.
 func TestRedriveInterrupted(t *testing.T) {
-	w := newWard(t)
+	w := newRedriveFixture(t)
 	defer failpoint.Reset()
 	for _, c := range []struct {
 		at            failpoint.Name
@@ -128,11 +128,11 @@ func TestRedriveInterrupted(t *testing.T) {
 		sent          int // in all
 	}{
 		{failpoint.RedriveBefore, "", "", 1},
-		{failpoint.RedriveRecorded, doneRedriving, "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
-		{failpoint.RedriveSent, doneRedriving, "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 2},
+		{failpoint.RedriveRecorded, stateRedriving, "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
+		{failpoint.RedriveSent, stateRedriving, "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 2},
 	} {
 		key := string(c.at)
-		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+key))))
+		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, abortedLetter(transaction(0, "alpha/"+key))))
 		failpoint.Set(c.at, 1, runtime.Goexit)
 		ended := make(chan struct{})
 		go func() {
@@ -149,11 +149,11 @@ func TestRedriveInterrupted(t *testing.T) {
 				t.Errorf("%s: then discarded: %s", c.at, got)
 			}
 		}
-		all, err := w.Redrive(as(t.Context(), "bob"), &adminv1.RedriveRequest{Reason: "test", All: true, Rate: maxRate})
+		all, err := w.Redrive(withAuthor(t.Context(), "bob"), &adminv1.RedriveRequest{Reason: "test", All: true, Rate: maxRate})
 		if err != nil || len(all.Items) != 1 || all.Items[0].Offset != offset || all.Items[0].Outcome != OutcomeRedriven {
 			t.Errorf("%s: then redriven: %+v, %v", c.at, all, err)
 		}
-		if got := w.done(offset); got != doneRedriven {
+		if got := w.done(offset); got != stateRedriven {
 			t.Errorf("%s: in the end it is %q", c.at, got)
 		}
 		if got := w.act("bob", false, offset); !strings.HasPrefix(got, "rejected FAILED_PRECONDITION: already redriven by") {
@@ -166,8 +166,8 @@ func TestRedriveInterrupted(t *testing.T) {
 }
 
 // Of two who act on a record at the same time the first note decides.
-func TestRedriveAgainstOthers(t *testing.T) {
-	w := newWard(t)
+func TestConcurrentRedriveAndDiscard(t *testing.T) {
+	w := newRedriveFixture(t)
 	defer failpoint.Reset()
 	for name, c := range map[string]struct {
 		at      failpoint.Name // where bob comes in
@@ -181,7 +181,7 @@ func TestRedriveAgainstOthers(t *testing.T) {
 		"redriven later":  {failpoint.RedriveRecorded, false, "redriven ", "redriven ", 2},
 		"discarded later": {failpoint.RedriveRecorded, true, "redriven ", "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
 	} {
-		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+name))))
+		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, abortedLetter(transaction(0, "alpha/"+name))))
 		bob := ""
 		failpoint.Set(c.at, 1, func() { bob = w.act("bob", c.discard, offset) })
 		ann := w.act("ann", false, offset)
@@ -195,13 +195,13 @@ func TestRedriveAgainstOthers(t *testing.T) {
 }
 
 // A record waits for the end of an older transaction on its instance that was redriven before it.
-func TestRedriveWaitsForOlder(t *testing.T) {
+func TestRedriveWaitsForOlderTransaction(t *testing.T) {
 	t.Parallel()
-	w := newWard(t)
+	w := newRedriveFixture(t)
 	names := w.names
 	first, second := transaction(1, "alpha/a"), transaction(2, "alpha/a")
 	for _, in := range []*rkcyv1.Transaction{first, second} {
-		w.send(names.DeadLetterTopic("alpha"), nil, marshal(t, unread("a", visitRecord(t, &rkcyv1.Visit{Txn: in, Attempt: 1}))))
+		w.send(names.DeadLetterTopic("alpha"), nil, marshal(t, unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: in, Attempt: 1}))))
 	}
 	redrive := func(want ...string) {
 		t.Helper()

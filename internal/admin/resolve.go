@@ -31,8 +31,8 @@ type resolution struct {
 	service *Service
 	log     *platformLog
 	id      txn.ID
-	// at lists the transaction's locks, waiting visits and running idempotency record.
-	at       []*adminv1.WaitingTransaction
+	// waits lists the transaction's locks, waiting visits and running idempotency record.
+	waits    []*adminv1.WaitingTransaction
 	decision txnlog.Decision
 	// change is a change that the transaction committed, or nil. retained is set if the response topic
 	// reaches back to its submission. Both are looked up only if the outcome is not sufficient.
@@ -72,9 +72,9 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 	if err := r.gather(ctx); err != nil {
 		return nil, err
 	}
-	out := &adminv1.ResolveTransactionResponse{Result: "nothing to resolve", At: r.at, Evidence: r.evidence}
+	out := &adminv1.ResolveTransactionResponse{Result: "nothing to resolve", At: r.waits, Evidence: r.evidence}
 	switch chosen := in.GetCommit() || in.GetAbort(); {
-	case len(r.at) == 0:
+	case len(r.waits) == 0:
 		return out, nil
 	case r.recorded():
 	case chosen:
@@ -116,7 +116,7 @@ func (r *resolution) addEvidence(format string, args ...any) {
 // gather reads the state of the transaction and all evidence for its outcome.
 func (r *resolution) gather(ctx context.Context) (err error) {
 	r.evidence, r.change = nil, nil
-	if err = r.readWaits(ctx); err != nil || len(r.at) == 0 {
+	if err = r.readWaits(ctx); err != nil || len(r.waits) == 0 {
 		return err
 	}
 	// The whole topic is read, so that clock skew cannot hide a response.
@@ -162,13 +162,13 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 // readWaits sets r.at.
 func (r *resolution) readWaits(ctx context.Context) error {
 	waits, err := r.log.reader.WaitsOf(ctx, r.id)
-	r.at = r.service.Types.describeWaits(waits)
+	r.waits = r.service.Types.describeWaits(waits)
 	return err
 }
 
 // recorded reports whether the outcome is sufficient to release everything that the transaction has.
 func (r *resolution) recorded() bool {
-	return r.decision.Response != nil && !slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
+	return r.decision.Response != nil && !slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
 		return at.GetState() != txnlog.StateKeyRunning && (at.GetState() != txnlog.StatePrepared || r.decision.Marker(r.id, at.GetAttempt()) == nil)
 	})
 }
@@ -187,7 +187,7 @@ func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRe
 		if err := r.gather(ctx); err != nil || r.recorded() {
 			return err
 		}
-		if len(r.at) == 0 {
+		if len(r.waits) == 0 {
 			return txn.Errorf(errcode.FailedPrecondition, "transaction %s ended during the check; %s shows how", r.id, r.service.command("txn show "+r.id.String()))
 		}
 		return r.checkChoice(in.GetCommit())
@@ -225,7 +225,7 @@ func (r *resolution) checkUnpaused(ctx context.Context) error {
 
 // checkChoice returns an error if the evidence contradicts a commit or an abort.
 func (r *resolution) checkChoice(commit bool) error {
-	for _, at := range r.at {
+	for _, at := range r.waits {
 		if at.GetState() != txnlog.StatePrepared && at.GetState() != txnlog.StateKeyRunning {
 			return r.reject(fmt.Sprintf("is still waiting (%s) at %s %q", at.GetState(), at.GetConcern(), at.GetKey()),
 				"wait for it, or end it with "+r.service.command("txn cancel "+r.id.String()))
@@ -248,7 +248,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	if in.GetCommit() {
 		attempt := r.change.GetAttempt()
 		if r.change == nil {
-			for _, at := range r.at {
+			for _, at := range r.waits {
 				attempt = max(attempt, at.GetAttempt())
 			}
 		}
@@ -304,7 +304,7 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 	}
 	done := map[target]bool{}
 	for _, state := range []string{txnlog.StatePrepared, txnlog.StateKeyRunning} {
-		for _, at := range r.at {
+		for _, at := range r.waits {
 			to := target{r.service.catalog.processPartition(at), at.GetAttempt()}
 			if at.GetState() != state || done[to] {
 				continue
@@ -345,7 +345,7 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 		return err
 	}
 	defer log.close()
-	locks, err := s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}})
+	locks, err := s.listWaits(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}})
 	if err != nil {
 		return err
 	}
@@ -366,7 +366,7 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 	if err := log.awaitProcessed(ctx, tps); err != nil {
 		return err
 	}
-	if locks, err = s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}}); err != nil {
+	if locks, err = s.listWaits(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}}); err != nil {
 		return err
 	}
 	var errs []error
@@ -385,10 +385,10 @@ func (r *resolution) runUnattended(ctx context.Context, parents []string) (err e
 	if r.decision.Response == nil {
 		return nil
 	}
-	if err = r.readWaits(ctx); err != nil || len(r.at) == 0 || !r.recorded() {
+	if err = r.readWaits(ctx); err != nil || len(r.waits) == 0 || !r.recorded() {
 		return err
 	}
-	if slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
+	if slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
 		return at.GetState() == txnlog.StatePrepared && at.GetAttempt() == r.decision.Committed && slices.Contains(parents, at.GetConcern())
 	}) {
 		return nil

@@ -29,7 +29,7 @@ var endedStates = []string{txnlog.StateCommitted, txnlog.StateAborted, txnlog.St
 // SearchTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTransactionsRequest) (*adminv1.SearchTransactionsResponse, error) {
 	size, err := PageSize(in.GetPageSize())
-	if err := first(err, Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
+	if err := firstError(err, Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
 	if s.History == nil {
@@ -47,7 +47,7 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 			*t.to = time.UnixMilli(t.ms)
 		}
 	}
-	if q.After, err = placeOf(in.GetPageToken()); err != nil {
+	if q.After, err = parsePageToken(in.GetPageToken()); err != nil {
 		return nil, err
 	}
 	if q.Commands, err = s.commands(in.GetConcern(), in.GetCommand(), in.GetKey() != ""); err != nil {
@@ -71,7 +71,7 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 			return nil, kafkalog.Unavailable(err)
 		}
 		for i, e := range found {
-			if s.has(e, in.GetText()) {
+			if s.containsText(e, in.GetText()) {
 				out.Transactions = append(out.Transactions, endedActivity(e))
 			}
 			if len(out.GetTransactions()) == size && (i < len(found)-1 || next != (history.Place{})) {
@@ -85,9 +85,9 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 	}
 }
 
-// has reports whether a text is in what a step of a transaction was given or returned. A step that
+// containsText reports whether a text is in what a step of a transaction was given or returned. A step that
 // returns its instance says nothing with that: most of it was so before.
-func (s *Service) has(e history.Ended, text string) bool {
+func (s *Service) containsText(e history.Ended, text string) bool {
 	if text == "" {
 		return true
 	}
@@ -103,7 +103,7 @@ func (s *Service) has(e history.Ended, text string) bool {
 	return false
 }
 
-func placeOf(token string) (p history.Place, err error) {
+func parsePageToken(token string) (p history.Place, err error) {
 	if token == "" {
 		return p, nil
 	}

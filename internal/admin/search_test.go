@@ -12,7 +12,7 @@ import (
 )
 
 // Of each step is said what became of it, and a sentence says what came of all.
-func TestOutcomes(t *testing.T) {
+func TestStepOutcomesAndSummary(t *testing.T) {
 	steps := []*rkcyv1.Step{
 		{Concern: "order", Key: "1", Command: "Place", Compensation: "Withdraw"}, {Concern: "mail", Key: "2", Command: "Send"},
 		{Concern: "stock", Key: "3", Command: "Take", Compensation: "Return"}, {Concern: "purse", Key: "4", Command: "Pay", Compensation: "Refund"}, {Concern: "log", Key: "5", Command: "Add"},

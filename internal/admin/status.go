@@ -25,7 +25,7 @@ import (
 // GetStatus implements adminv1.PlatformServiceServer. What is only missing is among the
 // problems.
 func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*adminv1.PlatformStatus, error) {
-	l, err := s.looker(ctx)
+	l, err := s.newStatusCollector(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -39,23 +39,23 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	}
 	out.Brokers = int32(brokers) //nolint:gosec // few
 	// Each of them takes connections of its own, whose time is most of it.
-	asking, ask := errgroup.WithContext(ctx)
-	asking.Go(func() (err error) {
-		l.state, err = s.state(ask)
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.Go(func() (err error) {
+		l.state, err = s.state(groupCtx)
 		return err
 	})
-	asking.Go(func() error { return l.measure(ask) })
-	asking.Go(func() (err error) {
-		l.alive, err = registry.Alive(ask, l.admin, names)
+	group.Go(func() error { return l.measure(groupCtx) })
+	group.Go(func() (err error) {
+		l.alive, err = registry.Alive(groupCtx, l.admin, names)
 		return err
 	})
 	if complete {
-		asking.Go(func() (err error) {
-			l.waiting, err = s.waiting(ask, &adminv1.ListTransactionsRequest{})
+		group.Go(func() (err error) {
+			l.waiting, err = s.listWaits(groupCtx, &adminv1.ListTransactionsRequest{})
 			return err
 		})
 	}
-	if err := asking.Wait(); err != nil {
+	if err := group.Wait(); err != nil {
 		return nil, err
 	}
 	current := l.state.Current
@@ -86,18 +86,18 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		}
 	}
 	out.Problems = append(out.Problems, l.stallProblems()...)
-	s.askDatabases(ctx, p, out)
+	s.checkDatabases(ctx, p, out)
 	return out, nil
 }
 
 // workers adds the members of the group of processors, and returns whose each partition is.
-func (l *looker) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]string {
+func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]string {
 	names := l.service.Router.Names()
 	owners, current := map[record.TopicPartition]string{}, map[string]bool{}
 	for _, c := range l.service.Router.Config().GetConcerns() {
 		current[names.ProcessTopic(c.GetName())] = true
 	}
-	for _, m := range l.at.groups[names.ProcessGroup()].Members {
+	for _, m := range l.positions.groups[names.ProcessGroup()].Members {
 		worker := &adminv1.Worker{Client: m.ClientID, Host: m.Host}
 		for _, tp := range m.Partitions {
 			owners[tp] = m.ClientID
@@ -132,16 +132,16 @@ func members(list []*rkcyv1.Member, s *registry.State, alive map[string]bool) []
 // an offset.
 const countLimit = 2000
 
-// looker asks brokers, for one look.
-type looker struct {
-	service *Service
-	admin   *kafka.Admin
-	reader  *kafka.Reader
-	topics  map[string]int
-	state   *registry.State
-	waiting []*adminv1.WaitingTransaction
-	alive   map[string]bool
-	at      positions
+// statusCollector asks brokers, for one look.
+type statusCollector struct {
+	service   *Service
+	admin     *kafka.Admin
+	reader    *kafka.Reader
+	topics    map[string]int
+	state     *registry.State
+	waiting   []*adminv1.WaitingTransaction
+	alive     map[string]bool
+	positions positions
 }
 
 // positions are where a platform is, of all partitions of topics that can be asked.
@@ -151,22 +151,22 @@ type positions struct {
 	groups    map[string]kafka.GroupInfo
 	committed map[string]map[record.TopicPartition]int64
 	low, end  map[record.TopicPartition]int64
-	// faults are those of consumers.
-	faults map[string][]string
-	// counted is how many records a group has before it, where there are
+	// handlerErrors are those of consumers.
+	handlerErrors map[string][]string
+	// backlog is how many records a group has before it, where there are
 	// not too many to count.
-	counted map[string]map[record.TopicPartition]int64
-	// numbers has the last change that a target or a consumer has, newest the last one in the log.
-	numbers map[string]map[record.TopicPartition]uint64
-	newest  map[record.TopicPartition]uint64
+	backlog map[string]map[record.TopicPartition]int64
+	// appliedSequence has the last change that a target or a consumer has, newest the last one in the log.
+	appliedSequence map[string]map[record.TopicPartition]uint64
+	lastSequence    map[record.TopicPartition]uint64
 }
 
 // measure asks for all of it in as few requests as it can be: each takes a round
 // trip or two.
-func (l *looker) measure(ctx context.Context) error {
+func (l *statusCollector) measure(ctx context.Context) error {
 	names := l.service.Router.Names()
 	groups := []string{names.ProcessGroup()}
-	consumers := map[string]bool{}
+	handlers := map[string]bool{}
 	of := map[string][]record.TopicPartition{}
 	var all []record.TopicPartition
 	for _, c := range l.service.Router.Config().GetConcerns() {
@@ -178,7 +178,7 @@ func (l *looker) measure(ctx context.Context) error {
 		readers := topology.Readers(l.service.Router.Config(), c)
 		for _, t := range readers {
 			group := names.StorageGroup(c.GetName(), t)
-			consumers[group] = topology.ChangeHandlerOf(c, t) != nil
+			handlers[group] = topology.ChangeHandlerOf(c, t) != nil
 			groups = append(groups, group)
 			if usable {
 				of[group] = storage
@@ -198,17 +198,17 @@ func (l *looker) measure(ctx context.Context) error {
 		}
 	}
 	all = append(all, of[names.ProcessGroup()]...)
-	l.at.committed, l.at.faults = map[string]map[record.TopicPartition]int64{}, map[string][]string{}
-	l.at.numbers, l.at.newest = map[string]map[record.TopicPartition]uint64{}, map[record.TopicPartition]uint64{}
+	l.positions.committed, l.positions.handlerErrors = map[string]map[record.TopicPartition]int64{}, map[string][]string{}
+	l.positions.appliedSequence, l.positions.lastSequence = map[string]map[record.TopicPartition]uint64{}, map[record.TopicPartition]uint64{}
 	var err error
-	if l.at.groups, err = l.admin.DescribeGroups(ctx, groups); err != nil {
+	if l.positions.groups, err = l.admin.DescribeGroups(ctx, groups); err != nil {
 		return kafkalog.Unavailable(err)
 	}
 	for group, tps := range of {
-		if isConsumer, readsChanges := consumers[group]; readsChanges {
-			err = l.askReader(ctx, group, tps, isConsumer)
+		if isHandler, readsChanges := handlers[group]; readsChanges {
+			err = l.readPositions(ctx, group, tps, isHandler)
 		} else {
-			l.at.committed[group], err = l.admin.GroupOffsets(ctx, group, tps)
+			l.positions.committed[group], err = l.admin.GroupOffsets(ctx, group, tps)
 		}
 		if err != nil {
 			return kafkalog.Unavailable(err)
@@ -217,45 +217,45 @@ func (l *looker) measure(ctx context.Context) error {
 	if len(all) == 0 {
 		return nil
 	}
-	if l.at.low, err = l.admin.LowWatermarks(ctx, all); err != nil {
+	if l.positions.low, err = l.admin.LowWatermarks(ctx, all); err != nil {
 		return kafkalog.Unavailable(err)
 	}
 	// The end comes last, so that it is not below the others.
-	if l.at.end, err = l.admin.EndOffsets(ctx, all); err != nil {
+	if l.positions.end, err = l.admin.EndOffsets(ctx, all); err != nil {
 		return kafkalog.Unavailable(err)
 	}
 	return l.count(ctx)
 }
 
-// askReader finds out how far a target or a consumer has read, and what a consumer has not dealt with.
-func (l *looker) askReader(ctx context.Context, group string, tps []record.TopicPartition, isConsumer bool) error {
+// readPositions finds out how far a target or a consumer has read, and what a consumer has not dealt with.
+func (l *statusCollector) readPositions(ctx context.Context, group string, tps []record.TopicPartition, isHandler bool) error {
 	at, err := l.admin.GroupPositions(ctx, group, tps)
 	if err != nil {
 		return err
 	}
-	l.at.committed[group], l.at.numbers[group] = map[record.TopicPartition]int64{}, map[record.TopicPartition]uint64{}
+	l.positions.committed[group], l.positions.appliedSequence[group] = map[record.TopicPartition]int64{}, map[record.TopicPartition]uint64{}
 	for _, tp := range tps {
-		note := changehandler.Metadata{Sequence: at[tp].AppliedOffset().Number}
-		if isConsumer {
-			note, _ = changehandler.ParseMetadata(at[tp].Metadata)
+		metadata := changehandler.Metadata{Sequence: at[tp].AppliedOffset().Number}
+		if isHandler {
+			metadata, _ = changehandler.ParseMetadata(at[tp].Metadata)
 		}
-		l.at.committed[group][tp] = max(at[tp].Offset, note.Next)
-		if at[tp].Metadata != "" || !isConsumer && at[tp].Offset < 0 { // a new target needs all changes
-			l.at.numbers[group][tp] = note.Sequence
+		l.positions.committed[group][tp] = max(at[tp].Offset, metadata.Next)
+		if at[tp].Metadata != "" || !isHandler && at[tp].Offset < 0 { // a new target needs all changes
+			l.positions.appliedSequence[group][tp] = metadata.Sequence
 		}
-		if fault := note.Failure(); fault != "" {
-			l.at.faults[group] = append(l.at.faults[group], fault)
+		if failure := metadata.Failure(); failure != "" {
+			l.positions.handlerErrors[group] = append(l.positions.handlerErrors[group], failure)
 		}
 	}
 	return nil
 }
 
-func (s *Service) looker(ctx context.Context) (*looker, error) {
+func (s *Service) newStatusCollector(ctx context.Context) (*statusCollector, error) {
 	admin, err := kafka.NewAdmin(s.Log)
 	if err != nil {
 		return nil, err
 	}
-	l := &looker{service: s, admin: admin}
+	l := &statusCollector{service: s, admin: admin}
 	if l.topics, err = admin.Topics(ctx); err != nil {
 		admin.Close()
 		return nil, kafkalog.Unavailable(err)
@@ -267,7 +267,7 @@ func (s *Service) looker(ctx context.Context) (*looker, error) {
 	return l, nil
 }
 
-func (l *looker) close() {
+func (l *statusCollector) close() {
 	var reader sync.WaitGroup
 	reader.Go(l.reader.Close)
 	l.admin.Close()
@@ -275,7 +275,7 @@ func (l *looker) close() {
 }
 
 // missingTopics returns what is wrong with the topics of the published version.
-func (l *looker) missingTopics() (problems []string) {
+func (l *statusCollector) missingTopics() (problems []string) {
 	for _, spec := range topology.Topics(l.service.Router.Config()) {
 		switch n, exists := l.topics[spec.Name]; {
 		case !exists:
@@ -291,7 +291,7 @@ func (l *looker) missingTopics() (problems []string) {
 }
 
 // usable says whether a topic's partitions can be asked.
-func (l *looker) usable(topic string, partitions int32) bool {
+func (l *statusCollector) usable(topic string, partitions int32) bool {
 	return l.topics[topic] == int(partitions)
 }
 
@@ -305,31 +305,31 @@ func partitionsOf(topic string, n int32) []record.TopicPartition {
 
 // lag returns how many records a group has before it, or, if there
 // are too many to count, an estimate: by the numbers of changes, else by offsets.
-func (l *looker) lag(group string, tp record.TopicPartition) (n int64, exact bool) {
-	if n := l.at.end[tp] - l.position(group, tp); n > countLimit {
-		if has, known := l.at.numbers[group][tp]; known {
-			n = max(n, int64(l.at.newest[tp]-has)) //nolint:gosec // negative if the last record is a late duplicate
+func (l *statusCollector) lag(group string, tp record.TopicPartition) (n int64, exact bool) {
+	if n := l.positions.end[tp] - l.position(group, tp); n > countLimit {
+		if has, known := l.positions.appliedSequence[group][tp]; known {
+			n = max(n, int64(l.positions.lastSequence[tp]-has)) //nolint:gosec // negative if the last record is a late duplicate
 		}
 		return n, false
 	}
-	return l.at.counted[group][tp], true
+	return l.positions.backlog[group][tp], true
 }
 
-func (l *looker) position(group string, tp record.TopicPartition) int64 {
-	return max(l.at.committed[group][tp], l.at.low[tp], 0)
+func (l *statusCollector) position(group string, tp record.TopicPartition) int64 {
+	return max(l.positions.committed[group][tp], l.positions.low[tp], 0)
 }
 
 // count reads what the groups have before them, all partitions at once: one after
 // the other would take a moment for each.
-func (l *looker) count(ctx context.Context) error {
+func (l *statusCollector) count(ctx context.Context) error {
 	from, until := map[record.TopicPartition]int64{}, map[record.TopicPartition]int64{}
-	l.at.counted = map[string]map[record.TopicPartition]int64{}
-	asking := map[record.TopicPartition][]string{}
-	for group, tps := range l.at.committed {
-		l.at.counted[group] = map[record.TopicPartition]int64{}
+	l.positions.backlog = map[string]map[record.TopicPartition]int64{}
+	readers := map[record.TopicPartition][]string{}
+	for group, tps := range l.positions.committed {
+		l.positions.backlog[group] = map[record.TopicPartition]int64{}
 		for tp := range tps {
-			at, end := l.position(group, tp), l.at.end[tp]
-			if end-at > countLimit && l.at.numbers[group] != nil {
+			at, end := l.position(group, tp), l.positions.end[tp]
+			if end-at > countLimit && l.positions.appliedSequence[group] != nil {
 				at = end - 1 // for its number
 			}
 			if at >= end || end-at > countLimit {
@@ -339,7 +339,7 @@ func (l *looker) count(ctx context.Context) error {
 				from[tp] = at
 			}
 			until[tp] = end
-			asking[tp] = append(asking[tp], group)
+			readers[tp] = append(readers[tp], group)
 		}
 	}
 	if len(from) == 0 {
@@ -348,10 +348,10 @@ func (l *looker) count(ctx context.Context) error {
 	err := l.reader.FollowMany(ctx, from, until, func(batch []record.Record) error {
 		for _, r := range batch {
 			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-			l.at.newest[tp] = max(l.at.newest[tp], r.Sequence)
-			for _, group := range asking[tp] {
+			l.positions.lastSequence[tp] = max(l.positions.lastSequence[tp], r.Sequence)
+			for _, group := range readers[tp] {
 				if r.Offset >= l.position(group, tp) && r.Offset < until[tp] {
-					l.at.counted[group][tp]++
+					l.positions.backlog[group][tp]++
 				}
 			}
 		}
@@ -363,7 +363,7 @@ func (l *looker) count(ctx context.Context) error {
 	return nil
 }
 
-func (l *looker) concern(s *adminv1.PlatformStatus, name string, owners map[record.TopicPartition]string) {
+func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners map[record.TopicPartition]string) {
 	router := l.service.Router
 	names := router.Names()
 	topic, n := names.ProcessTopic(name), router.Partitions(name)
@@ -373,7 +373,7 @@ func (l *looker) concern(s *adminv1.PlatformStatus, name string, owners map[reco
 		return
 	}
 	tps := partitionsOf(topic, n)
-	committed, low, end := l.at.committed[names.ProcessGroup()], l.at.low, l.at.end
+	committed, low, end := l.positions.committed[names.ProcessGroup()], l.positions.low, l.positions.end
 	var orphans []int32
 	for _, tp := range tps {
 		ps := &adminv1.PartitionStatus{Partition: tp.Partition, Owner: owners[tp], Committed: committed[tp], End: end[tp], Paused: l.state.Paused(name, tp.Partition) != nil}
@@ -393,7 +393,7 @@ func (l *looker) concern(s *adminv1.PlatformStatus, name string, owners map[reco
 	}
 }
 
-func (l *looker) storage(s *adminv1.PlatformStatus, concern, target string) {
+func (l *statusCollector) storage(s *adminv1.PlatformStatus, concern, target string) {
 	router := l.service.Router
 	names := router.Names()
 	topic, n := names.StorageTopic(concern), router.Partitions(concern)
@@ -402,13 +402,13 @@ func (l *looker) storage(s *adminv1.PlatformStatus, concern, target string) {
 	group := names.StorageGroup(concern, target)
 	out.Members = l.members(group)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
-		told := "no storage worker is writing changes of %s to storage target %s"
+		format := "no storage worker is writing changes of %s to storage target %s"
 		if !slices.Contains(router.Config().GetStorageTargets(), target) {
-			told = "no process is delivering changes of %s to change handler %s"
+			format = "no process is delivering changes of %s to change handler %s"
 		}
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf(told, concern, target), l.service.startRemedy("storage")))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf(format, concern, target), l.service.startRemedy("storage")))
 	}
-	for _, fault := range l.at.faults[group] {
+	for _, fault := range l.positions.handlerErrors[group] {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("change handler %s of %s: %s", target, concern, fault),
 			"fix the error; "+l.service.command("skip "+target+" ID")+" skips a change that can never succeed"))
 	}
@@ -422,15 +422,15 @@ func (l *looker) storage(s *adminv1.PlatformStatus, concern, target string) {
 }
 
 // members returns who is in a group.
-func (l *looker) members(group string) []string {
+func (l *statusCollector) members(group string) []string {
 	clients := map[string]bool{}
-	for _, m := range l.at.groups[group].Members {
+	for _, m := range l.positions.groups[group].Members {
 		clients[m.ClientID] = true
 	}
 	return slices.Sorted(maps.Keys(clients))
 }
 
-func (l *looker) source(s *adminv1.PlatformStatus, c *platformv1.Source) {
+func (l *statusCollector) source(s *adminv1.PlatformStatus, c *platformv1.Source) {
 	group := l.service.Router.Names().SourceGroup(c.GetName())
 	out := &adminv1.SourceStatus{Name: c.GetName(), Topic: c.GetTopic(), Members: l.members(group), Exact: true, Paused: l.state.SourcePaused(c.GetName()) != nil}
 	s.Sources = append(s.Sources, out)
@@ -441,24 +441,24 @@ func (l *looker) source(s *adminv1.PlatformStatus, c *platformv1.Source) {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("topic %s of source %s does not exist, or has no leader", c.GetTopic(), c.GetName()),
 			"create the topic, or start the brokers that have its replicas"))
 	}
-	for tp := range l.at.committed[group] {
+	for tp := range l.positions.committed[group] {
 		lag, exact := l.lag(group, tp)
 		out.Lag += lag
 		out.Exact = out.GetExact() && exact
 	}
 }
 
-// askDatabases asks every storage target at once.
-func (s *Service) askDatabases(ctx context.Context, published *rkcyv1.PlatformConfig, out *adminv1.PlatformStatus) {
+// checkDatabases asks every storage target at once.
+func (s *Service) checkDatabases(ctx context.Context, published *rkcyv1.PlatformConfig, out *adminv1.PlatformStatus) {
 	problems := make([][]string, len(s.Databases))
-	var asking sync.WaitGroup
+	var group sync.WaitGroup
 	for i, d := range s.Databases {
 		own := &adminv1.DatabaseStatus{Target: d.Target, Address: d.Address, State: "not checked"}
 		out.Databases = append(out.Databases, own)
 		if d.Problems == nil {
 			continue
 		}
-		asking.Go(func() {
+		group.Go(func() {
 			var err error
 			if problems[i], err = d.Problems(ctx, published); err == nil {
 				own.State = "reachable"
@@ -473,6 +473,6 @@ func (s *Service) askDatabases(ctx context.Context, published *rkcyv1.PlatformCo
 			problems[i] = append(problems[i], Problem(problem, "start the database, or correct its address"))
 		})
 	}
-	asking.Wait()
+	group.Wait()
 	out.Problems = slices.Concat(append([][]string{out.GetProblems()}, problems...)...)
 }

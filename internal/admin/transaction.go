@@ -122,7 +122,7 @@ func (s *TransactionService) withLog(ctx context.Context, id txn.ID, fn transact
 
 // audited runs fn and records it in the audit log.
 func (s *TransactionService) audited(ctx context.Context, id txn.ID, in interface{ GetReason() string }, action string, fn transactionFunc) (*txnlog.Transaction, error) {
-	if err := shortReason(in); err != nil {
+	if err := checkReasonLength(in); err != nil {
 		return nil, err
 	}
 	op, err := s.Platform.Begin(ctx, in.GetReason(), action, "transaction "+id.String(), nil)

@@ -143,7 +143,7 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 		}
 		return out
 	}
-	return x.foreign(to)
+	return x.appMessage(to)
 }
 
 // untyped returns bytes of the application whose type is not known: the step is not, or
@@ -163,9 +163,9 @@ func raw(value []byte) any {
 	return "base64:" + base64.StdEncoding.EncodeToString(value)
 }
 
-// foreign returns a message of the application as JSON, without what is
+// appMessage returns a message of the application as JSON, without what is
 // sensitive.
-func (x expander) foreign(m proto.Message) any {
+func (x expander) appMessage(m proto.Message) any {
 	show := sensitive.Masked
 	if x.types.revealed() {
 		show = sensitive.Revealed
@@ -282,13 +282,13 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 		if name == "key" {
 			return text(value)
 		}
-		return x.quarantined(m)
+		return x.deadLetterValue(m)
 	}
 	return raw(value)
 }
 
-// quarantined returns the record, or the step whose handler failed, that is kept.
-func (x expander) quarantined(q *rkcyv1.DeadLetter) any {
+// deadLetterValue returns the record, or the step whose handler failed, that is kept.
+func (x expander) deadLetterValue(q *rkcyv1.DeadLetter) any {
 	if len(q.GetTxnId()) > 0 {
 		step := &rkcyv1.Step{}
 		if err := proto.Unmarshal(q.GetValue(), step); err == nil && step.GetCommand() != "" {
@@ -326,7 +326,7 @@ func Tree(v any) *structpb.Value {
 	if v == nil {
 		return nil
 	}
-	raw, err := json.Marshal(exact(v))
+	raw, err := json.Marshal(quoteLargeIntegers(v))
 	if err != nil {
 		return structpb.NewStringValue(err.Error())
 	}
@@ -337,19 +337,19 @@ func Tree(v any) *structpb.Value {
 	return out
 }
 
-func exact(v any) any {
+func quoteLargeIntegers(v any) any {
 	const limit = 1 << 53
 	switch v := v.(type) {
 	case map[string]any:
 		out := make(map[string]any, len(v))
 		for k, e := range v {
-			out[k] = exact(e)
+			out[k] = quoteLargeIntegers(e)
 		}
 		return out
 	case []any:
 		out := make([]any, len(v))
 		for i, e := range v {
-			out[i] = exact(e)
+			out[i] = quoteLargeIntegers(e)
 		}
 		return out
 	case int64:

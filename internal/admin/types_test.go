@@ -19,8 +19,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// secretive has an open field, id, and a sensitive one, code.
-func secretive(t *testing.T) protoreflect.MessageDescriptor {
+// sensitiveMessage has an open field, id, and a sensitive one, code.
+func sensitiveMessage(t *testing.T) protoreflect.MessageDescriptor {
 	t.Helper()
 	text, one := descriptorpb.FieldDescriptorProto_TYPE_STRING.Enum(), descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL.Enum()
 	sensitive := &descriptorpb.FieldOptions{}
@@ -39,8 +39,8 @@ func secretive(t *testing.T) protoreflect.MessageDescriptor {
 	return file.Messages().Get(0)
 }
 
-func TestSensitiveFields(t *testing.T) {
-	d := secretive(t)
+func TestSensitiveFieldsAreMasked(t *testing.T) {
+	d := sensitiveMessage(t)
 	types := Types{"thing": {Instance: func() proto.Message { return dynamicpb.NewMessage(d) }}}
 	value := func(code string) *rkcyv1.Instance {
 		m := dynamicpb.NewMessage(d)

@@ -19,9 +19,9 @@ func waitingStates() []string {
 	return []string{txnlog.StatePrepared, txnlog.StateWaiting, txnlog.StateRestarting, txnlog.StateDelayed, txnlog.StateCalling, txnlog.StateStuck}
 }
 
-// waiting is a transaction that holds an instance, or waits for one or for a time. One that
+// queuedWait is a transaction that holds an instance, or waits for one or for a time. One that
 // does both, or holds several, is there as often.
-type waiting struct {
+type queuedWait struct {
 	*adminv1.WaitingTransaction
 	// sequence is the order of those that wait in a partition.
 	sequence uint64
@@ -29,7 +29,7 @@ type waiting struct {
 
 // ListTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) ListTransactions(ctx context.Context, in *adminv1.ListTransactionsRequest) (*adminv1.ListTransactionsResponse, error) {
-	found, err := s.waiting(ctx, in)
+	found, err := s.listWaits(ctx, in)
 	if err != nil {
 		return nil, err
 	}
@@ -41,11 +41,11 @@ func (s *Service) ListTransactions(ctx context.Context, in *adminv1.ListTransact
 	return out, err
 }
 
-// waiting returns what a filter names, the oldest first, and those that wait for one
+// listWaits returns what a filter names, the oldest first, and those that wait for one
 // instance in the order in which they do. A transaction that is between two partitions just
 // then is not among them.
-func (s *Service) waiting(ctx context.Context, in *adminv1.ListTransactionsRequest) ([]*adminv1.WaitingTransaction, error) {
-	if err := first(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
+func (s *Service) listWaits(ctx context.Context, in *adminv1.ListTransactionsRequest) ([]*adminv1.WaitingTransaction, error) {
+	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
 	before, reason := time.Now().UnixMilli()-in.GetOlderThanMs(), strings.ToLower(in.GetError())
@@ -58,7 +58,7 @@ func (s *Service) waiting(ctx context.Context, in *adminv1.ListTransactionsReque
 	if len(states) == 0 {
 		states = waitingStates()
 	}
-	found, err := txnlog.Waits(ctx, log.reader, in.GetConcern(), in.GetKey(), func(wait *txnlog.Wait) *waiting {
+	found, err := txnlog.Waits(ctx, log.reader, in.GetConcern(), in.GetKey(), func(wait *txnlog.Wait) *queuedWait {
 		if !slices.Contains(states, wait.State) {
 			return nil
 		}
@@ -67,12 +67,12 @@ func (s *Service) waiting(ctx context.Context, in *adminv1.ListTransactionsReque
 			in.GetOlderThanMs() > 0 && w.GetSubmittedMs() >= before || !strings.Contains(strings.ToLower(w.GetReason()), reason) {
 			return nil
 		}
-		return &waiting{w, wait.Record.GetSuspendedVisit().GetSequence()}
+		return &queuedWait{w, wait.Record.GetSuspendedVisit().GetSequence()}
 	})
 	if err != nil {
 		return nil, err
 	}
-	slices.SortFunc(found, func(a, b *waiting) int {
+	slices.SortFunc(found, func(a, b *queuedWait) int {
 		if a.GetConcern() == b.GetConcern() && a.GetKey() == b.GetKey() && a.GetState() == txnlog.StateWaiting && b.GetState() == txnlog.StateWaiting {
 			return cmp.Compare(a.sequence, b.sequence)
 		}

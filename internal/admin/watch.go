@@ -103,28 +103,28 @@ func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, en
 	return lows[tp], ends[tp], nil
 }
 
-// follower picks the records that a filter wants.
-type follower struct {
-	filter   *adminv1.WatchRecordsRequest
-	followed map[string]bool
-	order    []string
+// recordFilter picks the records that a filter wants.
+type recordFilter struct {
+	filter       *adminv1.WatchRecordsRequest
+	transactions map[string]bool
+	order        []string
 }
 
-func (f *follower) wants(e *Record) bool {
+func (f *recordFilter) wants(e *Record) bool {
 	if f.filter.GetTxnId() != "" {
 		return e.GetTxnId() == f.filter.GetTxnId()
 	}
 	own := (f.filter.GetConcern() == "" || e.GetConcern() == f.filter.GetConcern()) && f.filter.GetKey() == "" ||
 		f.filter.GetKey() != "" && e.Touches(f.filter.GetConcern(), f.filter.GetKey())
-	if own && e.GetTxnId() != "" && !f.followed[e.GetTxnId()] {
-		if len(f.order) == remembered {
-			delete(f.followed, f.order[0])
+	if own && e.GetTxnId() != "" && !f.transactions[e.GetTxnId()] {
+		if len(f.order) == maxTrackedTransactions {
+			delete(f.transactions, f.order[0])
 			f.order = f.order[1:]
 		}
-		f.followed[e.GetTxnId()] = true
+		f.transactions[e.GetTxnId()] = true
 		f.order = append(f.order, e.GetTxnId())
 	}
-	return own || f.followed[e.GetTxnId()] && e.GetTxnId() != ""
+	return own || f.transactions[e.GetTxnId()] && e.GetTxnId() != ""
 }
 
 // WatchRecords implements adminv1.PlatformServiceServer. It sends its header once whatever
@@ -132,7 +132,7 @@ func (f *follower) wants(e *Record) bool {
 // in order of time, with once in order of time. When the router learns of another version, it goes on with the topics of
 // that.
 func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerStreamingServer[adminv1.WatchedRecord]) error {
-	if err := first(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
+	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return err
 	}
 	log, err := kafkalog.Open(kafkalog.Config{Kafka: s.Log, Router: s.Router, Batch: true})
@@ -145,7 +145,7 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 	if err != nil {
 		return err
 	}
-	decoder, picked := NewDecoder(s.Types), follower{filter: in, followed: map[string]bool{}}
+	decoder, selected := NewDecoder(s.Types), recordFilter{filter: in, transactions: map[string]bool{}}
 	decode := decoder.Brief
 	if in.GetDetails() {
 		decode = decoder.Decode
@@ -163,7 +163,7 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 			if _, _, _, kind, _, _ := topology.ParseTopic(r.Topic); kind != topology.KindState && !once.Take(&r) {
 				continue
 			}
-			if e := decode(r); picked.wants(e) {
+			if e := decode(r); selected.wants(e) {
 				if err := send(e.WatchedRecord); err != nil {
 					return err
 				}
@@ -190,8 +190,8 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 	}
 }
 
-// mostInOrder is how many records are put in order at a time.
-const mostInOrder = 50_000
+// maxSortedRecords is how many records are put in order at a time.
+const maxSortedRecords = 50_000
 
 // inOrder returns a function that keeps records, and one that sends them in order of time.
 func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.WatchedRecord) error, flush func() error) {
@@ -207,7 +207,7 @@ func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.Watched
 		return nil
 	}
 	return func(r *adminv1.WatchedRecord) error {
-		if list = append(list, r); len(list) < mostInOrder {
+		if list = append(list, r); len(list) < maxSortedRecords {
 			return nil
 		}
 		return flush()

@@ -19,11 +19,11 @@ import (
 
 // What was done with a quarantined record.
 const (
-	doneRedriven  = "redriven"
-	doneDiscarded = "discarded"
+	stateRedriven  = "redriven"
+	stateDiscarded = "discarded"
 	// doneRedriving: a redrive was begun, and whoever began it has not noted yet that it was
 	// sent. If that was interrupted, the record has to be redriven again.
-	doneRedriving = "redriving"
+	stateRedriving = "redriving"
 )
 
 // ListDeadLetters implements adminv1.PlatformServiceServer.
@@ -57,7 +57,7 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 	defer reader.Close()
 	var all []*adminv1.DeadLetter
 	for tp, begin := range span.From {
-		own, err := newestQuarantined(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1) // whether there is a next page
+		own, err := newestDeadLetters(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1) // whether there is a next page
 		if err != nil {
 			return nil, err
 		}
@@ -71,25 +71,25 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 	return out, err
 }
 
-// record returns what a record of an error topic says, also of one that cannot be read.
-func (e *Record) record() *adminv1.DeadLetter {
-	if e.quarantined != nil {
-		return e.quarantined
+// asDeadLetter returns what a record of an error topic says, also of one that cannot be read.
+func (e *Record) asDeadLetter() *adminv1.DeadLetter {
+	if e.deadLetter != nil {
+		return e.deadLetter
 	}
 	return &adminv1.DeadLetter{Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord()}
 }
 
-// note takes a note on a record: the first decides, and a later one can only say that what it
+// applyRedriveState takes a note on a record: the first decides, and a later one can only say that what it
 // announces was sent.
-func note(on *adminv1.DeadLetter, what string) {
-	if on != nil && (on.GetRedriveState() == "" || on.GetRedriveState() == doneRedriving && what == doneRedriven) {
+func applyRedriveState(on *adminv1.DeadLetter, what string) {
+	if on != nil && (on.GetRedriveState() == "" || on.GetRedriveState() == stateRedriving && what == stateRedriven) {
 		on.RedriveState = what
 	}
 }
 
-// newestQuarantined reads one error topic, only its end if that has enough. What was done
+// newestDeadLetters reads one error topic, only its end if that has enough. What was done
 // with a record is noted behind it.
-func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
+func newestDeadLetters(ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
 		begin := max(from, until-back)
 		var list []*adminv1.DeadLetter
@@ -100,11 +100,11 @@ func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp
 				return nil
 			}
 			e := d.Brief(r)
-			if e.noteOn >= 0 {
-				note(at[e.noteOn], e.GetWhat())
+			if e.noteTarget >= 0 {
+				applyRedriveState(at[e.noteTarget], e.GetWhat())
 				return nil
 			}
-			q := e.record()
+			q := e.asDeadLetter()
 			if !strings.Contains(strings.ToLower(q.GetReason()), reason) {
 				return nil
 			}
@@ -147,13 +147,13 @@ func (s *Service) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRe
 	decoder := NewDecoder(s.Types)
 	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r record.Record) error {
 		if found != nil {
-			if e := decoder.Brief(r); e.noteOn == in.GetOffset() {
-				note(found, e.GetWhat())
+			if e := decoder.Brief(r); e.noteTarget == in.GetOffset() {
+				applyRedriveState(found, e.GetWhat())
 			}
 			return nil
 		}
-		if e := decoder.Decode(r); r.Offset == in.GetOffset() && e.noteOn < 0 {
-			found = e.record()
+		if e := decoder.Decode(r); r.Offset == in.GetOffset() && e.noteTarget < 0 {
+			found = e.asDeadLetter()
 			return nil
 		}
 		return errEnough

@@ -21,15 +21,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// lab is a platform with the Concerns thing and other, whose topics nobody serves.
-type lab struct {
+// fixture is a platform with the Concerns thing and other, whose topics nobody serves.
+type fixture struct {
 	t *testing.T
 	*Service
 	names    topology.Names
 	producer *kafka.Producer
 }
 
-func newLab(t *testing.T) *lab {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	log := kafkatest.Config(t)
 	update, err := rollout.PrepareUpdate(t.Context(), log, platformfile.Config{File: &platformv1.File{
@@ -45,7 +45,7 @@ func newLab(t *testing.T) *lab {
 		t.Fatal(err)
 	}
 	router := topology.NewRouter(published.GetConfig())
-	l := &lab{t: t, Service: New(Config{Log: log, Router: router, Types: types()}), names: router.Names()}
+	l := &fixture{t: t, Service: New(Config{Log: log, Router: router, Types: types()}), names: router.Names()}
 	if l.producer, err = kafka.NewProducer(log); err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func newLab(t *testing.T) *lab {
 }
 
 // write appends records.
-func (l *lab) write(topic string, n int, rec func(i int) (key string, m proto.Message)) {
+func (l *fixture) write(topic string, n int, rec func(i int) (key string, m proto.Message)) {
 	l.t.Helper()
 	records := make([]record.Record, n)
 	for i := range records {
@@ -68,9 +68,9 @@ func (l *lab) write(topic string, n int, rec func(i int) (key string, m proto.Me
 
 // A list of what was quarantined has the newest, however many there are, and decodes
 // none of them; one that is looked at is decoded alone.
-func TestQuarantined(t *testing.T) {
+func TestListAndGetDeadLetters(t *testing.T) {
 	const all = 3000
-	l := newLab(t)
+	l := newFixture(t)
 	decoded := 0
 	payload := map[string]func() proto.Message{"Take": func() proto.Message { decoded++; return new(rkcyv1.UniqueEntry) }}
 	l.Types = Types{"thing": {Instance: func() proto.Message { return new(rkcyv1.UniqueEntry) }, Payload: payload}}
@@ -119,7 +119,7 @@ func TestQuarantined(t *testing.T) {
 		t.Errorf("the last page: %v, %v", next, err)
 	}
 	one, err := l.GetDeadLetter(t.Context(), &adminv1.GetDeadLetterRequest{Concern: "thing", Offset: all - 2})
-	if err != nil || one.GetRedriveState() != doneDiscarded || one.GetRecord() == nil || decoded != 1 {
+	if err != nil || one.GetRedriveState() != stateDiscarded || one.GetRecord() == nil || decoded != 1 {
 		t.Errorf("one: %+v, %v, decoded %d", one, err, decoded)
 	}
 	for offset, code := range map[int64]errcode.Code{-1: errcode.InvalidArgument, all + 1: errcode.NotFound, all + 100: errcode.NotFound} { // behind them are notes

@@ -33,8 +33,8 @@ func (r records) Send(e *adminv1.WatchedRecord) error {
 }
 
 // What comes again, late or too early is shown once, and does not pass for what is now.
-func TestAgain(t *testing.T) {
-	l := newLab(t)
+func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
+	l := newFixture(t)
 	write := func(topic string, numbers []uint64, rec func(number uint64) (key string, m proto.Message)) {
 		t.Helper()
 		var records []record.Record
