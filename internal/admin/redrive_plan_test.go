@@ -142,7 +142,7 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
 		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
 		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_COMPENSATING}, "txn retry"},
-		"cut off":             {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "twice"},
+		"cut off":             {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
 		"untold":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED}, "parent"},
 		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "unknown disposition"},
 		"without a kind":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{})), "unknown kind of record"},
@@ -225,7 +225,7 @@ func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
 	other := newDeadLetter("beta", 1, abortedLetter(transaction(0, "alpha/z")))
 	cut := newDeadLetter("alpha", 2, &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE, Value: visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})})
 	all := []*deadLetter{young, old, other, cut}
-	if _, postponed := p.predecessors(all, young); postponed == nil || !strings.Contains(postponed.Error(), `record beta 5 is older and is on beta "b"`) {
+	if _, postponed := p.predecessors(all, young); postponed == nil || !strings.Contains(postponed.Error(), `older dead letter beta 5 also involves beta "b"`) {
 		t.Error(postponed)
 	}
 	if after, postponed := p.predecessors(all, old); postponed != nil || len(after) > 0 {
@@ -388,7 +388,7 @@ func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 		}
 		young := newDeadLetter("alpha", 6, abortedLetter(transaction(deadLetterTime.UnixMilli(), "alpha/a")))
 		young.instances = r.instances
-		if _, postponed := p.predecessors([]*deadLetter{r, young}, young); postponed == nil || !strings.Contains(postponed.Error(), "begun and not confirmed") {
+		if _, postponed := p.predecessors([]*deadLetter{r, young}, young); postponed == nil || !strings.Contains(postponed.Error(), "its redrive is not confirmed") {
 			t.Errorf("%s is overtaken: %v", name, postponed)
 		}
 	}

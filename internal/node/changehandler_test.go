@@ -90,7 +90,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	eventually(t, "another instance continues", m.has("c1", startGold+1))
 	eventually(t, "the status reports the error", func() bool {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
-		return err == nil && strings.Contains(strings.Join(s.GetProblems(), "\n"), `consumer mails of character: instance "c0" fails, change `)
+		return err == nil && strings.Contains(strings.Join(s.GetProblems(), "\n"), `change handler mails of character: instance "c0" fails, change `)
 	})
 	m.mu.Lock()
 	m.fault = nil

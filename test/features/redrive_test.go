@@ -97,7 +97,7 @@ func TestRedrive(t *testing.T) {
 	want(do(&adminv1.RedriveRequest{DryRun: true}), "%d redriven, %d redriven", offsets[0], offsets[1])
 	out := do(&adminv1.RedriveRequest{Concern: "character", Offsets: offsets[1:], Reason: "mended"})
 	want(out, "%d postponed", offsets[1])
-	if why := out.GetItems()[0].GetError(); !strings.Contains(why, fmt.Sprintf("record character %d is older", offsets[0])) {
+	if why := out.GetItems()[0].GetError(); !strings.Contains(why, fmt.Sprintf("older dead letter character %d also", offsets[0])) {
 		t.Error(why)
 	}
 	// The handler is still broken, so the first trade is dead-lettered again, and the second is
