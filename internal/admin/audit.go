@@ -14,8 +14,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Begin writes to the audit log what is about to be done, and returns the entry.
-// Without it nothing must be done.
+// Begin records an operation in the audit log and returns the entry. If it fails, the caller must
+// not perform the operation.
 func (s *Service) Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error) {
 	id, err := uuid.NewV7()
 	if err != nil {
@@ -27,10 +27,10 @@ func (s *Service) Begin(ctx context.Context, reason, action, subject string, sco
 	return op, s.append(ctx, op)
 }
 
-// auditTimeout bounds the note of how an operation ended, whose own time may be over.
+// auditTimeout bounds End, which must work even after the operation's context is done.
 const auditTimeout = 10 * time.Second
 
-// End writes to the audit log how an operation ended, also one that was interrupted.
+// End records the outcome of an operation in the audit log. It ignores the cancellation of ctx.
 func (s *Service) End(ctx context.Context, op *rkcyv1.Operation, outcome string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
@@ -58,7 +58,7 @@ func (s *Service) ListAudit(ctx context.Context, in *adminv1.ListAuditRequest) (
 	return out, err
 }
 
-// auditEntries are operations, versions and fences.
+// auditEntries returns an entry for each operation, published version and fence.
 func auditEntries(s *registry.State) (out []*adminv1.AuditEntry) {
 	for _, op := range s.Operations {
 		out = append(out, &adminv1.AuditEntry{

@@ -10,7 +10,7 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// itemTimeout is how long one transaction of many may take to end.
+// itemTimeout bounds the work on one item of a bulk request or a redrive.
 const itemTimeout = 10 * time.Second
 
 // CancelTransactions implements adminv1.PlatformServiceServer.
@@ -65,7 +65,7 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 	out.AuditId = op.GetId()
 	failed := 0
 	for i, item := range out.GetItems() {
-		if ctx.Err() != nil { // interrupted: what was done so far is told
+		if ctx.Err() != nil { // interrupted: return the items done so far
 			out.Items, out.More = out.Items[:i], true
 			break
 		}
@@ -77,8 +77,9 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 	return out, s.End(ctx, op, fmt.Sprintf("%d done, %d failed", len(out.GetItems())-failed, failed))
 }
 
-// bulkItem acts on one of many. What does not end, in a partition that is paused say, does not
-// hold up the others: it was asked, and is told as what it is then.
+// bulkItem applies do to one transaction of a bulk request. If the transaction does not end within
+// itemTimeout, for example because its partition is paused, bulkItem returns its current state so
+// that the others are not delayed.
 func (l *platformLog) bulkItem(ctx context.Context, id string, do transactionFunc) (adminv1.TransactionStatus_State, error) {
 	parsed, err := txn.ParseID(id)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 // catalog resolves the names in requests against the published configuration.
 type catalog struct{ router *topology.Router }
 
-// concern returns a Concern of the published version.
+// concern returns the published configuration of a Concern.
 func (c catalog) concern(name string) (*rkcyv1.ConcernConfig, error) {
 	p := c.router.Config()
 	var known []string
@@ -32,7 +32,7 @@ func (c catalog) concern(name string) (*rkcyv1.ConcernConfig, error) {
 		With(errdetail.Concern, name)
 }
 
-// checkConcern refuses a Concern that is not published; "" stands for all.
+// checkConcern returns an error if name is neither empty nor a published Concern.
 func (c catalog) checkConcern(name string) error {
 	if name == "" {
 		return nil
@@ -41,7 +41,7 @@ func (c catalog) checkConcern(name string) error {
 	return err
 }
 
-// checkInstance refuses what cannot be an instance.
+// checkInstance returns an error if the Concern is not published or the key is invalid.
 func (c catalog) checkInstance(concern, key string) error {
 	if _, err := c.concern(concern); err != nil {
 		return err
@@ -52,6 +52,7 @@ func (c catalog) checkInstance(concern, key string) error {
 	return nil
 }
 
+// checkScope returns an error if the scope names something that the platform does not have.
 func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 	p := c.router.Config()
 	if t := scope.GetTarget(); t != "" {
@@ -82,7 +83,7 @@ func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 	return nil
 }
 
-// checkNamed refuses a name that nothing in a list has.
+// checkNamed returns an error if no element of list has the given name.
 func checkNamed[M interface{ GetName() string }](platform, kind string, list []M, name string) error {
 	var known []string
 	for _, c := range list {
@@ -94,7 +95,8 @@ func checkNamed[M interface{ GetName() string }](platform, kind string, list []M
 	return txn.Errorf(errcode.InvalidArgument, "platform %s has no %s %q%s", platform, kind, name, suggest.Hint(name, known))
 }
 
-// topic returns the topic that a name stands for.
+// topic expands a short topic name, such as "player.storage", to the full name. It also accepts the
+// full name of one of the platform's topics.
 func (c catalog) topic(name string) (string, error) {
 	names := c.router.Names()
 	platform, environment, _, _, _, full := topology.ParseTopic(name)
@@ -115,7 +117,7 @@ func (c catalog) topic(name string) (string, error) {
 			return "", err
 		}
 	}
-	switch topology.Kind(kind) { //nolint:exhaustive // others are not of a Concern
+	switch topology.Kind(kind) { //nolint:exhaustive // other kinds do not belong to a Concern
 	case topology.KindProcess:
 		return names.ProcessTopic(concern), nil
 	case topology.KindState:
@@ -128,6 +130,7 @@ func (c catalog) topic(name string) (string, error) {
 	return "", invalid("topic", "%q is not a topic of this platform; use a full topic name, platform, config, response, or CONCERN.KIND with the kind process, state, storage or dead-letter", name)
 }
 
+// watched returns the partitions of the kinds of topics that a request selects.
 func (c catalog) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartition {
 	var tps []record.TopicPartition
 	add := func(kind topology.Kind, topic string, partitions int32) {

@@ -18,36 +18,36 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// Bounds of requests.
+// Defaults and limits of requests.
 const (
-	// defaultBulk and maxBulk bound how many transactions or records one request touches.
+	// defaultBulk and maxBulk limit the number of transactions or records in one request.
 	defaultBulk = 1000
 	maxBulk     = 10_000
-	// defaultRate and maxRate are how many records are redriven in a second.
+	// defaultRate and maxRate limit the number of dead letters redriven per second.
 	defaultRate = 10
 	maxRate     = 1000
-	// maxDeadline bounds a transaction that a redrive starts again.
+	// maxDeadline is the longest timeout of a redriven transaction.
 	maxDeadline = 10 * time.Minute
-	// activityAge is how far back the portal's memory of the log goes, as long as responses are
-	// kept for sure.
+	// activityAge is how far back an activity watch can start. Responses are retained at least this
+	// long.
 	activityAge = time.Hour
-	// maxReason bounds the texts in the audit log.
+	// maxReason is the maximum length of a reason in the audit log, in bytes.
 	maxReason = 1000
 )
 
-// States returns those that a transaction in a list can have.
+// States returns the states that a transaction can have in an activity list.
 func States() []string {
 	return []string{txnlog.StateRunning, txnlog.StateWaiting, txnlog.StateDelayed, txnlog.StateCalling, txnlog.StateStuck, txnlog.StateCommitted, txnlog.StateAborted}
 }
 
-// Kinds of topics whose records can be followed, and of those that can be purged.
+// The kinds of topics that can be watched, and those that can be purged.
 var (
 	recordKinds = []string{"process", "state", "storage", "dead-letter", "response"}
 	purgeKinds  = []string{"process", "dead-letter", "response"}
 )
 
-// Values returns the values that a field of a request may have, nil if there is no list
-// of them.
+// Values returns the allowed values of a request field, or nil if the field is not restricted to a
+// fixed set.
 func Values(in proto.Message, field string) []string {
 	switch in.(type) {
 	case *adminv1.ListTransactionsRequest, *adminv1.BulkRequest:
@@ -74,8 +74,8 @@ func Values(in proto.Message, field string) []string {
 	return nil
 }
 
-// Check refuses a request that cannot be meant, whatever is published. The error begins
-// with the name of the field at fault.
+// Check validates a request without consulting the published configuration. The error message
+// starts with the name of the invalid field.
 func Check(in proto.Message) error {
 	switch in := in.(type) {
 	case *adminv1.ListTransactionsRequest:
@@ -144,7 +144,7 @@ func Check(in proto.Message) error {
 	return nil
 }
 
-// checkOnce refuses to follow something that ends before it has begun.
+// checkOnce rejects a watch that stops at the current end of the log but has no earlier start.
 func checkOnce(once, begins bool) error {
 	if once && !begins {
 		return invalid("since_ms", "once stops at the current end of the log, so it requires a start time")
@@ -165,7 +165,7 @@ func invalid(field, format string, args ...any) error {
 	return txn.Errorf(errcode.InvalidArgument, "%s: %s", field, fmt.Sprintf(format, args...))
 }
 
-// transactionID refuses what is not an id; "" is none.
+// transactionID returns an error if id is neither empty nor a valid transaction ID.
 func transactionID(field, id string) error {
 	if id == "" {
 		return nil
@@ -194,7 +194,7 @@ func notNegative(field string, values ...int64) error {
 	return nil
 }
 
-// within bounds a number whose default is 0.
+// within returns an error unless value is between 1 and limit, or 0 for the default.
 func within(field string, value, limit int64) error {
 	if value < 0 || value > limit {
 		return invalid(field, "%d is out of range; use 1 to %d", value, limit)
@@ -202,7 +202,7 @@ func within(field string, value, limit int64) error {
 	return nil
 }
 
-// requireFilter sees to it that nobody acts on everything by leaving the filter out.
+// requireFilter prevents an operator from acting on everything by accidentally omitting the filter.
 func requireFilter(filtered, everything bool) error {
 	if !filtered && !everything {
 		return invalid("all", "specify a filter, or set this option to select everything")
@@ -210,7 +210,7 @@ func requireFilter(filtered, everything bool) error {
 	return nil
 }
 
-// requireReason sees to it that the audit log says why something was done.
+// requireReason requires a reason for the audit log, except in a dry run.
 func requireReason(in interface{ GetReason() string }) error {
 	if dry, ok := in.(interface{ GetDryRun() bool }); ok && dry.GetDryRun() {
 		return nil
@@ -228,14 +228,13 @@ func checkReasonLength(in interface{ GetReason() string }) error {
 	return nil
 }
 
-// DefaultPage and MaxPage are how many elements an answer has: if the request does not
-// say, and at most.
+// The default and the maximum number of elements in a page.
 const (
 	DefaultPage = 100
 	MaxPage     = 1000
 )
 
-// PageSize returns how many elements a request wants.
+// PageSize validates a requested page size, and replaces 0 with DefaultPage.
 func PageSize(size int32) (int, error) {
 	switch {
 	case size < 0 || size > MaxPage:
@@ -246,8 +245,8 @@ func PageSize(size int32) (int, error) {
 	return int(size), nil
 }
 
-// pageBounds returns where a page begins and ends in its list. The token is where it
-// begins.
+// pageBounds returns the range of list indexes in a page. A page token is the index of the page's
+// first element.
 func pageBounds(size int32, token string) (from, to int, err error) {
 	wanted, err := PageSize(size)
 	if err != nil {
@@ -261,7 +260,7 @@ func pageBounds(size int32, token string) (from, to int, err error) {
 	return from, from + wanted, nil
 }
 
-// page cuts a page out of a list.
+// page returns one page of list and the token of the next page, which is empty after the last.
 func page[T any](list []T, size int32, token string) ([]T, string, error) {
 	from, to, err := pageBounds(size, token)
 	if err != nil {

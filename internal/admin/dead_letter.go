@@ -17,12 +17,12 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// What was done with a quarantined record.
+// Values of DeadLetter.redrive_state.
 const (
 	stateRedriven  = "redriven"
 	stateDiscarded = "discarded"
-	// doneRedriving: a redrive was begun, and whoever began it has not noted yet that it was
-	// sent. If that was interrupted, the record has to be redriven again.
+	// stateRedriving means that a redrive has started, but no note confirms that it sent the
+	// record. If it was interrupted, the dead letter must be redriven again.
 	stateRedriving = "redriving"
 )
 
@@ -57,7 +57,7 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 	defer reader.Close()
 	var all []*adminv1.DeadLetter
 	for tp, begin := range span.From {
-		own, err := newestDeadLetters(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1) // whether there is a next page
+		own, err := newestDeadLetters(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1) // one more shows whether there is a next page
 		if err != nil {
 			return nil, err
 		}
@@ -71,7 +71,7 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 	return out, err
 }
 
-// asDeadLetter returns what a record of an error topic says, also of one that cannot be read.
+// asDeadLetter converts a record of a dead-letter topic, even if it could not be decoded.
 func (e *Record) asDeadLetter() *adminv1.DeadLetter {
 	if e.deadLetter != nil {
 		return e.deadLetter
@@ -79,16 +79,17 @@ func (e *Record) asDeadLetter() *adminv1.DeadLetter {
 	return &adminv1.DeadLetter{Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord()}
 }
 
-// applyRedriveState takes a note on a record: the first decides, and a later one can only say that what it
-// announces was sent.
+// applyRedriveState applies the state in a redrive note to a dead letter, which may be nil. The
+// first note decides; a later one can only confirm a redrive.
 func applyRedriveState(on *adminv1.DeadLetter, what string) {
 	if on != nil && (on.GetRedriveState() == "" || on.GetRedriveState() == stateRedriving && what == stateRedriven) {
 		on.RedriveState = what
 	}
 }
 
-// newestDeadLetters reads one error topic, only its end if that has enough. What was done
-// with a record is noted behind it.
+// newestDeadLetters returns at least the newest dead letters of one topic whose reason contains the
+// given text. It reads growing ranges from the end until it has enough. Redrive notes follow their
+// dead letters, so the range always includes them.
 func newestDeadLetters(ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
 		begin := max(from, until-back)

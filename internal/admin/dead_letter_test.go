@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// fixture is a platform with the Concerns thing and other, whose topics nobody serves.
+// fixture is a platform with the Concerns "thing" and "other", and no running processes.
 type fixture struct {
 	t *testing.T
 	*Service
@@ -66,8 +66,8 @@ func (l *fixture) write(topic string, n int, rec func(i int) (key string, m prot
 	}
 }
 
-// A list of what was quarantined has the newest, however many there are, and decodes
-// none of them; one that is looked at is decoded alone.
+// A list returns the newest dead letters without decoding their payloads. GetDeadLetter decodes
+// only the requested one.
 func TestListAndGetDeadLetters(t *testing.T) {
 	const all = 3000
 	l := newFixture(t)
@@ -91,11 +91,11 @@ func TestListAndGetDeadLetters(t *testing.T) {
 		filter *adminv1.ListDeadLettersRequest
 		want   []string
 	}{
-		"the newest":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "thing"}, []string{"2999 redriven", "2998 discarded", "2997 "}},
-		"with a reason": {&adminv1.ListDeadLettersRequest{PageSize: 3, Error: "trouble 7", Concern: "thing"}, []string{"2799 ", "2798 ", "2797 "}},
-		"of long ago":   {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 17", SinceMs: time.Now().Add(-time.Hour).UnixMilli()}, []string{"2179 ", "2178 ", "2177 ", "2176 ", "2175 "}},
-		"of another":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "other"}, []string{"0 "}},
-		"fewer":         {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 555"}, []string{"2555 ", "1555 ", "555 "}},
+		"the newest":       {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "thing"}, []string{"2999 redriven", "2998 discarded", "2997 "}},
+		"with a reason":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Error: "trouble 7", Concern: "thing"}, []string{"2799 ", "2798 ", "2797 "}},
+		"far from the end": {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 17", SinceMs: time.Now().Add(-time.Hour).UnixMilli()}, []string{"2179 ", "2178 ", "2177 ", "2176 ", "2175 "}},
+		"other Concern":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "other"}, []string{"0 "}},
+		"fewer":            {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 555"}, []string{"2555 ", "1555 ", "555 "}},
 	} {
 		list, err := l.ListDeadLetters(t.Context(), c.filter)
 		if err != nil {
@@ -122,7 +122,7 @@ func TestListAndGetDeadLetters(t *testing.T) {
 	if err != nil || one.GetRedriveState() != stateDiscarded || one.GetRecord() == nil || decoded != 1 {
 		t.Errorf("one: %+v, %v, decoded %d", one, err, decoded)
 	}
-	for offset, code := range map[int64]errcode.Code{-1: errcode.InvalidArgument, all + 1: errcode.NotFound, all + 100: errcode.NotFound} { // behind them are notes
+	for offset, code := range map[int64]errcode.Code{-1: errcode.InvalidArgument, all + 1: errcode.NotFound, all + 100: errcode.NotFound} { // the dead letters are followed by two notes
 		if none, err := l.GetDeadLetter(t.Context(), &adminv1.GetDeadLetterRequest{Concern: "thing", Offset: offset}); txn.CodeOf(err) != code {
 			t.Errorf("at %d: %+v, %v", offset, none, err)
 		}

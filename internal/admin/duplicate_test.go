@@ -20,7 +20,7 @@ import (
 // records counts what a watch sends, by kind of topic.
 type records struct {
 	grpc.ServerStreamingServer[adminv1.WatchedRecord]
-	ctx   context.Context //nolint:containedctx // as streams have it
+	ctx   context.Context //nolint:containedctx // returned by Context
 	kinds map[string]int
 }
 
@@ -32,7 +32,7 @@ func (r records) Send(e *adminv1.WatchedRecord) error {
 	return nil
 }
 
-// What comes again, late or too early is shown once, and does not pass for what is now.
+// Duplicate and out-of-order records are shown once, and are not mistaken for the current state.
 func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 	l := newFixture(t)
 	write := func(topic string, numbers []uint64, rec func(number uint64) (key string, m proto.Message)) {
@@ -66,7 +66,7 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 		t.Fatalf("history: %+v, %v", h, err)
 	}
 	for i, c := range h.GetChanges()[:4] {
-		if len(c.GetChanges()) != 2 { // the version, too
+		if len(c.GetChanges()) != 2 { // the version changes too
 			t.Errorf("change %d: %q", i, c.GetChanges())
 		}
 	}
@@ -82,10 +82,10 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 	})
 	list, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{Concern: "thing"})
 	if err != nil || len(list.GetDeadLetters()) != 3 {
-		t.Errorf("%v were quarantined, %v", list, err)
+		t.Errorf("dead letters: %v, %v", list, err)
 	}
 
-	// Stamps: a was released by 3, before a late record said that it is held.
+	// Stamp 3 releases a's lock. The late record with stamp 2 must not revive it.
 	write(l.names.StateTopic("thing"), []uint64{1, 3, 2, 4}, func(n uint64) (string, proto.Message) {
 		switch n {
 		case 3:

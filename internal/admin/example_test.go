@@ -12,7 +12,7 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// Pauses a Concern of a platform that runs on local brokers.
+// Pause a Concern of a platform that runs on local brokers.
 func ExampleService_Pause() {
 	_ = func(ctx context.Context, cfg platformfile.Config) error {
 		log := kafka.Config{Bootstrap: "127.0.0.1:9092"}
@@ -26,7 +26,7 @@ func ExampleService_Pause() {
 	}
 }
 
-// What changed between two states is told by field.
+// Changes lists the differences field by field.
 func ExampleChanges() {
 	before := map[string]any{"username": "anna", "active": true}
 	after := map[string]any{"username": "anna", "active": false}

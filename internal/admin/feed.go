@@ -20,17 +20,17 @@ type changeFeed struct {
 	catalog catalog
 }
 
-// feedPartition is where the changes of an instance are, in one generation of its Concern.
+// feedPartition is the storage partition that has an instance's changes in one generation of its
+// Concern.
 type feedPartition struct {
 	generation uint32
 	at         record.TopicPartition
-	// low is the first offset that is there, and end the high watermark.
+	// low and end are the low and high watermarks.
 	low, end int64
 }
 
-// partitions returns where the changes of an instance are, the present generation
-// last. complete is false if records of the feed were deleted, or the topic of a former
-// generation.
+// partitions returns the storage partitions of an instance, oldest generation first. complete is
+// false if the oldest partition has lost records to retention, or a retired topic was deleted.
 func (f changeFeed) partitions(ctx context.Context, concern, key string) (list []feedPartition, complete bool, err error) {
 	c, err := f.catalog.concern(concern)
 	if err != nil {
@@ -79,9 +79,9 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 	return list, complete && list[0].low == 0, nil
 }
 
-// start returns where to read a place from an offset on, kafka.OffsetBeginning for all that
-// there is. whole is false if MaxFeed does not reach as far back: what a database
-// lacks is read in any case, or an old row would pass for the committed state.
+// start returns the offset at which to read p, given a requested offset or kafka.OffsetBeginning.
+// whole is false if MaxFeed has shortened the range. MaxFeed does not apply to an explicit offset:
+// skipping changes that the database lacks would make an old row look like the committed state.
 func (f changeFeed) start(p feedPartition, from int64) (begin int64, whole bool) {
 	begin = max(from, p.low)
 	if least := p.end - f.cfg.MaxFeed; f.cfg.MaxFeed > 0 && from == kafka.OffsetBeginning && least > begin {
@@ -90,12 +90,11 @@ func (f changeFeed) start(p feedPartition, from int64) (begin int64, whole bool)
 	return begin, true
 }
 
-// readChanges reads a part of a partition of the change feed, and gives visit the changes of an
-// instance.
+// readChanges calls visit for each change of an instance in the offset range [begin, end).
 func readChanges(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64, visit func(record.Record, *rkcyv1.Change)) error {
 	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r record.Record) error {
 		change := &rkcyv1.Change{}
-		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // else storage workers have the last word on it
+		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // the storage workers report malformed changes
 			visit(r, change)
 		}
 		return nil
@@ -106,20 +105,19 @@ func readChanges(ctx context.Context, reader *kafka.Reader, tp record.TopicParti
 	return nil
 }
 
-// latestChange is what the change feed has of an instance.
+// latestChange is the newest change of an instance in the change feed.
 type latestChange struct {
 	partition int32
-	// offset of the last change, -1 if the part of the feed that was read has none, and the
-	// transaction that made it.
+	// offset is -1 if the range that was read has no change of the instance.
 	offset int64
 	txnID  string
-	// instance as of that change; nil if it was deleted.
+	// instance is the state after the change, or nil if the change is a deletion.
 	instance *rkcyv1.Instance
 }
 
-// lastChange returns the last change of an instance that the change feed of its partition
-// has from an offset on, kafka.OffsetBeginning for all that there is, former generations
-// included. It looks from the end on, so what has changed lately is found soon.
+// lastChange returns an instance's newest change at or after the offset from. If from is
+// kafka.OffsetBeginning, it also searches retired generations. It searches backward from the end,
+// so it finds recent changes quickly.
 func (f changeFeed) lastChange(ctx context.Context, concern, key string, from int64) (*latestChange, error) {
 	places, _, err := f.partitions(ctx, concern, key)
 	if err != nil {
@@ -156,7 +154,8 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 	return out, nil
 }
 
-// appliedOffset returns how far the primary target has come in the partition of a key.
+// appliedOffset returns the offset up to which the primary target has applied the key's storage
+// partition, or kafka.OffsetBeginning if that is unknown.
 func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int64, error) {
 	at := slices.IndexFunc(f.cfg.Databases, func(d Database) bool { return d.Primary })
 	if at < 0 {

@@ -13,13 +13,13 @@ import (
 // change is one change of an instance.
 type change struct {
 	*adminv1.InstanceChange
-	// value is the instance as it was then, nil if it was deleted; number that of the record.
+	// value is the instance after the change, or nil if the change is a deletion.
 	value    any
 	sequence uint64
 }
 
-// InstanceHistory implements adminv1.PlatformServiceServer. It has the changes of all
-// generations of the Concern whose topics are there.
+// InstanceHistory implements adminv1.PlatformServiceServer. It includes retired generations of the
+// Concern whose topics still exist.
 func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHistoryRequest) (*adminv1.InstanceHistoryResponse, error) {
 	if err := s.catalog.checkInstance(in.GetConcern(), in.GetKey()); err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 			}, sequence: r.Sequence}
 			n := len(all)
 			for n > 0 && all[n-1].after(c) {
-				n-- // it comes late, or again
+				n-- // the record is late or a duplicate
 			}
 			if n > 0 && all[n-1].duplicates(c) {
 				return
@@ -56,7 +56,7 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 			if !c.GetDeleted() {
 				c.value = s.Types.Value(in.GetConcern(), m.GetAfter())
 			}
-			if all = slices.Insert(all, n, c); len(all) > limit+2 { // a next page, and what its last one differs from
+			if all = slices.Insert(all, n, c); len(all) > limit+2 { // one extra shows that a next page exists, and one is the base of its diff
 				all = slices.Clone(all[1:])
 			}
 		})
@@ -79,13 +79,13 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 	return out, err
 }
 
-// after reports whether another change came before this one, though its record did not.
+// after reports whether c has a higher sequence number than other in the same generation.
 func (c change) after(other change) bool {
 	return other.sequence != 0 && c.GetGeneration() == other.GetGeneration() && c.sequence > other.sequence
 }
 
-// duplicates reports whether another change is this one. Its record can come twice, and a new
-// generation begins with it if the primary target did not have it yet.
+// duplicates reports whether c and other are the same change. A record may be written twice, and a
+// new generation starts with the changes that the primary target had not applied yet.
 func (c change) duplicates(other change) bool {
 	if c.sequence != 0 && c.GetGeneration() == other.GetGeneration() {
 		return c.sequence == other.sequence

@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The feed is read as far back as is allowed, which is told; the last change of an
-// instance is found wherever it is.
+// MaxFeed limits how far back the feed is read, and the response reports when it did. Within that
+// limit, an instance's last change is found at any offset.
 func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
 	l := newFixture(t)
 	changes := func(n int, key string) {
@@ -48,7 +48,7 @@ func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
 			t.Errorf("%s: the last change is %+v, %v", name, last, err)
 		}
 	}
-	// From the watermark of a database on.
+	// MaxFeed does not limit a read from a database's applied offset.
 	l.MaxFeed = 100
 	for from, want := range map[int64]int64{3: -1, 2: 2} {
 		if last, err := l.feed.lastChange(t.Context(), "thing", "old", from); err != nil || last.offset != want {
@@ -57,7 +57,7 @@ func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
 	}
 }
 
-// The lag of a target counts changes, however many share an offset.
+// A storage target's lag counts changes, not offsets.
 func TestLagCountsAggregatedChanges(t *testing.T) {
 	l := newFixture(t)
 	written := 0

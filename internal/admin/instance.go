@@ -34,7 +34,7 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 	var err error
 	out.NextPageToken, out.MissingIndex, err = s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
 		value := s.Types.Value(in.GetConcern(), i)
-		if m, ok := value.(map[string]any); ok && m["value"] != nil { // without what the platform keeps beside it
+		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version and the children
 			value = m["value"]
 		}
 		out.Instances = append(out.Instances, &adminv1.ListedInstance{Key: key, Version: i.GetVersion(), Instance: Tree(value)})
@@ -45,10 +45,12 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 	return out, nil
 }
 
-// fieldPaths are the words of a filter that may be fields; quoted ones are values.
+// fieldPaths matches the field paths in a filter. It also matches quoted strings, so that their
+// contents are not taken for fields.
 var fieldPaths = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[A-Za-z_][\w.]*`)
 
-// searchable refuses to search for what is masked: the answers would tell it.
+// searchable returns an error if text names a masked field, because the results of filtering or
+// sorting by it would reveal its value.
 func (t Types) searchable(concern, text string) error {
 	if t.revealed() || t[concern].Instance == nil {
 		return nil
@@ -78,8 +80,8 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	if err := s.catalog.checkInstance(concern, key); err != nil {
 		return nil, err
 	}
-	// The watermark first, then the rows, then the feed: what a row has and the
-	// feed's part lacks cannot be.
+	// Read the applied offset, then the rows, then the feed. In this order, every change is either
+	// in the row or in the part of the feed that is read.
 	from, err := s.feed.appliedOffset(ctx, concern, key)
 	if err != nil {
 		return nil, err
@@ -143,7 +145,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	return out, nil
 }
 
-// differences says in what a row differs from the committed state.
+// differences describes how the database row b differs from the committed state a.
 func differences(a, b any) []string {
 	switch {
 	case a == nil && b == nil:
@@ -156,12 +158,13 @@ func differences(a, b any) []string {
 	return diffTrees(a, b, func(path, a, b string) string { return fmt.Sprintf("%s: %s committed, %s in the database", path, a, b) })
 }
 
-// Changes says what changed between two states of an instance, as Types.Value returns them.
+// Changes describes the differences between two states of an instance, given as results of
+// Types.Value.
 func Changes(before, after any) []string {
 	return diffTrees(before, after, func(path, a, b string) string { return fmt.Sprintf("%s: %s instead of %s", path, b, a) })
 }
 
-// diffTrees lists where two trees differ.
+// diffTrees calls describe for each path at which two JSON trees differ, and returns the results.
 func diffTrees(a, b any, describe func(path, a, b string) string) []string {
 	out := []string{}
 	var compare func(path string, a, b any)
@@ -169,7 +172,7 @@ func diffTrees(a, b any, describe func(path, a, b string) string) []string {
 		x, okX := a.(map[string]any)
 		y, okY := b.(map[string]any)
 		if !okX || !okY {
-			// Masks of two values look alike.
+			// Different masked values have the same JSON text.
 			if s, t := canonical(a), canonical(b); s != t || masksDiffer(a, b) {
 				out = append(out, describe(path, s, t))
 			}

@@ -16,7 +16,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Pause implements adminv1.PlatformServiceServer. Pausing twice is no error.
+// Pause implements adminv1.PlatformServiceServer. Pausing a paused scope is not an error.
 func (s *Service) Pause(ctx context.Context, in *adminv1.PauseRequest) (*adminv1.PauseResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
@@ -28,8 +28,8 @@ func (s *Service) Pause(ctx context.Context, in *adminv1.PauseRequest) (*adminv1
 	return s.pause(ctx, in.GetReason(), registry.ActionPause, scope)
 }
 
-// Resume implements adminv1.PlatformServiceServer. It also ends a pause of what the
-// platform does not have any more.
+// Resume implements adminv1.PlatformServiceServer. It also accepts a paused scope that has since
+// been removed from the platform.
 func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv1.PauseResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
@@ -102,7 +102,8 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 	return &adminv1.SkipResponse{Failing: slices.Delete(failing, at, at+1)}, nil
 }
 
-// failingChanges returns the first change of each partition that a consumer fails at.
+// failingChanges returns, for each partition in which a change handler is failing, the first change
+// that fails.
 func (s *Service) failingChanges(ctx context.Context, name string) (out []*adminv1.SkippableChange, err error) {
 	brokers, err := kafka.NewAdmin(s.Log)
 	if err != nil {

@@ -17,16 +17,18 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// purgeTarget is a topic, and how old its records are when they may go.
+// purgeTarget is a topic and the minimum age of the records to delete from it.
 type purgeTarget struct {
 	topic      string
 	partitions int32
 	age        time.Duration
-	// group has to have read what is deleted; "": nobody.
+	// group, if not empty, is a consumer group that must have processed a record before it is
+	// deleted.
 	group string
 }
 
-// purgeTargets returns the topics that a request names. What it may not delete is an error.
+// purgeTargets returns the topics that a request selects. It returns an error if the request would
+// delete records within their retention time, which is allowed only for dead letters.
 func (s *Service) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) {
 	kinds, olderThan := in.GetKinds(), time.Duration(in.GetOlderThanMs())*time.Millisecond
 	if len(kinds) == 0 {
@@ -46,7 +48,7 @@ func (s *Service) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) 
 		}
 		out = append(out, purgeTarget{topic: topic, partitions: partitions, age: age, group: group})
 	}
-	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond } // negative: for ever
+	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond } // negative means unlimited
 	names, config := s.Router.Names(), s.Router.Config()
 	for _, k := range config.GetConcerns() {
 		if in.GetConcern() == "" || in.GetConcern() == k.GetName() {
@@ -111,7 +113,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	return out, s.End(ctx, op, "done")
 }
 
-// ranges returns what may go of each partition.
+// ranges returns the offsets that can be deleted from each partition.
 func (t purgeTarget) ranges(ctx context.Context, admin *kafka.Admin, now time.Time) ([]*adminv1.PurgedPartition, error) {
 	tps := make([]record.TopicPartition, t.partitions)
 	for i := range t.partitions {

@@ -21,21 +21,22 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Record is a record of any of the platform's topics, decoded.
+// Record is a decoded record from any of the platform's topics.
 type Record struct {
 	*adminv1.WatchedRecord
-	// instances has the instances of the transaction, as far as the record tells.
+	// instances lists the instances that the transaction visits, if they are known.
 	instances []instance
-	// deadLetter is what a record of an error topic says; nil of a note on an earlier one,
-	// whose offset is noteOn, else -1.
+	// deadLetter is set if the record is a dead letter.
 	deadLetter *adminv1.DeadLetter
+	// noteTarget is the offset of the dead letter that a redrive note refers to, or -1 if the
+	// record is not a note.
 	noteTarget int64
 }
 
 type instance struct{ concern, key string }
 
-// Touches says whether the record is about an instance: its own, or one that its
-// transaction visits. An empty Concern stands for any.
+// Touches reports whether the record has the given key or belongs to a transaction that visits the
+// instance. An empty concern matches any Concern.
 func (e *Record) Touches(concern, key string) bool {
 	if e.GetKey() == key && (concern == "" || concern == e.GetConcern()) {
 		return true
@@ -43,17 +44,16 @@ func (e *Record) Touches(concern, key string) bool {
 	return slices.ContainsFunc(e.instances, func(i instance) bool { return i.key == key && (concern == "" || concern == i.concern) })
 }
 
-// maxTrackedTransactions is how many transactions a Decoder knows the steps of.
+// maxTrackedTransactions limits the transactions that a Decoder or a recordFilter remembers.
 const maxTrackedTransactions = 10_000
 
-// Decoder tells what records say. It remembers the steps of the transactions
-// that it has seen, to tell what the results in a response are. It is used by
-// one goroutine.
+// Decoder decodes records for display. It remembers the steps of recent transactions, because a
+// response does not include the types of its results. It is not safe for concurrent use.
 type Decoder struct {
 	types Types
 	steps map[txn.ID][]*rkcyv1.Step
 	order []txn.ID
-	// brief: records go without their content.
+	// brief omits the content of records.
 	brief bool
 }
 
@@ -62,8 +62,8 @@ func NewDecoder(types Types) *Decoder {
 	return &Decoder{types: types, steps: map[txn.ID][]*rkcyv1.Step{}}
 }
 
-// Brief is Decode without the content, which costs most: for whoever looks at many
-// records and shows few.
+// Brief is like Decode, but omits the record's content, which is the expensive part. Use it to
+// filter records.
 func (d *Decoder) Brief(r record.Record) *Record {
 	d.brief = true
 	defer func() { d.brief = false }()
@@ -85,7 +85,7 @@ func (d *Decoder) remember(t *rkcyv1.Transaction) {
 	d.steps[id] = t.GetSteps()
 }
 
-// Decode returns what a record says. It never fails: one that cannot be decoded says so.
+// Decode decodes a record. It never fails: a malformed record is described as "undecodable".
 func (d *Decoder) Decode(r record.Record) *Record {
 	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, noteTarget: -1}
 	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
@@ -154,7 +154,7 @@ func (d *Decoder) Decode(r record.Record) *Record {
 	return e
 }
 
-// platformRecord reads what is on the platform topic besides versions.
+// platformRecord describes a record of the platform topic that is not a published version.
 func (d *Decoder) platformRecord(e *Record, r record.Record) {
 	m := &rkcyv1.PlatformRecord{}
 	if !d.unmarshal(e, r.Value, m) {
@@ -259,7 +259,7 @@ func relatedText(r *rkcyv1.Related) string {
 	return t + " refers to it"
 }
 
-// visit notes what a visit is about: its instance, and the commands that run.
+// visit sets the transaction, instances and commands of a visit in e.
 func (d *Decoder) visit(e *Record, v *rkcyv1.Visit) {
 	d.remember(v.GetTxn())
 	e.TxnId = idText(v.GetTxn().GetId())
@@ -318,7 +318,7 @@ func outcomeText(m *rkcyv1.Response) string {
 	return "committed"
 }
 
-// state reads a record of a state topic. What has ended has a key only.
+// state describes a record of a state topic. A tombstone has only a key.
 func (d *Decoder) state(e *Record, r record.Record) {
 	if len(r.Value) == 0 {
 		e.What = "done"
@@ -373,8 +373,7 @@ func (d *Decoder) state(e *Record, r record.Record) {
 	d.expand(e, m, nil)
 }
 
-// quarantined reads a record of an error topic: what was quarantined, or a note on
-// an earlier one.
+// deadLetter describes a dead letter or a redrive note.
 func (d *Decoder) deadLetter(e *Record, m *rkcyv1.DeadLetter) {
 	d.expand(e, m, nil)
 	e.Key = text(m.GetKey())
@@ -404,8 +403,8 @@ func accessText(a rkcyv1.Access) string {
 	return "exclusive"
 }
 
-// stateKeyText takes the key of a state record apart: a kind, and, of holds and
-// visits, id, attempt and visit.
+// stateKeyText decodes the key of a state record. The first byte is the kind. For a lock or a
+// suspended visit, the transaction ID, the attempt and the visit index follow.
 func stateKeyText(key []byte) (text, id string) {
 	if len(key) == 0 {
 		return "", ""
@@ -432,7 +431,7 @@ func idText(b []byte) string {
 	return id.String()
 }
 
-// text returns bytes that are usually text.
+// text formats a record key, which is either text or a binary transaction ID.
 func text(b []byte) string {
 	if id, err := protocol.IDFromBytes(b); err == nil && !utf8.Valid(b) {
 		return id.String()

@@ -19,8 +19,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// types has a Concern "thing" whose instances, payloads and results are borrowed
-// from the platform.
+// types returns a Concern "thing" that uses platform messages as its instances, payloads and
+// results.
 func types() Types {
 	own := map[string]func() proto.Message{"Take": func() proto.Message { return new(rkcyv1.UniqueEntry) }}
 	return Types{"thing": {Instance: func() proto.Message { return new(rkcyv1.UniqueEntry) }, Payload: own, Result: own}}
@@ -32,8 +32,8 @@ func entry(t testing.TB, owner string) []byte {
 	return marshal(t, &rkcyv1.UniqueEntry{Value: "v", Owner: owner})
 }
 
-// What is in records as bytes is shown as what it is: payloads, results also of
-// responses, which do not say themselves, instances, those of quarantined steps.
+// The decoder expands payloads, instances and results, including those in responses and dead
+// letters.
 func TestDecodeExpandsApplicationMessages(t *testing.T) {
 	id := txn.NewID()
 	transaction := &rkcyv1.Transaction{
@@ -83,7 +83,7 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 	}
 }
 
-// Every kind of record can be decoded, as each release has written it.
+// Every recorded sample of the log formats can be decoded.
 func TestDecodeRecorded(t *testing.T) {
 	files, err := filepath.Glob("../../internal/engine/testdata/wire/*.pb")
 	if err != nil || len(files) < 10 {
@@ -95,11 +95,11 @@ func TestDecodeRecorded(t *testing.T) {
 			"dead_letter": topology.KindDeadLetter, "platform": topology.KindPlatform, "version": topology.KindPlatform, "config": topology.KindConfig,
 		}[strings.Split(filepath.Base(file), ".")[0]]
 		if kind == "" {
-			continue // a payload
+			continue // a payload, not a record
 		}
 		key := "k"
 		if strings.HasPrefix(filepath.Base(file), "version.") {
-			key = "config" // what tells a version from the other records
+			key = "config" // this key marks a published version
 		}
 		raw, err := os.ReadFile(file)
 		if err != nil {
@@ -112,7 +112,7 @@ func TestDecodeRecorded(t *testing.T) {
 	}
 }
 
-// Whatever is in a topic, a decoder says something that can be sent.
+// For any input, the decoder returns a description that can be serialized.
 func FuzzDecode(f *testing.F) {
 	id := txn.NewID()
 	f.Add("state", append(append([]byte{'h'}, id[:]...), 0, 0, 0, 1, 0, 0, 0, 0), []byte(nil))
@@ -127,7 +127,7 @@ func FuzzDecode(f *testing.F) {
 		d := NewDecoder(types())
 		e := d.Decode(record.Record{Topic: fmt.Sprintf("rkcy.p.e.thing.%s.0001", kind), Key: key, Value: value})
 		if e.GetWhat() == "" {
-			t.Error("it says nothing")
+			t.Error("the description is empty")
 		}
 		if _, err := protojson.Marshal(e.WatchedRecord); err != nil {
 			t.Errorf("%v: %q", err, e)

@@ -24,14 +24,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// What a Redrive leads to.
+// Values of RedriveItem.outcome.
 const (
-	// OutcomeRedriven: it was sent. OutcomeDiscarded: it is not to be sent.
-	OutcomeRedriven  = stateRedriven
+	// OutcomeRedriven means that the dead letter was sent.
+	OutcomeRedriven = stateRedriven
+	// OutcomeDiscarded means that the dead letter will never be sent.
 	OutcomeDiscarded = stateDiscarded
-	// OutcomeRefused: it cannot be redriven. outcomeHeld: not now, since an earlier
-	// record of the same instance comes first.
-	OutcomeRejected  = "rejected"
+	// OutcomeRejected means that the dead letter cannot be redriven or discarded.
+	OutcomeRejected = "rejected"
+	// outcomePostponed means that an older dead letter of the same instance must be handled first.
 	outcomePostponed = "postponed"
 )
 
@@ -43,9 +44,9 @@ func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
 	return in
 }
 
-// selectDeadLetters returns the records that a request names, by age. It reports an offset that
-// there is not. Records with which something was done already are only named by their
-// offset.
+// selectDeadLetters returns the dead letters that a request selects, oldest first. Those that were
+// already redriven or discarded are included only if the request lists their offsets. An offset
+// without a dead letter is an error.
 func selectDeadLetters(in *adminv1.RedriveRequest, all []*deadLetter) ([]*deadLetter, error) {
 	var out []*deadLetter
 	missing := slices.Clone(in.GetOffsets())
@@ -71,8 +72,8 @@ func selectDeadLetters(in *adminv1.RedriveRequest, all []*deadLetter) ([]*deadLe
 	return out, nil
 }
 
-// Redrive implements adminv1.PlatformServiceServer. When ctx ends it returns what was
-// done so far.
+// Redrive implements adminv1.PlatformServiceServer. If ctx ends early, it returns the items done so
+// far.
 func (s *Service) Redrive(ctx context.Context, in *adminv1.RedriveRequest) (*adminv1.RedriveResponse, error) {
 	return s.redrive(ctx, in, false)
 }
@@ -82,7 +83,7 @@ func (s *Service) Discard(ctx context.Context, in *adminv1.RedriveRequest) (*adm
 	return s.redrive(ctx, in, true)
 }
 
-// responseReserve is what is left of a caller's time to be answered in.
+// responseReserve is the part of a caller's timeout that is reserved for sending the response.
 const responseReserve = time.Second
 
 func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, discard bool) (*adminv1.RedriveResponse, error) {
@@ -130,7 +131,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	d.out.AuditId = op.GetId()
 	failure := d.run(ctx, selected)
 	if ctx.Err() != nil {
-		d.out.More, failure = true, nil // what was done so far is told
+		d.out.More, failure = true, nil // return the items done so far
 	}
 	outcome := d.summary()
 	if failure != nil {
@@ -143,7 +144,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 	return d.out, nil
 }
 
-// redriver goes through records.
+// redriver holds the state of one Redrive or Discard request.
 type redriver struct {
 	cfg      *Config
 	in       *adminv1.RedriveRequest
@@ -152,7 +153,7 @@ type redriver struct {
 	log      *deadLetterLog
 	reader   *kafka.Reader
 	producer *kafka.Producer
-	lastSend time.Time // when the last was sent
+	lastSend time.Time // time of the most recent send, for the rate limit
 }
 
 func (d *redriver) planner() redrivePlanner {
@@ -214,7 +215,8 @@ func (d *redriver) run(ctx context.Context, selected []*deadLetter) error {
 	return nil
 }
 
-// handle does what can be done with a record. An error ends the whole.
+// handle redrives or discards one dead letter, and returns the ID of the resulting transaction, if
+// any. An error aborts the whole request.
 func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveItem, txn.ID, error) {
 	item := &adminv1.RedriveItem{Concern: r.concern, Offset: r.offset, Outcome: OutcomeDiscarded}
 	withOutcome := func(outcome string, why *txn.Error) (*adminv1.RedriveItem, txn.ID, error) {
@@ -259,9 +261,10 @@ func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveI
 	return item, id, err
 }
 
-// execute does it: the first note on a record decides who may, and the last one says that it was
-// done. What happens in between can happen again (docs/design/dead-letters.md).
-func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (refused *txn.Error, err error) {
+// execute writes a note, sends the record, and writes a second note that confirms the send. The
+// first note on a dead letter decides which of several concurrent requests wins. The send in
+// between is safe to repeat; see docs/design/dead-letters.md.
+func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (rejection *txn.Error, err error) {
 	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.lastSend); pause > 0 {
 		select {
 		case <-time.After(pause):
@@ -270,7 +273,7 @@ func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redr
 		}
 	}
 	d.lastSend = time.Now()
-	// What is begun is ended, also if the caller does not wait any more.
+	// Once started, finish even if the caller has stopped waiting.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), itemTimeout)
 	defer cancel()
 	failpoint.Hit(failpoint.RedriveBefore)
@@ -287,9 +290,9 @@ func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redr
 		return nil, nil
 	}
 	failpoint.Hit(failpoint.RedriveRecorded)
-	s, refused := d.planner().prepare(r)
-	if refused != nil {
-		return refused, nil
+	s, rejection := d.planner().prepare(r)
+	if rejection != nil {
+		return rejection, nil
 	}
 	if _, err := d.producer.Deliver(ctx, s.records).Wait(ctx); err != nil {
 		return nil, kafkalog.Unavailable(fmt.Errorf("dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.name(), err))
@@ -300,8 +303,8 @@ func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redr
 	return nil, err
 }
 
-// appendNote appends a note, and reads up to it, so that what others have noted before is known. The
-// acknowledgement proves that the topic goes that far.
+// appendNote appends a redrive note and returns its offset. It then reads the topic up to that
+// offset, so that all earlier notes are known.
 func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (at int64, err error) {
 	rec, err := d.planner().noteRecord(r, note)
 	if err != nil {
@@ -315,8 +318,8 @@ func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.R
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
 }
 
-// awaitPredecessors waits until those of the same instances that come before a record have
-// ended.
+// awaitPredecessors waits for the outcomes of older redriven dead letters that share an instance
+// with r. It returns a reason if r must be postponed.
 func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postponed *txn.Error, err error) {
 	for waited := map[*deadLetter]bool{}; ; {
 		after, postponed := d.planner().predecessors(d.log.all, r)
@@ -339,21 +342,22 @@ func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postpo
 		if !more {
 			return nil, nil
 		}
-		// It may have been quarantined again.
+		// A redriven transaction may have become a dead letter again.
 		if err := d.log.read(ctx, d.reader); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// awaitPredecessor waits for the end of a transaction that an earlier record has become.
+// awaitPredecessor waits for the outcome of transaction id, which the dead letter earlier was
+// redriven as.
 func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter, id txn.ID) (postponed *txn.Error, err error) {
 	state, _, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
 	switch old := time.Since(time.UnixMilli(earlier.updateMs)) > maxDeadline+itemTimeout; {
 	case err != nil:
 		return nil, err
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
-	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // its deadline has passed, and its answer was deleted
+	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // its deadline has passed, and its response has expired
 	default:
 		return txn.Errorf(errcode.FailedPrecondition, "the older dead letter %s involves the same instance and was redriven as transaction %v, which has no outcome yet (it is %s); try again later",
 			earlier.name(), id, StateText(state)).With(errdetail.Concern, r.concern), nil
@@ -361,7 +365,8 @@ func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter,
 	return nil, nil
 }
 
-// awaitOutcome waits for the end of a transaction.
+// awaitOutcome waits up to limit for a transaction to end. It returns the transaction's state, the
+// transaction's error, and any error in reading the log.
 func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID, limit time.Duration) (adminv1.TransactionStatus_State, error, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -380,10 +385,11 @@ func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID, limit time.Durat
 	return statusState(t.State()), nil, nil
 }
 
-// nonFilterFields are fields of requests that say how something is done, not with what.
+// nonFilterFields are the request fields that control how an operation runs rather than which items
+// it selects.
 var nonFilterFields = map[protoreflect.Name]bool{"dry_run": true, "reason": true, "limit": true, "rate": true, "deadline_ms": true, "wait": true, "all": true, "page_size": true, "page_token": true}
 
-// filterText says with what something is done: the filter of a request.
+// filterText formats the filter of a request for the audit log.
 func filterText(in proto.Message) string {
 	var parts []string
 	m := in.ProtoReflect()

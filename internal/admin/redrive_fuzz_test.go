@@ -12,8 +12,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// FuzzDeadLetterLog reads any record of an error topic. What may be redriven is a record
-// that a processor takes, at a place that there is.
+// FuzzDeadLetterLog checks that a redrive of any dead letter sends only valid records, and only to
+// existing partitions.
 func FuzzDeadLetterLog(f *testing.F) {
 	for _, pattern := range []string{"dead_letter*.pb", "process*.pb"} {
 		files, err := filepath.Glob("../../internal/engine/testdata/wire/" + pattern)
@@ -66,7 +66,7 @@ func FuzzDeadLetterLog(f *testing.F) {
 					t.Error(err)
 				}
 				if v := pr.GetVisit(); v != nil && protocol.CheckVisit(v) != nil {
-					t.Errorf("%v would be quarantined again: %v", v, protocol.CheckVisit(v))
+					t.Errorf("%v would become a dead letter again: %v", v, protocol.CheckVisit(v))
 				}
 			}
 		}

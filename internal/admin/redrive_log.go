@@ -18,27 +18,31 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// deadLetter is a record of an error topic, and what was done with it.
+// deadLetter is a dead letter together with the state of its redrive.
 type deadLetter struct {
 	concern string
 	offset  int64
 	message *rkcyv1.DeadLetter
-	// decision is the note on it that decides, nil if nothing was done yet, and decidedAt its offset.
-	// It is of begunMs, and the last word on the record of doneMs.
-	decision             *rkcyv1.Redrive
-	decisionOffset       int64
+	// decision is the first redrive note, or nil. Its Sent field is set once a later note confirms
+	// it.
+	decision *rkcyv1.Redrive
+	// decisionOffset is the offset of the first note.
+	decisionOffset int64
+	// decisionMs and updateMs are the times of the first note and of the last one that counted.
 	decisionMs, updateMs int64
 
-	// visit is what it has of a transaction, nil if it has none or cannot be read;
-	// other is any other record that can be read, and fault says why none can.
-	visit     *rkcyv1.Visit
-	other     *rkcyv1.ProcessRecord
+	// visit is the dead letter's visit, or nil if it has none that is valid.
+	visit *rkcyv1.Visit
+	// other is the dead letter's process record, if that is valid and not a visit.
+	other *rkcyv1.ProcessRecord
+	// decodeErr is set if the record is malformed.
 	decodeErr error
 	age       protocol.Age
+	// instances lists the instances that determine the order of redrives.
 	instances []instance
 }
 
-// newDeadLetter reads what is in a quarantined record.
+// newDeadLetter decodes the record inside a dead letter.
 func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLetter {
 	r := &deadLetter{concern: concern, offset: offset, message: q, age: protocol.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
 	if q.GetTxn() != nil {
@@ -50,7 +54,7 @@ func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLett
 	if r.visit == nil || r.decodeErr != nil {
 		r.visit = nil
 		if key := string(q.GetKey()); key != "" {
-			r.instances = []instance{{cmp.Or(q.GetSource(), concern), key}} // no Concern has the name of a source, or they wait for each other
+			r.instances = []instance{{cmp.Or(q.GetSource(), concern), key}} // a source named like a Concern only causes extra waiting
 		}
 		return r
 	}
@@ -71,7 +75,7 @@ func (r *deadLetter) checkVisit() {
 	r.decodeErr = protocol.CheckVisit(r.visit)
 }
 
-// decode reads the record as it was on its process topic.
+// decode decodes the dead letter's value as a process record.
 func (r *deadLetter) decode() {
 	pr := &rkcyv1.ProcessRecord{}
 	if r.decodeErr = proto.Unmarshal(r.message.GetValue(), pr); r.decodeErr != nil {
@@ -81,7 +85,7 @@ func (r *deadLetter) decode() {
 	case *rkcyv1.ProcessRecord_Visit:
 		r.visit = k.Visit
 		if r.message.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNREADABLE {
-			// Only its transaction counts, which starts again.
+			// The transaction will restart, so the rest of the visit is irrelevant.
 			r.visit = &rkcyv1.Visit{Txn: k.Visit.GetTxn(), Attempt: 1}
 		}
 		r.checkVisit()
@@ -101,19 +105,19 @@ func (r *deadLetter) decode() {
 	}
 }
 
-// unconfirmed says that it is not known whether what a redrive leads to was sent.
+// unconfirmed reports whether a redrive has started, but may not have sent its record.
 func (r *deadLetter) unconfirmed() bool {
 	return r.decision != nil && !r.decision.GetDiscarded() && !r.decision.GetSent()
 }
 
-// pending says that the record may still be redriven, so that others wait for it.
+// pending reports whether the dead letter may still be redriven, so that younger ones must wait for
+// it.
 func (r *deadLetter) pending() bool {
 	f := r.message.GetDisposition()
 	return (f == rkcyv1.Disposition_DISPOSITION_ABORTED || f == rkcyv1.Disposition_DISPOSITION_UNREADABLE) && (r.decision == nil || r.unconfirmed())
 }
 
-// applyNote takes a note on the record: the first decides, and a later one can only say that what it
-// announces was sent.
+// applyNote applies a redrive note. The first note decides; a later one can only confirm a redrive.
 func (r *deadLetter) applyNote(n *rkcyv1.Redrive, offset, timeMs int64) {
 	switch {
 	case r.decision == nil:
@@ -124,7 +128,7 @@ func (r *deadLetter) applyNote(n *rkcyv1.Redrive, offset, timeMs int64) {
 	}
 }
 
-// before orders by age: of two that share an instance the first goes first.
+// before reports whether r is older than o. If they share an instance, the older is redriven first.
 func (r *deadLetter) before(o *deadLetter) bool { return r.compare(o) < 0 }
 
 func (r *deadLetter) compare(o *deadLetter) int {
@@ -146,17 +150,17 @@ func (r *deadLetter) sharedInstance(o *deadLetter) (instance, bool) {
 	return instance{}, false
 }
 
-// deadLetterLog is what the error topics have, up to where they were read.
+// deadLetterLog holds the contents of all dead-letter topics, as far as they have been read.
 type deadLetterLog struct {
 	names      topology.Names
 	topics     map[string]string // Concern by topic
-	next       map[string]int64  // by topic
+	next       map[string]int64  // next offset by topic
 	all        []*deadLetter
 	byOffset   map[string]map[int64]*deadLetter // by Concern and offset
 	bySequence map[sequenceKey]*deadLetter
 }
 
-// sequenceKey tells records apart that are in a topic more than once.
+// sequenceKey identifies a record, so that duplicates can be recognized.
 type sequenceKey struct {
 	topic            string
 	writer, sequence uint64
@@ -171,8 +175,8 @@ func newDeadLetterLog(p *rkcyv1.PlatformConfig) *deadLetterLog {
 	return l
 }
 
-// add takes a record of an error topic in. One that is none is passed over: nobody
-// can redrive it.
+// add applies a record of a dead-letter topic. It skips malformed records, which cannot be
+// redriven.
 func (l *deadLetterLog) add(r record.Record) {
 	concern, known := l.topics[r.Topic]
 	if !known {
@@ -202,7 +206,7 @@ func (l *deadLetterLog) add(r record.Record) {
 	}
 }
 
-// originalOffsets returns the offsets at which records that come again were at first.
+// originalOffsets replaces the offset of each duplicate with the offset of its first copy.
 func (l *deadLetterLog) originalOffsets(concern string, offsets []int64) []int64 {
 	out := slices.Clone(offsets)
 	for i, offset := range out {
@@ -213,7 +217,7 @@ func (l *deadLetterLog) originalOffsets(concern string, offsets []int64) []int64
 	return out
 }
 
-// read reads on to the high watermarks.
+// read reads all topics up to their high watermarks.
 func (l *deadLetterLog) read(ctx context.Context, reader *kafka.Reader) error {
 	for topic := range l.topics {
 		if err := l.readPast(ctx, reader, topic, 0); err != nil {
@@ -223,7 +227,7 @@ func (l *deadLetterLog) read(ctx context.Context, reader *kafka.Reader) error {
 	return nil
 }
 
-// readPast reads on in one topic, to an offset that is known to be reached at least.
+// readPast reads one topic up to its high watermark, and at least up to the offset least.
 func (l *deadLetterLog) readPast(ctx context.Context, reader *kafka.Reader, topic string, least int64) error {
 	from, begun := l.next[topic]
 	if !begun {

@@ -20,34 +20,34 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// redrivePlanner decides what may be done with quarantined records. It is pure: the log and
-// the time come in.
+// redrivePlanner decides whether and how dead letters are redriven. It does no I/O and reads no
+// clock.
 type redrivePlanner struct {
 	router  *topology.Router
 	now     time.Time
-	timeout time.Duration // of a transaction that starts again
+	timeout time.Duration // timeout of a restarted transaction
 }
 
-// delivery is what redriving a record writes.
+// delivery holds the records that a redrive sends.
 type delivery struct {
 	records []record.Record
-	// id is of the transaction whose end can be waited for; zero if there is none.
+	// id is the transaction whose outcome can be awaited, or zero if there is none.
 	id txn.ID
-	// isNew says that it is a new transaction.
+	// isNew is set if the redrive creates that transaction.
 	isNew bool
 }
 
-// RedrivenID returns the id of the transaction that a quarantined record becomes: the
-// same each time, made of the record's place.
+// RedrivenID returns the ID of the transaction that a redrive creates. It is derived from the dead
+// letter's location and time, so every attempt uses the same ID.
 func RedrivenID(deadLetterTopic string, offset, timeMs int64) txn.ID {
 	var at [8]byte
 	binary.BigEndian.PutUint64(at[:], uint64(offset)) //nolint:gosec // offsets are not negative
 	sum := sha256.Sum256(append([]byte("redrive\x00"+deadLetterTopic+"\x00"), at[:]...))
 	id := txn.ID(sum[:16])
-	binary.BigEndian.PutUint64(at[:], uint64(timeMs)<<16) //nolint:gosec // bits
+	binary.BigEndian.PutUint64(at[:], uint64(timeMs)<<16) //nolint:gosec // the time is not negative
 	copy(id[:6], at[:6])
 	id[6] = id[6]&0x0f | 0x70 // version 7
-	id[8] = id[8]&0x3f | 0x80 // its variant
+	id[8] = id[8]&0x3f | 0x80 // RFC 9562 variant
 	return id
 }
 
@@ -60,7 +60,7 @@ func (p redrivePlanner) withSequence(r *deadLetter, out record.Record) record.Re
 
 func (r *deadLetter) name() string { return fmt.Sprintf("%s %d", r.concern, r.offset) }
 
-// errDecided says what others have done with a record.
+// errDecided returns the error for a dead letter that already has a redrive note.
 func (r *deadLetter) errDecided() *txn.Error {
 	what := "already redriven by %s: %s"
 	switch {
@@ -72,8 +72,7 @@ func (r *deadLetter) errDecided() *txn.Error {
 	return txn.Errorf(errcode.FailedPrecondition, what, r.decision.GetAuthor(), r.decision.GetReason()).With(errdetail.Concern, r.concern)
 }
 
-// prepare returns what is to be sent for a record, or why it cannot be redriven at
-// all.
+// prepare returns the records to send for a dead letter, or the reason why it cannot be redriven.
 func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	reject := func(format string, args ...any) (*delivery, *txn.Error) {
 		return nil, txn.Errorf(errcode.FailedPrecondition, format, args...).With(errdetail.Concern, r.concern)
@@ -116,8 +115,8 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	return send(r)
 }
 
-// restart starts a transaction that had no effect from its first step, as a new one of
-// the same age.
+// restart resubmits an aborted transaction under a new ID. It keeps the original submit time, and
+// with it the wait-die priority.
 func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	was := protocol.Submitted(r.visit.GetTxn())
 	t := proto.CloneOf(was)
@@ -125,7 +124,7 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	t.Id, t.Idempotency, t.NotBeforeMs, t.SubmittedSteps = id[:], nil, 0, 0
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
 	t.Accepted = true
-	t.ReplyTo = &rkcyv1.ReplyTo{} // nobody waits, but the answer can be looked up
+	t.ReplyTo = &rkcyv1.ReplyTo{} // no edge waits, but the response can be looked up
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	concern, key := protocol.Instance(v)
 	topic, partition, err := p.router.Route(concern, key)
@@ -147,7 +146,7 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	}, nil
 }
 
-// resend sends a record that nobody could read to where it belongs now.
+// resend sends a previously unreadable record, unchanged, to the partition that now owns its key.
 func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 	out := &delivery{}
 	idempotent := false
@@ -169,15 +168,15 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 		key = protocol.CoordinatorKey(r.other.GetOutcome().GetKey())
 	case r.other.GetRelated() != nil:
 		key = r.other.GetRelated().GetParent()
-	default: // a marker, a cancel, a retry: it is about a transaction, and may come twice
+	default: // a marker, cancel or retry, which is safe to apply twice
 		idempotent = r.other != nil
 		topic := p.router.Names().ProcessTopic(r.concern)
 		if r.message.GetTopic() == topic && r.message.GetPartition() >= 0 && r.message.GetPartition() < p.router.Partitions(r.concern) {
 			add(topic, r.message.GetPartition())
 			return out, nil
 		}
-		// Partitions were moved since. Who is told of an end and holds nothing
-		// does nothing.
+		// The Concern has been repartitioned. Partitions that do not know the transaction are
+		// unaffected, so send the record to all of them.
 		for n := range p.router.Partitions(r.concern) {
 			add(topic, n)
 		}
@@ -191,7 +190,7 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 	return out, nil
 }
 
-// toSource gives a record back to the source that could not use it.
+// toSource returns a record to the source that failed to process it.
 func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 	q := proto.CloneOf(r.message)
 	q.TimeMs = r.decisionMs // the source cannot have used its idempotency key before this time
@@ -202,8 +201,9 @@ func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 	return &delivery{records: []record.Record{p.withSequence(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
 }
 
-// predecessors says whether it is a record's turn among those that share an instance with it:
-// a reason to hold it back, and earlier ones whose end has to be known before.
+// predecessors examines the older dead letters that share an instance with r. It returns a reason
+// to postpone r if one of them is pending, and otherwise those that were redriven and must end
+// first.
 func (p redrivePlanner) predecessors(all []*deadLetter, r *deadLetter) (after []*deadLetter, postponed *txn.Error) {
 	for _, o := range all {
 		if o == r || !o.before(r) {
@@ -226,8 +226,8 @@ func (p redrivePlanner) predecessors(all []*deadLetter, r *deadLetter) (after []
 	return after, nil
 }
 
-// redrivenTransaction returns the transaction that a redriven record has become; false if it has none
-// whose end could be known.
+// redrivenTransaction returns the transaction that a dead letter was redriven as. It returns false
+// if there is none whose outcome can be awaited.
 func (r *deadLetter) redrivenTransaction() (txn.ID, bool) {
 	if id, err := protocol.IDFromBytes(r.decision.GetTxnId()); err == nil {
 		return id, true
@@ -238,7 +238,7 @@ func (r *deadLetter) redrivenTransaction() (txn.ID, bool) {
 	return txn.ID(r.visit.GetTxn().GetId()), true
 }
 
-// noteRecord returns the record that tells of what is done with another.
+// noteRecord returns the record for a redrive note on r.
 func (p redrivePlanner) noteRecord(r *deadLetter, n *rkcyv1.Redrive) (record.Record, error) {
 	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.message.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
 	if err != nil {

@@ -31,8 +31,8 @@ func testPlan() redrivePlanner {
 	return redrivePlanner{router: topology.NewRouter(testConfig()), now: deadLetterTime.Add(time.Hour), timeout: time.Minute}
 }
 
-// transaction makes one with a visit to each instance, submitted so many ms after
-// the others.
+// transaction returns a transaction that visits each "concern/key". after is added to its submit
+// time, in milliseconds.
 func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	id := txn.NewID()
 	t := &rkcyv1.Transaction{
@@ -43,7 +43,7 @@ func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	for i, at := range on {
 		concern, key, _ := strings.Cut(at, "/")
 		t.Steps = append(t.Steps, &rkcyv1.Step{Concern: concern, Key: key, Command: "Append", Payload: []byte(at)})
-		t.Visits = append(t.Visits, &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}}) //nolint:gosec // few
+		t.Visits = append(t.Visits, &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}}) //nolint:gosec // a small count
 	}
 	return t
 }
@@ -78,11 +78,11 @@ func TestRedrivenIDDependsOnLocation(t *testing.T) {
 		t.Errorf("%v, then %v", id, again)
 	}
 	if !id.Time().Equal(deadLetterTime) || id.String()[14] != '7' || !strings.ContainsAny(id.String()[19:20], "89ab") {
-		t.Errorf("%v of %v is no UUIDv7", id, id.Time())
+		t.Errorf("%v of %v is not a UUIDv7", id, id.Time())
 	}
 	for _, other := range []txn.ID{RedrivenID("errors", 8, deadLetterTime.UnixMilli()), RedrivenID("error", 7, deadLetterTime.UnixMilli())} {
 		if other == id {
-			t.Error("two places have one id")
+			t.Error("two locations have the same ID")
 		}
 	}
 }
@@ -142,8 +142,8 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
 		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
 		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_COMPENSATING}, "txn retry"},
-		"cut off":             {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
-		"untold":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED}, "parent"},
+		"partially undone":    {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
+		"parent not updated":  {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED}, "parent"},
 		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "unknown disposition"},
 		"without a kind":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{})), "unknown kind of record"},
 		"garbage":             {unreadableLetter("a", []byte("\xff")), "still cannot be read"},
@@ -151,7 +151,7 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 		"no transaction":      {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Value: marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{}}})}, "no transaction"},
 		"a Concern gone":      {gone, "gamma"},
 		"a broken plan":       {broken, "cannot be read"},
-		"a visit unready":     {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
+		"an invalid visit":    {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
 	} {
 		if s, err := p.prepare(newDeadLetter("alpha", 0, c.q)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, %v; want %q", name, s, err, c.want)
@@ -192,12 +192,12 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 		id   txn.ID
 	}{
 		"a visit":                         {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Results: []*rkcyv1.StepResult{{}, {}}})), one("beta", "b"), txn.ID(own.GetId())},
-		"a claim":                         {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
+		"an idempotency check":            {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
 		"a marker":                        {unreadableLetter("m", marker), []record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
 		"an outcome": {unreadableLetter("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
 			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
-		"what a parent is told": {unreadableLetter("p", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Parent: "p"}}})),
+		"an update to a parent": {unreadableLetter("p", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Parent: "p"}}})),
 			one("alpha", "p"), txn.ID{}},
 	} {
 		s, err := p.prepare(newDeadLetter("alpha", 0, c.q))
@@ -209,7 +209,7 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 		for _, r := range s.records {
 			at = append(at, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 			if !bytes.Equal(r.Value, c.q.GetValue()) || !bytes.Equal(r.Key, c.q.GetKey()) {
-				t.Errorf("%s: not as it was", name)
+				t.Errorf("%s: the record was modified", name)
 			}
 		}
 		if !slices.Equal(at, c.want) || s.id != c.id || s.isNew {
@@ -229,7 +229,7 @@ func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
 		t.Error(postponed)
 	}
 	if after, postponed := p.predecessors(all, old); postponed != nil || len(after) > 0 {
-		t.Error("the oldest waits", after, postponed)
+		t.Error("the oldest dead letter was postponed", after, postponed)
 	}
 	old.decision = &rkcyv1.Redrive{TxnId: bytes.Repeat([]byte{1}, 16), Sent: true}
 	if after, postponed := p.predecessors(all, young); postponed != nil || !slices.Equal(after, []*deadLetter{old}) {
@@ -240,32 +240,31 @@ func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
 	}
 	old.decision.Discarded = true
 	if after, postponed := p.predecessors(all, young); postponed != nil || len(after) > 0 {
-		t.Error("waits for what was discarded", after, postponed)
+		t.Error("postponed by a discarded dead letter", after, postponed)
 	}
-	// A record that nobody can read stands for the instance that its key names, by the
-	// time at which it came.
+	// An unreadable record is ordered by its key and its timestamp.
 	garbage := newDeadLetter("alpha", 7, unreadableLetter("a", []byte("\xff")))
 	later := abortedLetter(transaction(0, "alpha/a"))
 	later.Txn.SubmitTimeMs = deadLetterTime.UnixMilli() + 1
 	if _, postponed := p.predecessors([]*deadLetter{garbage}, newDeadLetter("alpha", 8, later)); postponed == nil || !strings.Contains(postponed.Error(), "alpha 7") {
-		t.Error("overtakes what cannot be read", postponed)
+		t.Error("not postponed by an older unreadable record", postponed)
 	}
 	came := unreadableLetter("a", []byte("\xff"))
-	came.RecordTimeMs = later.Txn.SubmitTimeMs + 1 // deadLetter late, it came later still
+	came.RecordTimeMs = later.Txn.SubmitTimeMs + 1 // the record's own timestamp takes precedence
 	if _, postponed := p.predecessors([]*deadLetter{newDeadLetter("alpha", 7, came)}, newDeadLetter("alpha", 8, later)); postponed != nil {
-		t.Error("waits for what came after it", postponed)
+		t.Error("postponed by a younger record", postponed)
 	}
 	if _, postponed := p.predecessors([]*deadLetter{garbage}, young); postponed != nil {
-		t.Error("an older one waits", postponed)
+		t.Error("postponed by a younger unreadable record", postponed)
 	}
-	// Quarantined again, it is as old as before.
+	// A transaction that becomes a dead letter again keeps its age.
 	again := newDeadLetter("beta", 11, abortedLetter(old.message.GetTxn()))
 	if _, postponed := p.predecessors(append(all, again), young); postponed == nil || !strings.Contains(postponed.Error(), "beta 11") {
 		t.Error(postponed)
 	}
 }
 
-// A record that is in the topic twice is redriven once, whichever of the two is named.
+// A duplicated dead letter is redriven once, whichever offset the request names.
 func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
 	l := newDeadLetterLog(testConfig())
 	topic := "rkcy.game.test.alpha.dead-letter.0001"
@@ -314,7 +313,7 @@ func TestFirstRedriveNoteDecides(t *testing.T) {
 	note(4, &rkcyv1.Redrive{Author: "bob", Discarded: true})
 	note(5, &rkcyv1.Redrive{Author: "bob"})
 	want("ann", true)
-	note(6, &rkcyv1.Redrive{Author: "bob", Sent: true}) // who has sent it does not matter
+	note(6, &rkcyv1.Redrive{Author: "bob", Sent: true}) // any author can confirm the send
 	note(7, &rkcyv1.Redrive{Author: "bob", Discarded: true})
 	want("ann", false)
 	note(8, &rkcyv1.Redrive{Offset: 77, Author: "bob", Discarded: true})
@@ -355,7 +354,7 @@ func TestFirstRedriveNoteDecides(t *testing.T) {
 	}
 }
 
-// A redrive that was begun is repeated with the same ids, as long as processors remember them.
+// Repeating an unconfirmed redrive uses the same transaction ID and sequence number.
 func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 	p := testPlan()
 	id := txn.NewID()

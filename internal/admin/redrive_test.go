@@ -17,7 +17,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// redriveFixture is a platform with one Concern, alpha, of one partition, that nobody works on.
+// redriveFixture is a platform with one Concern, alpha, that has one partition and no processor.
 type redriveFixture struct {
 	*testing.T
 	*Service
@@ -50,7 +50,7 @@ func newRedriveFixture(t *testing.T) *redriveFixture {
 
 type actor struct{}
 
-// withAuthor returns a context in which somebody acts.
+// withAuthor returns a context for which authorOf returns name.
 func withAuthor(ctx context.Context, name string) context.Context {
 	return context.WithValue(ctx, actor{}, name)
 }
@@ -84,7 +84,8 @@ func (w *redriveFixture) act(author string, discard bool, offset int64) string {
 	return out.Items[0].Outcome + " " + out.Items[0].Error
 }
 
-// sent returns how often a transaction was sent, and under how many ids.
+// sent returns the number of records sent with a key, and the number of distinct sequence numbers
+// among them.
 func (w *redriveFixture) sent(key string) (times, ids int) {
 	w.Helper()
 	r, err := kafka.NewReader(w.Service.Log)
@@ -117,15 +118,15 @@ func (w *redriveFixture) done(offset int64) string {
 	return e.RedriveState
 }
 
-// A redriver that ends anywhere leaves a record that can be redriven again, and that counts
-// once. It is not parallel, since fail points are global.
+// A redrive that is interrupted at any point can be repeated, and takes effect once. The test is
+// not parallel, because fail points are global.
 func TestRedriveInterrupted(t *testing.T) {
 	w := newRedriveFixture(t)
 	defer failpoint.Reset()
 	for _, c := range []struct {
 		at            failpoint.Name
 		done, discard string
-		sent          int // in all
+		sent          int // total number of sends
 	}{
 		{failpoint.RedriveBefore, "", "", 1},
 		{failpoint.RedriveRecorded, stateRedriving, "rejected FAILED_PRECONDITION: a redrive by ann is not confirmed", 1},
@@ -165,13 +166,13 @@ func TestRedriveInterrupted(t *testing.T) {
 	}
 }
 
-// Of two who act on a record at the same time the first note decides.
+// If two operators act on a dead letter concurrently, the first note decides.
 func TestConcurrentRedriveAndDiscard(t *testing.T) {
 	w := newRedriveFixture(t)
 	defer failpoint.Reset()
 	for name, c := range map[string]struct {
-		at      failpoint.Name // where bob comes in
-		discard bool           // what bob does; ann redrives
+		at      failpoint.Name // the point in ann's redrive at which bob acts
+		discard bool           // bob discards instead of redriving
 		ann     string
 		bob     string
 		sent    int
@@ -194,7 +195,7 @@ func TestConcurrentRedriveAndDiscard(t *testing.T) {
 	}
 }
 
-// A record waits for the end of an older transaction on its instance that was redriven before it.
+// A redrive waits for the outcome of an older redriven transaction on the same instance.
 func TestRedriveWaitsForOlderTransaction(t *testing.T) {
 	t.Parallel()
 	w := newRedriveFixture(t)
@@ -215,7 +216,7 @@ func TestRedriveWaitsForOlderTransaction(t *testing.T) {
 			}
 		}
 	}
-	redrive(OutcomeRedriven, outcomePostponed) // nobody works on it
+	redrive(OutcomeRedriven, outcomePostponed) // there is no processor, so the first never ends
 	w.send(names.ResponseTopic(), first.GetId(), marshal(t, &rkcyv1.Response{TxnId: first.GetId(), Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED}}))
 	redrive(OutcomeRedriven)
 }

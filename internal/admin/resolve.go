@@ -34,9 +34,11 @@ type resolution struct {
 	// waits lists the transaction's locks, waiting visits and running idempotency record.
 	waits    []*adminv1.WaitingTransaction
 	decision txnlog.Decision
-	// change is a change that the transaction committed, or nil. retained is set if the response topic
-	// reaches back to its submission. Both are looked up only if the outcome is not sufficient.
-	change   *rkcyv1.Change
+	// change is a change that the transaction committed, or nil. It is looked up only if the
+	// decision is insufficient.
+	change *rkcyv1.Change
+	// retained is set if the response topic reaches back to the submission. It is looked up
+	// together with change.
 	retained bool
 	evidence []string
 }
@@ -159,14 +161,14 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 	return err
 }
 
-// readWaits sets r.at.
+// readWaits sets r.waits.
 func (r *resolution) readWaits(ctx context.Context) error {
 	waits, err := r.log.reader.WaitsOf(ctx, r.id)
 	r.waits = r.service.Types.describeWaits(waits)
 	return err
 }
 
-// recorded reports whether the outcome is sufficient to release everything that the transaction has.
+// recorded reports whether r.decision is sufficient to release all of the transaction's waits.
 func (r *resolution) recorded() bool {
 	return r.decision.Response != nil && !slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
 		return at.GetState() != txnlog.StateKeyRunning && (at.GetState() != txnlog.StatePrepared || r.decision.Marker(r.id, at.GetAttempt()) == nil)

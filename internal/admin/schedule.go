@@ -51,7 +51,7 @@ func (s *Service) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReques
 	}, nil
 }
 
-// schedules returns how all of them are.
+// schedules returns the status of every schedule.
 func (s *Service) schedules(state *registry.State) (out []*adminv1.ScheduleStatus) {
 	now := s.Now()
 	for _, c := range state.Current.GetConfig().GetSchedules() {
@@ -80,7 +80,7 @@ func (s *Service) schedules(state *registry.State) (out []*adminv1.ScheduleStatu
 	return out
 }
 
-// scheduleProblems are the schedules that somebody should look at.
+// scheduleProblems returns a problem for each schedule that is late or whose last run failed.
 func (s *Service) scheduleProblems(state *registry.State) (problems []string) {
 	for _, x := range s.schedules(state) {
 		switch x.GetState() {

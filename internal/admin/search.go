@@ -20,10 +20,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxSteps is how many steps of a transaction a list shows.
+// maxSteps limits the steps that a list shows for each transaction.
 const maxSteps = 64
 
-// endedStates are those that a transaction in the history can have.
+// endedStates are the states that a transaction can have in the history.
 var endedStates = []string{txnlog.StateCommitted, txnlog.StateAborted, txnlog.StateStuck}
 
 // SearchTransactions implements adminv1.PlatformServiceServer.
@@ -56,7 +56,7 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 	out := &adminv1.SearchTransactionsResponse{}
 	if in.GetKey() != "" {
 		if q.ID, err = txn.ParseID(in.GetKey()); err != nil {
-			q.ID = txn.ID{} // it is a key
+			q.ID = txn.ID{} // the key is not a transaction ID
 		}
 		if q.Instances, err = s.Named(ctx, in.GetConcern(), in.GetKey()); err != nil {
 			return nil, err
@@ -85,8 +85,8 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 	}
 }
 
-// containsText reports whether a text is in what a step of a transaction was given or returned. A step that
-// returns its instance says nothing with that: most of it was so before.
+// containsText reports whether text occurs in the payload or result of any step, ignoring case. It
+// skips results that are whole instances, because most of their content predates the transaction.
 func (s *Service) containsText(e history.Ended, text string) bool {
 	if text == "" {
 		return true
@@ -119,7 +119,8 @@ func parsePageToken(token string) (p history.Place, err error) {
 	return p, nil
 }
 
-// commands returns what a step may be that is on a Concern, or of a command, in any case.
+// commands returns the commands that match a Concern and a command name, ignoring the case of the
+// name. Either may be empty. It returns nil if the search needs no filter on commands.
 func (s *Service) commands(concern, command string, keyed bool) (out []history.Command, err error) {
 	if command == "" && (concern == "" || keyed) {
 		return nil, nil
@@ -139,11 +140,11 @@ func (s *Service) commands(concern, command string, keyed bool) (out []history.C
 	return out, nil
 }
 
-// endedActivity shows an ended transaction in a list.
+// endedActivity converts a history entry to a list item.
 func endedActivity(e history.Ended) *adminv1.Activity {
 	a := &adminv1.Activity{
 		TxnId: e.ID.String(), State: e.State, SubmittedMs: ms(e.ID.Time()), EndedMs: ms(e.Ended), Attempts: e.Answer.GetAttempts(), Error: e.Answer.GetError(),
-		Saga: txnplan.IsSaga(e.Txn), StepCount: int32(len(e.Txn.GetSteps())), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(), //nolint:gosec // few
+		Saga: txnplan.IsSaga(e.Txn), StepCount: int32(len(e.Txn.GetSteps())), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(), //nolint:gosec // a small count
 	}
 	for _, s := range e.Txn.GetSteps()[:min(len(e.Txn.GetSteps()), maxSteps)] {
 		a.Steps = append(a.Steps, &adminv1.ActivityStep{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand()})
@@ -151,7 +152,8 @@ func endedActivity(e history.Ended) *adminv1.Activity {
 	return a
 }
 
-// Outcomes says what became of each step of a transaction, "" while it goes on.
+// Outcomes returns the outcome of each step of a transaction. The outcomes are empty while the
+// transaction is running.
 func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, results []*rkcyv1.StepResult) []string {
 	out := make([]string, len(t.GetSteps()))
 	if state == txnlog.StateCommitted {
@@ -173,7 +175,7 @@ func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, result
 		failed = at - 1
 	}
 	kept := strings.Split(details[errdetail.Kept], ",")
-	reached := false // where it failed, or did not go on
+	reached := false // set once the step or visit at which the transaction stopped has been passed
 	for _, visit := range t.GetVisits() {
 		here := slices.ContainsFunc(visit.GetSteps(), func(i uint32) bool { return int(i) == failed || saga && int(i) == at-1 })
 		for _, n := range visit.GetSteps() {
@@ -204,7 +206,8 @@ func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, result
 	return out
 }
 
-// Summary says in a sentence what was asked, by whom, what came of it, and why.
+// Summary describes a transaction in a few sentences: the request, the caller, the outcome and its
+// cause.
 func Summary(t *adminv1.TransactionTrace) string {
 	what := t.GetRequest()
 	if what == "" {

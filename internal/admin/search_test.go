@@ -11,7 +11,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Of each step is said what became of it, and a sentence says what came of all.
+// Outcomes reports each step, and Summary the whole transaction.
 func TestStepOutcomesAndSummary(t *testing.T) {
 	steps := []*rkcyv1.Step{
 		{Concern: "order", Key: "1", Command: "Place", Compensation: "Withdraw"}, {Concern: "mail", Key: "2", Command: "Send"},
@@ -19,7 +19,7 @@ func TestStepOutcomesAndSummary(t *testing.T) {
 	}
 	visits := make([]*rkcyv1.VisitPlan, len(steps))
 	for i := range visits {
-		visits[i] = &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}} //nolint:gosec // few
+		visits[i] = &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}} //nolint:gosec // a small count
 	}
 	at := map[string]string{errdetail.Concern: "purse", errdetail.Key: "4", errdetail.Command: "Pay", errdetail.Step: "4"}
 	with := func(more ...string) map[string]string {

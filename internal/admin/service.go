@@ -16,56 +16,58 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Config configures a Service. Only Log and Router are always needed.
+// Config configures a Service. Log and Router are required.
 type Config struct {
 	Log kafka.Config
 	// Program is the name of the application's executable, for the commands in remedies.
 	Program string
-	// Router knows the published version. It is kept up to date by its owner.
+	// Router provides the published configuration. The caller keeps it up to date.
 	Router *topology.Router
-	// Types decode the records of an application. Without them its messages are shown
-	// as bytes.
+	// Types decodes the application's messages. Without it they are shown as bytes.
 	Types Types
-	// Databases are the storage targets.
+	// Databases lists the storage targets.
 	Databases []Database
-	// Read makes the configuration of a platform file that is to be published, or says
-	// why it does not fit the application.
+	// Read parses a platform file and checks it against the application. It is required for
+	// UpdatePlatform and for comparing a file in DiffVersions.
 	Read func(file string) (platformfile.Config, error)
-	// Repartition runs an update that changes numbers of partitions. nil: it is refused.
+	// Repartition applies an update that changes partition counts. If it is nil, such updates are
+	// rejected.
 	Repartition func(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error)
-	// Author names who acts, for the audit log. Default: the client id.
+	// Author returns the caller's name for the audit log. The default returns Log.ClientID.
 	Author func(context.Context) string
-	// Now is the clock. Default: time.Now.
+	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
-	// History has the transactions that have ended; nil: it cannot be asked. Named returns the
-	// instances that a name stands for: those with that key, of a Concern or any, and what
-	// follows from a unique value.
+	// History holds the finished transactions. It is nil if the primary database is not configured.
 	History *history.Table
-	Named   func(ctx context.Context, concern, name string) ([]history.Instance, error)
-	// List gives each instance of a page of the primary database, and returns the token of the
-	// next one, and the index that is missing; nil: it cannot be asked.
+	// Named returns the instances that a search key stands for, in one Concern or, if concern is
+	// empty, in all. It is required if History is set.
+	Named func(ctx context.Context, concern, name string) ([]history.Instance, error)
+	// List calls each for every instance in one page from the primary database. It returns the next
+	// page token, and describes the index that the query lacks, if any. It is nil if the primary
+	// database is not configured.
 	List func(ctx context.Context, in *adminv1.ListInstancesRequest, each func(key string, instance *rkcyv1.Instance)) (next, missingIndex string, err error)
-	// MaxFeed is how many records of a partition of the change feed are read for one
-	// answer. Default: all.
+	// MaxFeed limits the offsets that one request reads from a storage partition. The default is no
+	// limit.
 	MaxFeed int64
 }
 
-// Database is a storage target that can be asked.
+// Database provides access to one storage target.
 type Database struct {
 	Target string
-	// Primary is the one that cache misses are read from.
+	// Primary is set for the target from which processors load instances.
 	Primary bool
-	// Load returns an instance; nil if there is no row.
+	// Load returns an instance, or nil if the database has no row for it.
 	Load func(ctx context.Context, concern, key string) (*rkcyv1.Instance, error)
-	// Address without its password. Empty: callers must not know where it is.
+	// Address is the database's address without the password. If it is empty, the status also hides
+	// connection errors, which could reveal the address.
 	Address string
-	// Problems says what somebody should look at, in words. An error means that the database
-	// does not answer. nil: it cannot be asked.
+	// Problems returns the target's entries for PlatformStatus.problems, or an error if the
+	// database is unreachable. If it is nil, the database is not checked.
 	Problems func(ctx context.Context, published *rkcyv1.PlatformConfig) ([]string, error)
 }
 
-// Service implements adminv1.PlatformServiceServer.
-// It is safe for concurrent use; every call opens connections of its own.
+// Service implements adminv1.PlatformServiceServer. It is safe for concurrent use. Each call opens
+// its own connections.
 type Service struct {
 	adminv1.UnimplementedPlatformServiceServer
 	Config
@@ -73,7 +75,7 @@ type Service struct {
 	feed    changeFeed
 }
 
-// New returns a service. It talks to nobody yet.
+// New returns a Service. It does not connect to anything.
 func New(cfg Config) *Service {
 	if cfg.Author == nil {
 		cfg.Author = func(context.Context) string { return cfg.Log.ClientID }
@@ -86,7 +88,7 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// state reads the platform topic.
+// state reads the platform topic. It returns an error if no version has been published.
 func (s *Service) state(ctx context.Context) (*registry.State, error) {
 	state, err := registry.Read(ctx, s.Log, s.Router.Names())
 	if err == nil && state.Current == nil {

@@ -22,8 +22,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// GetStatus implements adminv1.PlatformServiceServer. What is only missing is among the
-// problems.
+// GetStatus implements adminv1.PlatformServiceServer. Missing topics and processes are reported as
+// problems, not as errors.
 func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*adminv1.PlatformStatus, error) {
 	l, err := s.newStatusCollector(ctx)
 	if err != nil {
@@ -37,8 +37,8 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	if err != nil {
 		return nil, kafkalog.Unavailable(err)
 	}
-	out.Brokers = int32(brokers) //nolint:gosec // few
-	// Each of them takes connections of its own, whose time is most of it.
+	out.Brokers = int32(brokers) //nolint:gosec // a small count
+	// Run the queries concurrently, because most of their time is spent connecting.
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.Go(func() (err error) {
 		l.state, err = s.state(groupCtx)
@@ -90,7 +90,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	return out, nil
 }
 
-// workers adds the members of the group of processors, and returns whose each partition is.
+// workers adds the members of the processor group to s, and returns the owner of each partition.
 func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]string {
 	names := l.service.Router.Names()
 	owners, current := map[record.TopicPartition]string{}, map[string]bool{}
@@ -101,7 +101,7 @@ func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPar
 		worker := &adminv1.Worker{Client: m.ClientID, Host: m.Host}
 		for _, tp := range m.Partitions {
 			owners[tp] = m.ClientID
-			if current[tp.Topic] { // and not of a former generation
+			if current[tp.Topic] { // skip retired generations
 				worker.Partitions++
 			}
 		}
@@ -128,11 +128,11 @@ func members(list []*rkcyv1.Member, s *registry.State, alive map[string]bool) []
 	return out
 }
 
-// countLimit is up to which distance records are counted one by one: several may share
-// an offset.
+// countLimit is the largest lag, in offsets, for which the records are counted exactly. Counting
+// requires reading them, because several records may share an offset.
 const countLimit = 2000
 
-// statusCollector asks brokers, for one look.
+// statusCollector holds the connections and the intermediate results of one GetStatus call.
 type statusCollector struct {
 	service   *Service
 	admin     *kafka.Admin
@@ -144,25 +144,26 @@ type statusCollector struct {
 	positions positions
 }
 
-// positions are where a platform is, of all partitions of topics that can be asked.
+// positions holds the watermarks and group offsets of all usable partitions.
 type positions struct {
-	// groups and committed are by name of the group; a storage group has the
-	// partitions of its Concern only.
-	groups    map[string]kafka.GroupInfo
+	// groups holds the description of each consumer group, by name.
+	groups map[string]kafka.GroupInfo
+	// committed holds the offsets of each group.
 	committed map[string]map[record.TopicPartition]int64
-	low, end  map[record.TopicPartition]int64
-	// handlerErrors are those of consumers.
+	// low and end hold the low and high watermarks.
+	low, end map[record.TopicPartition]int64
+	// handlerErrors holds the current errors of each change handler's group.
 	handlerErrors map[string][]string
-	// backlog is how many records a group has before it, where there are
-	// not too many to count.
+	// backlog holds the number of unprocessed records of each group, for lags up to countLimit.
 	backlog map[string]map[record.TopicPartition]int64
-	// appliedSequence has the last change that a target or a consumer has, newest the last one in the log.
+	// appliedSequence holds the sequence number of the last change that each storage or change
+	// handler group has applied.
 	appliedSequence map[string]map[record.TopicPartition]uint64
-	lastSequence    map[record.TopicPartition]uint64
+	// lastSequence holds the highest sequence number read from each partition.
+	lastSequence map[record.TopicPartition]uint64
 }
 
-// measure asks for all of it in as few requests as it can be: each takes a round
-// trip or two.
+// measure fills in l.positions, using as few broker requests as possible.
 func (l *statusCollector) measure(ctx context.Context) error {
 	names := l.service.Router.Names()
 	groups := []string{names.ProcessGroup()}
@@ -192,8 +193,8 @@ func (l *statusCollector) measure(ctx context.Context) error {
 		group := names.SourceGroup(c.GetName())
 		groups = append(groups, group)
 		if n := l.topics[c.GetTopic()]; n > 0 {
-			of[group] = partitionsOf(c.GetTopic(), int32(n))                                                      //nolint:gosec // few
-			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() }) // of another source
+			of[group] = partitionsOf(c.GetTopic(), int32(n))                                                      //nolint:gosec // a small count
+			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() }) // another source may read the same topic
 			all = append(all, of[group]...)
 		}
 	}
@@ -220,14 +221,15 @@ func (l *statusCollector) measure(ctx context.Context) error {
 	if l.positions.low, err = l.admin.LowWatermarks(ctx, all); err != nil {
 		return kafkalog.Unavailable(err)
 	}
-	// The end comes last, so that it is not below the others.
+	// Fetch the end last, so that it is not below any other offset.
 	if l.positions.end, err = l.admin.EndOffsets(ctx, all); err != nil {
 		return kafkalog.Unavailable(err)
 	}
 	return l.count(ctx)
 }
 
-// readPositions finds out how far a target or a consumer has read, and what a consumer has not dealt with.
+// readPositions fetches the positions of a storage target's or change handler's group, and a change
+// handler's errors.
 func (l *statusCollector) readPositions(ctx context.Context, group string, tps []record.TopicPartition, isHandler bool) error {
 	at, err := l.admin.GroupPositions(ctx, group, tps)
 	if err != nil {
@@ -274,7 +276,8 @@ func (l *statusCollector) close() {
 	reader.Wait()
 }
 
-// missingTopics returns what is wrong with the topics of the published version.
+// missingTopics returns a problem for each published topic that is missing, lacks a leader, or has
+// the wrong number of partitions.
 func (l *statusCollector) missingTopics() (problems []string) {
 	for _, spec := range topology.Topics(l.service.Router.Config()) {
 		switch n, exists := l.topics[spec.Name]; {
@@ -290,7 +293,8 @@ func (l *statusCollector) missingTopics() (problems []string) {
 	return problems
 }
 
-// usable says whether a topic's partitions can be asked.
+// usable reports whether a topic exists with the expected number of partitions, all of which have a
+// leader.
 func (l *statusCollector) usable(topic string, partitions int32) bool {
 	return l.topics[topic] == int(partitions)
 }
@@ -303,8 +307,8 @@ func partitionsOf(topic string, n int32) []record.TopicPartition {
 	return tps
 }
 
-// lag returns how many records a group has before it, or, if there
-// are too many to count, an estimate: by the numbers of changes, else by offsets.
+// lag returns the number of records that a group has yet to process. Above countLimit it returns an
+// estimate, from sequence numbers if possible and otherwise from offsets.
 func (l *statusCollector) lag(group string, tp record.TopicPartition) (n int64, exact bool) {
 	if n := l.positions.end[tp] - l.position(group, tp); n > countLimit {
 		if has, known := l.positions.appliedSequence[group][tp]; known {
@@ -319,8 +323,8 @@ func (l *statusCollector) position(group string, tp record.TopicPartition) int64
 	return max(l.positions.committed[group][tp], l.positions.low[tp], 0)
 }
 
-// count reads what the groups have before them, all partitions at once: one after
-// the other would take a moment for each.
+// count counts the unprocessed records of all groups. It reads all partitions at once, because each
+// separate read has a fixed cost.
 func (l *statusCollector) count(ctx context.Context) error {
 	from, until := map[record.TopicPartition]int64{}, map[record.TopicPartition]int64{}
 	l.positions.backlog = map[string]map[record.TopicPartition]int64{}
@@ -330,7 +334,7 @@ func (l *statusCollector) count(ctx context.Context) error {
 		for tp := range tps {
 			at, end := l.position(group, tp), l.positions.end[tp]
 			if end-at > countLimit && l.positions.appliedSequence[group] != nil {
-				at = end - 1 // for its number
+				at = end - 1 // read only the last record, for its sequence number
 			}
 			if at >= end || end-at > countLimit {
 				continue
@@ -421,7 +425,7 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, concern, target str
 	}
 }
 
-// members returns who is in a group.
+// members returns the sorted client IDs of a group's members.
 func (l *statusCollector) members(group string) []string {
 	clients := map[string]bool{}
 	for _, m := range l.positions.groups[group].Members {
@@ -448,7 +452,8 @@ func (l *statusCollector) source(s *adminv1.PlatformStatus, c *platformv1.Source
 	}
 }
 
-// checkDatabases asks every storage target at once.
+// checkDatabases checks all storage targets concurrently, and adds their states and problems to
+// out.
 func (s *Service) checkDatabases(ctx context.Context, published *rkcyv1.PlatformConfig, out *adminv1.PlatformStatus) {
 	problems := make([][]string, len(s.Databases))
 	var group sync.WaitGroup

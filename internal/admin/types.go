@@ -20,20 +20,21 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Messages are the types of a Concern: what is in its records as bytes.
+// Messages creates the messages of one Concern, which records hold as bytes.
 type Messages struct {
 	// Instance returns an empty instance.
 	Instance func() proto.Message
-	// Payload and Result return empty messages, by the Concern's own commands.
+	// Payload and Result create an empty payload or result, by command name. They omit the built-in
+	// commands.
 	Payload, Result map[string]func() proto.Message
-	// Revealed: sensitive fields are shown.
+	// Revealed disables the masking of sensitive fields.
 	Revealed bool
 }
 
-// Types are the Concerns of an application, config Concerns included.
+// Types maps the name of each Concern, including config Concerns, to its messages.
 type Types map[string]Messages
 
-// Revealed returns types whose sensitive fields are shown.
+// Revealed returns a copy of t that does not mask sensitive fields.
 func (t Types) Revealed() Types {
 	out := make(Types, len(t))
 	for name, m := range t {
@@ -50,7 +51,7 @@ func (t Types) revealed() bool {
 	return false
 }
 
-// payload returns an empty payload of a command, nil if its type is not known.
+// payload returns an empty payload for a command, or nil if the command is unknown.
 func (t Types) payload(concern, command string) proto.Message {
 	m, ok := t[concern]
 	if !ok {
@@ -100,7 +101,7 @@ func (t Types) commands(concern string) []string {
 	return append(slices.Sorted(maps.Keys(t[concern].Payload)), txn.CommandCreate, txn.CommandUpdate, txn.CommandRead, txn.CommandDelete)
 }
 
-// returnsInstance reports whether the result of a step is its instance.
+// returnsInstance reports whether a step's result has the type of its instance.
 func (t Types) returnsInstance(s *rkcyv1.Step) bool {
 	result, instance := t.result(s.GetConcern(), s.GetCommand()), t.instance(s.GetConcern())
 	return result != nil && result.ProtoReflect().Descriptor() == instance.ProtoReflect().Descriptor()
@@ -113,18 +114,18 @@ func (t Types) instance(concern string) proto.Message {
 	return nil
 }
 
-// expander makes a record into a tree that JSON can have, with all that is in it
-// as bytes.
+// expander converts a record to a JSON tree, and decodes the application's messages that the record
+// holds as bytes.
 type expander struct {
 	types Types
-	// concern is that of instances.
+	// concern determines the type of instances.
 	concern string
-	// steps are those that results belong to, nil if not known.
+	// steps determines the types of results. It is nil if the steps are unknown.
 	steps []*rkcyv1.Step
 }
 
-// bytes returns what a message of a known type says; where the bytes are not such a
-// message, the bytes themselves.
+// bytes decodes value into the message to, which is nil if the type is unknown. If decoding fails,
+// it returns the error and the raw bytes, masked if the type has sensitive fields.
 func (x expander) bytes(value []byte, to proto.Message) any {
 	if to == nil {
 		return x.untyped(value)
@@ -146,9 +147,8 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 	return x.appMessage(to)
 }
 
-// untyped returns bytes of the application whose type is not known: the step is not, or
-// the command is of another version. They may have sensitive fields, unless there are no
-// types that could say so.
+// untyped formats an application message of unknown type, such as a result whose step is unknown.
+// It may have sensitive fields, so it is masked unless there are no Types at all.
 func (x expander) untyped(value []byte) any {
 	if len(value) > 0 && len(x.types) > 0 && !x.types.revealed() {
 		return sensitive.MaskText
@@ -163,8 +163,8 @@ func raw(value []byte) any {
 	return "base64:" + base64.StdEncoding.EncodeToString(value)
 }
 
-// appMessage returns a message of the application as JSON, without what is
-// sensitive.
+// appMessage converts an application message to a JSON tree, and masks its sensitive fields unless
+// they are revealed.
 func (x expander) appMessage(m proto.Message) any {
 	show := sensitive.Masked
 	if x.types.revealed() {
@@ -177,7 +177,7 @@ func (x expander) appMessage(m proto.Message) any {
 	return out
 }
 
-// message returns a message of the platform, field by field.
+// message converts a platform message to a JSON tree.
 func (x expander) message(m protoreflect.Message) any {
 	switch v := m.Interface().(type) {
 	case *rkcyv1.Transaction:
@@ -243,12 +243,12 @@ func (x expander) value(of protoreflect.Message, fd protoreflect.FieldDescriptor
 	}
 }
 
-// isRetention tells lengths of time from points in time.
+// isRetention reports whether a field whose name ends in _ms is a duration rather than a timestamp.
 func isRetention(name string) bool {
 	return name == "process_retention_ms" || name == "storage_retention_ms" || name == "dead_letter_retention_ms"
 }
 
-// field returns bytes as what they are.
+// field decodes a bytes field according to its name and the message that contains it.
 func (x expander) field(of protoreflect.Message, name string, value []byte) any {
 	if name == "id" || name == "txn_id" || name == "original_txn_id" {
 		if id, err := protocol.IDFromBytes(value); err == nil {
@@ -272,7 +272,7 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 			return x.bytes(value, found.New().Interface())
 		}
 		return x.untyped(value)
-	case *rkcyv1.Response: // its transaction
+	case *rkcyv1.Response: // the field is Response.txn
 		t := &rkcyv1.Transaction{}
 		if proto.Unmarshal(value, t) != nil {
 			return x.untyped(value)
@@ -287,7 +287,8 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 	return raw(value)
 }
 
-// deadLetterValue returns the record, or the step whose handler failed, that is kept.
+// deadLetterValue decodes the value of a dead letter, which is a process record or the step whose
+// handler failed.
 func (x expander) deadLetterValue(q *rkcyv1.DeadLetter) any {
 	if len(q.GetTxnId()) > 0 {
 		step := &rkcyv1.Step{}
@@ -302,17 +303,17 @@ func (x expander) deadLetterValue(q *rkcyv1.DeadLetter) any {
 	return raw(q.GetValue())
 }
 
-// Payload returns what goes into a step as JSON can have it.
+// Payload returns a step's payload as a JSON tree.
 func (t Types) Payload(s *rkcyv1.Step) any {
 	return expander{types: t, concern: s.GetConcern()}.bytes(s.GetPayload(), t.payload(s.GetConcern(), s.GetCommand()))
 }
 
-// Result returns what came out of a step as JSON can have it.
+// Result returns a step's result as a JSON tree.
 func (t Types) Result(s *rkcyv1.Step, r *rkcyv1.StepResult) any {
 	return expander{types: t, concern: s.GetConcern()}.bytes(r.GetValue(), t.result(s.GetConcern(), s.GetCommand()))
 }
 
-// Value returns an instance of a Concern as JSON can have it.
+// Value returns an instance as a JSON tree, or nil if instance is nil.
 func (t Types) Value(concern string, instance *rkcyv1.Instance) any {
 	if instance == nil {
 		return nil
@@ -320,8 +321,8 @@ func (t Types) Value(concern string, instance *rkcyv1.Instance) any {
 	return expander{types: t, concern: concern}.message(instance.ProtoReflect())
 }
 
-// Tree returns what JSON can have as protobuf can have it; nil for nothing. Whole
-// numbers beyond 2^53 become text: readers of JSON would round them.
+// Tree converts a JSON tree to a protobuf Value, and nil to nil. Integers beyond 2^53 become
+// strings, because JSON readers would round them.
 func Tree(v any) *structpb.Value {
 	if v == nil {
 		return nil
@@ -364,7 +365,7 @@ func quoteLargeIntegers(v any) any {
 	return v
 }
 
-// ms returns a time as Unix time in ms, 0 for none.
+// ms returns t as Unix milliseconds, or 0 for the zero time.
 func ms(t time.Time) int64 {
 	if t.IsZero() {
 		return 0

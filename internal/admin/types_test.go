@@ -19,7 +19,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// sensitiveMessage has an open field, id, and a sensitive one, code.
+// sensitiveMessage returns a message type with a plain field, id, and a sensitive field, code.
 func sensitiveMessage(t *testing.T) protoreflect.MessageDescriptor {
 	t.Helper()
 	text, one := descriptorpb.FieldDescriptorProto_TYPE_STRING.Enum(), descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL.Enum()
@@ -66,14 +66,14 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	if text := shown(types.Revealed().Value("thing", value("4711"))); !strings.Contains(text, "4711") {
 		t.Errorf("revealed %s", text)
 	}
-	// That it has changed is told, what it is and was not.
+	// A diff shows that the field changed, but not its values.
 	if changes := Changes(before, after); len(changes) != 1 || changes[0] != `value.code: "(masked)" instead of "(masked)"` {
 		t.Errorf("changes %q", changes)
 	}
 	if changes := Changes(before, types.Value("thing", value("4711"))); len(changes) != 0 {
 		t.Errorf("no changes %q", changes)
 	}
-	// A search would tell it, too.
+	// Filtering or sorting by the field would reveal it.
 	for text, allowed := range map[string]bool{`id = "a*" AND code>="47"`: false, "code desc": false, `id = "code"`: true, `id = 'code "x' OR idx.code = 1`: true, "": true} {
 		if err := types.searchable("thing", text); (err == nil) != allowed || err != nil && txn.CodeOf(err) != errcode.PermissionDenied {
 			t.Errorf("search for %s: %v", text, err)
@@ -82,7 +82,7 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 			t.Errorf("revealed: %v", err)
 		}
 	}
-	// What cannot be decoded may have secrets in it.
+	// Undecodable bytes may contain sensitive values.
 	broken := &rkcyv1.Instance{Version: 1, Value: []byte("\x0a\xff4711")}
 	if text := shown(types.Value("thing", broken)); strings.Contains(text, "NDcxMQ") || strings.Contains(text, "base64") || !strings.Contains(text, "(masked)") {
 		t.Errorf("undecodable %s", text)
@@ -90,8 +90,8 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	if text := shown(types.Revealed().Value("thing", broken)); !strings.Contains(text, "base64") {
 		t.Errorf("undecodable, revealed %s", text)
 	}
-	// Nor is it known what a result is without its step, as of a response alone and of
-	// what an idempotency key remembers, or of a command of another version.
+	// So may messages of unknown type: results without their steps, and payloads of unknown
+	// commands.
 	names := topology.NewNames(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "thing", Generation: 1}}})
 	secret := value("4711").GetValue()
 	response := &rkcyv1.Response{Results: []*rkcyv1.StepResult{{Value: secret}}}

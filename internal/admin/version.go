@@ -31,8 +31,8 @@ func versionOf(s *registry.State, number uint64) (*rkcyv1.PlatformVersion, error
 	return nil, txn.Errorf(errcode.NotFound, "version %d not found; the available versions are %d to %d", number, s.Versions[0].GetVersion(), s.Current.GetVersion())
 }
 
-// versionEntries returns the published versions, the oldest first, each with what it
-// changed.
+// versionEntries returns the published versions, oldest first, each with its differences from the
+// previous one.
 func versionEntries(s *registry.State) (out []*adminv1.VersionEntry) {
 	var previous *rkcyv1.PlatformConfig
 	for _, v := range s.Versions {
@@ -134,11 +134,11 @@ func (s *Service) RollbackPlatform(ctx context.Context, in *adminv1.RollbackPlat
 	return s.publish(ctx, u, in, in.ExpectedVersion, in.AckTimeoutMs)
 }
 
-// ackTimeout is how long a version is waited for unless the request says otherwise.
+// ackTimeout is the default time to wait for processes to acknowledge a new version.
 const ackTimeout = 10 * time.Second
 
-// publish does what is prepared, and tells what came of it. expected and ackMs are nil where the request
-// does not say.
+// publish applies a prepared update and waits for its acknowledgements. expected is the version
+// that must be current, and ackMs the time to wait; either may be nil.
 func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 	GetDryRun() bool
 	GetReason() string
@@ -153,7 +153,7 @@ func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}
 		switch a.Kind {
 		case rollout.ActionCreateTopic:
-			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication) //nolint:gosec // few
+			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication) //nolint:gosec // a small count
 		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config
 		case rollout.ActionPublish:

@@ -14,16 +14,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// waitingStates returns those that a transaction in a list can have.
+// waitingStates returns the states that ListTransactions reports.
 func waitingStates() []string {
 	return []string{txnlog.StatePrepared, txnlog.StateWaiting, txnlog.StateRestarting, txnlog.StateDelayed, txnlog.StateCalling, txnlog.StateStuck}
 }
 
-// queuedWait is a transaction that holds an instance, or waits for one or for a time. One that
-// does both, or holds several, is there as often.
+// queuedWait is one lock or suspended visit of a transaction. A transaction may have several.
 type queuedWait struct {
 	*adminv1.WaitingTransaction
-	// sequence is the order of those that wait in a partition.
+	// sequence is the order in which suspended visits arrived at their partition.
 	sequence uint64
 }
 
@@ -41,9 +40,9 @@ func (s *Service) ListTransactions(ctx context.Context, in *adminv1.ListTransact
 	return out, err
 }
 
-// listWaits returns what a filter names, the oldest first, and those that wait for one
-// instance in the order in which they do. A transaction that is between two partitions just
-// then is not among them.
+// listWaits returns the locks and suspended visits that match a filter, oldest transaction first.
+// The waiters for one instance are in queue order. A visit that is in transit between partitions
+// has no state record and is not listed.
 func (s *Service) listWaits(ctx context.Context, in *adminv1.ListTransactionsRequest) ([]*adminv1.WaitingTransaction, error) {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
@@ -122,7 +121,7 @@ func (t Types) describeWaits(waits []*txnlog.Wait) (out []*adminv1.WaitingTransa
 	return out
 }
 
-// CallsText says what is known of a step that calls another service; "" if none does.
+// CallsText describes the progress of a visit's external call, or returns "" if it makes none.
 func CallsText(p *rkcyv1.SuspendedVisit) string {
 	c := p.GetCall()
 	if c == nil {

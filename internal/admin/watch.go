@@ -22,7 +22,7 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// errEnough ends a read that has found what it looked for.
+// errEnough stops a read that has found its records.
 var errEnough = errors.New("enough")
 
 // ReadRecords implements adminv1.PlatformServiceServer.
@@ -57,7 +57,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 		next = r.Offset
 		out.Records = append(out.Records, decoder.Decode(r).WatchedRecord)
 		if r.Next() == r.Offset {
-			return nil // others share its offset
+			return nil // more records share this offset
 		}
 		if left--; left == 0 {
 			return errEnough
@@ -75,7 +75,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 	return out, nil
 }
 
-// bounds returns where a partition begins and ends.
+// bounds returns the low and high watermarks of a partition.
 func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, end int64, err error) {
 	admin, err := kafka.NewAdmin(s.Log)
 	if err != nil {
@@ -103,7 +103,8 @@ func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, en
 	return lows[tp], ends[tp], nil
 }
 
-// recordFilter picks the records that a filter wants.
+// recordFilter selects the records that match a request, and the later records of their
+// transactions.
 type recordFilter struct {
 	filter       *adminv1.WatchRecordsRequest
 	transactions map[string]bool
@@ -127,10 +128,10 @@ func (f *recordFilter) wants(e *Record) bool {
 	return own || f.transactions[e.GetTxnId()] && e.GetTxnId() != ""
 }
 
-// WatchRecords implements adminv1.PlatformServiceServer. It sends its header once whatever
-// is written from then on will be seen. Records come in order within a partition and nearly
-// in order of time, with once in order of time. When the router learns of another version, it goes on with the topics of
-// that.
+// WatchRecords implements adminv1.PlatformServiceServer. It sends the response header once it is
+// certain to see all later records. Records are in order within each partition and roughly in time
+// order overall; with once, they are sorted by time. When a new version is published, the watch
+// continues with that version's topics.
 func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerStreamingServer[adminv1.WatchedRecord]) error {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return err
@@ -190,10 +191,11 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 	}
 }
 
-// maxSortedRecords is how many records are put in order at a time.
+// maxSortedRecords limits the records that are buffered for sorting.
 const maxSortedRecords = 50_000
 
-// inOrder returns a function that keeps records, and one that sends them in order of time.
+// inOrder returns a function that buffers records, and one that sends the buffer in time order. A
+// full buffer is flushed automatically.
 func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.WatchedRecord) error, flush func() error) {
 	var list []*adminv1.WatchedRecord
 	flush = func() error {
@@ -250,8 +252,8 @@ func switchPartitions(ctx context.Context, log txnlog.Log, tps []record.TopicPar
 	return err
 }
 
-// byTime sorts records by time, and leaves those of one partition in order even
-// where their clocks differ.
+// byTime sorts records by time, but keeps the order within each partition even if timestamps
+// decrease.
 func byTime(batch []record.Record) {
 	latest := map[record.TopicPartition]time.Time{}
 	times := make(map[int]time.Time, len(batch))
