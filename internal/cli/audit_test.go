@@ -24,9 +24,9 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 		{[]string{"exactly one Concern (optionally with a partition)"}, []string{"pause", "character", "--target", "main", "--reason", "x"}},
 		{[]string{"-1 is negative"}, []string{"pause", "--reason", "x", "character", "--", "-1"}},
 		{[]string{`did you mean "character"`}, []string{"pause", "charakter", "--reason", "x"}},
-		{[]string{"it has 0 to 1"}, []string{"pause", "character", "7", "--reason", "x"}},
+		{[]string{"its partitions are 0 to 1"}, []string{"pause", "character", "7", "--reason", "x"}},
 		{[]string{`no storage target or change handler "mein"`}, []string{"pause", "--target", "mein", "--reason", "x"}},
-		{[]string{"--all: name a filter"}, []string{"txn", "cancel-all", "--reason", "x"}},
+		{[]string{"--all: specify a filter"}, []string{"txn", "cancel-all", "--reason", "x"}},
 		{[]string{"--reason"}, []string{"txn", "cancel-all", "--all"}},
 		{[]string{`did you mean "player"`}, []string{"txn", "retry-all", "--concern", "plaier", "--dry-run"}},
 		{[]string{"use 1 to 10000"}, []string{"txn", "cancel-all", "--all", "--dry-run", "--limit", "-2"}},
@@ -36,12 +36,12 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 		{[]string{"is negative"}, []string{"platform", "update", "--ack-timeout", "-1s"}},
 		{[]string{"takes VERSION"}, []string{"platform", "rollback"}},
 		{[]string{"--since"}, []string{"audit", "--since", "yesterday"}},
-		{[]string{"allowed are 1 to"}, []string{"instance", "history", "character", "c1", "--limit", "-1"}},
+		{[]string{"out of range; use 1 to"}, []string{"instance", "history", "character", "c1", "--limit", "-1"}},
 	} {
 		s.wantArgs(t, 2, c.words, c.args)
 	}
-	s.want(t, 3, []string{"is not paused; paused is nothing"}, "resume", "player", "--reason", "x")
-	s.want(t, 3, []string{"keeps records for"}, "purge", "--kind", "process", "--older-than", "1m", "--dry-run")
+	s.want(t, 3, []string{"is not paused; currently paused: nothing"}, "resume", "player", "--reason", "x")
+	s.want(t, 3, []string{"has a retention of"}, "purge", "--kind", "process", "--older-than", "1m", "--dry-run")
 	s.want(t, 3, []string{"version 1 is already the published version"}, "platform", "rollback", "1")
 	s.want(t, 3, []string{"version 7 is expected, but version 1 is published"}, "platform", "update", "--expected-version", "7")
 	s.want(t, 0, []string{"update"}, "audit") // the rejected requests are not in the audit log
@@ -80,7 +80,7 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	longer.want(t, 0, []string{"done: version 2", "acknowledged by 1 member"}, "platform", "update", "--reason", "more time", "--ack-timeout", "1m")
 	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff", "1", "2")
 	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1", "--reason", "too long", "--ack-timeout", "1m")
-	s.want(t, 3, []string{"there is no version 9; there are 1 to 3"}, "platform", "diff", "9")
+	s.want(t, 3, []string{"version 9 not found; the available versions are 1 to 3"}, "platform", "diff", "9")
 	s.want(t, 0, []string{"ROLLBACK TO", "too long", "more time"}, "platform", "history")
 	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"}, "audit", "--since", "1h")
 	s.want(t, 0, []string{"no transaction matches"}, "txn", "cancel-all", "--all", "--reason", "none")

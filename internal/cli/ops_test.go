@@ -196,7 +196,7 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 3, []string{"platform update"}, "status")
 	s.want(t, 1, []string{"game platform update", "no configuration"}, "doctor")
 	s.want(t, 0, nil, "platform", "update")
-	s.want(t, 1, []string{"no processor is running", "no storage worker is writing changes of character", "nobody"}, "status")
+	s.want(t, 1, []string{"no processor is running", "no storage worker is writing changes of character", " none "}, "status")
 	s.want(t, 1, []string{"game db migrate", "no processor is running"}, "doctor", "--data-dir", t.TempDir())
 	s.want(t, 0, nil, "db", "migrate")
 
@@ -254,9 +254,9 @@ func TestInspectionCommands(t *testing.T) {
 	if len(three) != 3 || len(fields) < 3 || fields[1] != "aborted" {
 		t.Fatalf("the third transaction is not the aborted one: %s", ended.out)
 	}
-	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, asked by 127.0.0.1, was refused at step 1: the handler of Fund panicked", "character.Fund c1, write, visit 1: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", `error ""`}, "txn", "show", fields[2])
-	s.want(t, 2, []string{"--since", "a search has what ended before"}, "txn", "tail", "--since", "2h")
-	s.want(t, 2, []string{"--since", "say where to begin"}, "txn", "tail", "--once")
+	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked", "character.Fund c1, write, visit 1: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", `error ""`}, "txn", "show", fields[2])
+	s.want(t, 2, []string{"--since", "use a search for older transactions"}, "txn", "tail", "--since", "2h")
+	s.want(t, 2, []string{"--since", "requires a start time"}, "txn", "tail", "--once")
 	s.want(t, 0, []string{fields[2]}, "txn", "tail", "--once", "--since", "1h", "--state", "aborted")
 	eventually(t, "the search finds ended transactions", func() error {
 		r := s.game(t.Context(), "txn", "search", "anna", "-f", s.file)
