@@ -29,7 +29,7 @@ type purgeTarget struct {
 
 // purgeTargets returns the topics that a request selects. It returns an error if the request would
 // delete records within their retention time, which is allowed only for dead letters.
-func (s *Service) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) {
+func (c catalog) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) {
 	kinds, olderThan := in.GetKinds(), time.Duration(in.GetOlderThanMs())*time.Millisecond
 	if len(kinds) == 0 {
 		kinds = purgeKinds
@@ -49,7 +49,7 @@ func (s *Service) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) 
 		out = append(out, purgeTarget{topic: topic, partitions: partitions, age: age, group: group})
 	}
 	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond } // negative means unlimited
-	names, config := s.Router.Names(), s.Router.Config()
+	names, config := c.router.Names(), c.router.Config()
 	for _, k := range config.GetConcerns() {
 		if in.GetConcern() == "" || in.GetConcern() == k.GetName() {
 			add("process", names.ProcessTopic(k.GetName()), k.GetPartitions(), ms(k.GetProcessRetentionMs()), names.ProcessGroup())
@@ -70,7 +70,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
-	topics, err := s.purgeTargets(in)
+	topics, err := s.catalog.purgeTargets(in)
 	if err != nil {
 		return nil, err
 	}

@@ -71,7 +71,7 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 			return nil, kafkalog.Unavailable(err)
 		}
 		for i, e := range found {
-			if s.containsText(e, in.GetText()) {
+			if s.Types.containsText(e, in.GetText()) {
 				out.Transactions = append(out.Transactions, endedActivity(e))
 			}
 			if len(out.GetTransactions()) == size && (i < len(found)-1 || next != (history.Place{})) {
@@ -87,16 +87,16 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 
 // containsText reports whether text occurs in the payload or result of any step, ignoring case. It
 // skips results that are whole instances, because most of their content predates the transaction.
-func (s *Service) containsText(e history.Ended, text string) bool {
+func (t Types) containsText(e history.Ended, text string) bool {
 	if text == "" {
 		return true
 	}
 	text = strings.ToLower(text)
 	for i, step := range e.Txn.GetSteps() {
-		if strings.Contains(strings.ToLower(canonical(s.Types.Payload(step))), text) {
+		if strings.Contains(strings.ToLower(canonical(t.Payload(step))), text) {
 			return true
 		}
-		if results := e.Answer.GetResults(); i < len(results) && !s.Types.returnsInstance(step) && strings.Contains(strings.ToLower(canonical(s.Types.Result(step, results[i]))), text) {
+		if results := e.Answer.GetResults(); i < len(results) && !t.returnsInstance(step) && strings.Contains(strings.ToLower(canonical(t.Result(step, results[i]))), text) {
 			return true
 		}
 	}

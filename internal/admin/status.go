@@ -86,7 +86,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		}
 	}
 	out.Problems = append(out.Problems, l.stallProblems()...)
-	s.checkDatabases(ctx, p, out)
+	l.checkDatabases(ctx, p, out)
 	return out, nil
 }
 
@@ -454,10 +454,10 @@ func (l *statusCollector) source(s *adminv1.PlatformStatus, c *platformv1.Source
 
 // checkDatabases checks all storage targets concurrently, and adds their states and problems to
 // out.
-func (s *Service) checkDatabases(ctx context.Context, published *rkcyv1.PlatformConfig, out *adminv1.PlatformStatus) {
-	problems := make([][]string, len(s.Databases))
+func (l *statusCollector) checkDatabases(ctx context.Context, published *rkcyv1.PlatformConfig, out *adminv1.PlatformStatus) {
+	problems := make([][]string, len(l.service.Databases))
 	var group sync.WaitGroup
-	for i, d := range s.Databases {
+	for i, d := range l.service.Databases {
 		own := &adminv1.DatabaseStatus{Target: d.Target, Address: d.Address, State: "not checked"}
 		out.Databases = append(out.Databases, own)
 		if d.Problems == nil {
