@@ -23,9 +23,9 @@ func (env *environment) retryTime(n uint32) int64 {
 	return env.nowMs + min(retryPauseMs*int64(n), maxRetryPauseMs)
 }
 
-// rejectOrRetry rejects a visit for a reason that may pass: the database is down, memory is full, or
-// time is up. Accepted work is retried instead. It releases its locks and starts again, or repeats
-// the visit if earlier ones have had effects.
+// rejectOrRetry rejects a visit for a transient reason: the database is down, memory is full, or
+// the deadline has passed. Accepted work is retried instead. It releases its locks and starts
+// again, or repeats the visit if earlier ones have had effects.
 func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if !protocol.IsAccepted(v) || protocol.Undoing(v) || !protocol.MayRunAgain(err.ToProto()) {
 		x.reject(p, v, err)
@@ -56,7 +56,8 @@ func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
 	return v
 }
 
-// withTimeToRun extends a timeout that is so short that every attempt could fail. It modifies v.
+// withTimeToRun extends the deadline of v, in place, to at least the default timeout. With a very
+// short timeout every attempt could fail.
 func withTimeToRun(v *rkcyv1.Visit) *rkcyv1.Visit {
 	v.Txn.DeadlineMs = max(v.GetTxn().GetDeadlineMs(), v.GetTxn().GetNotBeforeMs()+protocol.DefaultTimeout.Milliseconds())
 	return v

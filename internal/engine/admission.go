@@ -34,7 +34,7 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 	x.admit(p, v)
 }
 
-// admit decides what happens to a visit whose time has come: it runs, waits for a lock, restarts, or is rejected.
+// admit decides whether a visit that is due runs, waits for a lock, restarts, or is rejected.
 func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	env := x.env
 	if v.GetVisit() == 0 && (isDelayed(v) || protocol.IsAccepted(v) && protocol.DeadlineMs(v) < env.nowMs) {
@@ -54,7 +54,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
 	case sagaRead && p.concern.Commands.external(v) != nil:
 		x.calls.begin(p, v)
-	case sagaRead, env.cfg.locksOff: // a saga reads the committed value, and never waits for that
+	case sagaRead, env.cfg.locksOff: // a saga reads the committed value without waiting for locks
 		x.visit(p, v, key)
 	default:
 		x.requestLock(p, v, key, write)
@@ -83,11 +83,11 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 		x.env.stats.Restarts++
 		t := protocol.Die(v)
 		x.resolve(v, t)
-		// The locks that it has just released may have been all that the placeholder waits for.
+		// Check the placeholder at once: the locks just released may have been all that blocked it.
 		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: t.Restart, Key: key, Write: write, Placeholder: true}))
 	case canShed(v) && p.locks.WaiterBytes() > limit:
 		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
-	case canShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // the rest is for other instances
+	case canShed(v) && p.locks.WaiterBytesOn(key) > limit/4: // leave room for waiters on other instances
 		x.shed(p, v, "more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later", limit/4>>20, p.concern.Name(), key)
 	default:
 		x.env.stats.LockWaits++

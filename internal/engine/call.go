@@ -26,7 +26,7 @@ type Call struct {
 	Command   *Command
 	// Context is the argument of the handler, without its context.Context.
 	Context concern.Call
-	// Headers are those of the transaction.
+	// Headers are the transaction's headers.
 	Headers map[string]string
 	// DeadlineMs is when the call must have ended, in Unix ms. It is math.MaxInt64 for a compensation.
 	DeadlineMs int64

@@ -54,7 +54,7 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 	c.try(p, t)
 }
 
-// retry continues a visit whose pause is over, or that a previous owner has left.
+// retry resumes a visit whose backoff has ended, or that was inherited from a previous owner.
 func (c *caller) retry(p *partition, t *timers.Timer) {
 	nowMs := c.env.nowMs
 	if protocol.IsAccepted(t.Visit) && nowMs-t.DueMs > retryPauseMs { // the partition has had no owner
@@ -74,7 +74,7 @@ func (c *caller) retry(p *partition, t *timers.Timer) {
 func (c *caller) try(p *partition, t *timers.Timer) {
 	v, s := t.Visit, callStep(t.Visit)
 	command := p.concern.Commands.external(v)
-	if command == nil { // a program with another definition has suspended it
+	if command == nil { // the visit was suspended by a program in which the command was external
 		c.reject(p, t, stepError(txn.Errorf(errcode.Unimplemented, "%s is no longer an external command", s.GetCommand()), s), nil)
 		return
 	}
@@ -103,7 +103,7 @@ func (c *caller) try(p *partition, t *timers.Timer) {
 	}
 }
 
-// request adds a call to the batch, unless the crash tracker objects.
+// request adds a call to the batch, unless the crash tracker delays or dead-letters it.
 func (c *caller) request(p *partition, t *timers.Timer, command *Command, instance *rkcyv1.Instance) {
 	v := t.Visit
 	switch s, wait := c.crashes.beginCall(p, v); {
@@ -118,7 +118,7 @@ func (c *caller) request(p *partition, t *timers.Timer, command *Command, instan
 	p.timers.Unschedule(t)
 	t.Calling, t.Version = true, instance.GetVersion()
 	p.touched = true // so that the journal confirms the ownership before the call
-	// The format differs from that of the ids of changes, which the same service may receive.
+	// These keys cannot collide with change ids, which the same service may receive.
 	key, undoes := fmt.Sprintf("%v.%d", txn.ID(v.GetTxn().GetId()), protocol.StepsOf(v)[0]+1), ""
 	if protocol.Undoing(v) {
 		key, undoes = key+".undo", key
@@ -130,7 +130,7 @@ func (c *caller) request(p *partition, t *timers.Timer, command *Command, instan
 	})
 }
 
-// finish handles the result of a call. It ignores a result that no visit waits for any more.
+// finish handles the result of a call. It ignores the result if the visit is no longer waiting.
 func (c *caller) finish(r *CallResult) {
 	p, t := r.Call.part, r.Call.timer
 	if c.env.partitions[p.tp] != p || !p.timers.Contains(t) || !t.Calling {
@@ -185,7 +185,7 @@ func (c *caller) succeed(p *partition, t *timers.Timer, result *rkcyv1.StepResul
 	c.executor.proceed(v, next)
 }
 
-// fail schedules the next call after one whose effect is unknown, or gives the step up.
+// fail handles a call whose effect is unknown: it schedules a retry or abandons the step.
 func (c *caller) fail(p *partition, t *timers.Timer, err *txn.Error) {
 	t.Call = &rkcyv1.CallState{SinceMs: t.Call.GetSinceMs(), Failed: t.Call.GetFailed() + 1, Error: err.ToProto().GetMessage()}
 	dueMs := c.env.nowMs + min(int64(callPauseMs)<<min(t.Call.GetFailed()-1, 16), maxCallPauseMs)
@@ -247,7 +247,7 @@ func callDeadline(p *partition, t *timers.Timer) int64 {
 }
 
 // postponeCall moves the next call of accepted work to a later time in Unix ms. The deadline of the
-// step moves with it, because the other service is not to blame.
+// step moves with it, because the other service did not cause the delay.
 func postponeCall(p *partition, t *timers.Timer, dueMs int64) {
 	t.Call = proto.CloneOf(t.Call)
 	t.Call.SinceMs += dueMs - t.DueMs

@@ -11,8 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxCancels is how many cancels a partition keeps. Beyond that it drops the oldest, whose
-// transaction then runs as if the cancel had come too late.
+// maxCancels is the number of cancels that a partition keeps. Beyond that it drops the oldest,
+// whose transaction then runs as if the cancel had come too late.
 const maxCancels = 10_000
 
 // cancelSet holds the transactions that must not continue in a partition.
@@ -52,8 +52,8 @@ func (s *cancelSet) dropOldest(beforeMs int64) bool {
 	return true
 }
 
-// applies reports whether a visit must be rejected because of a cancel. Accepted work
-// has no last deadline, so for it a cancel counts until it is dropped.
+// applies reports whether a visit must be rejected because of a cancel. Accepted work has no final
+// deadline, so its cancel stays in effect until it is dropped.
 func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
 	expiresMs, ok := s.expiresMs[txn.ID(v.GetTxn().GetId())]
 	return ok && !protocol.Undoing(v) && (expiresMs >= nowMs || protocol.IsAccepted(v))
@@ -89,7 +89,7 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 // expireCancels drops the cancels that no longer matter, until the batch is full.
 func (x *executor) expireCancels(p *partition) {
 	beforeMs := x.env.nowMs
-	if p.hasBacklog() { // their transactions may be in it
+	if p.hasBacklog() { // the backlog may contain the cancelled transactions
 		beforeMs = math.MinInt64
 	}
 	for more := true; more && !x.out.isFull(); {

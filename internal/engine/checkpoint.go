@@ -18,8 +18,8 @@ import (
 const CheckpointKey = "checkpoint"
 
 // Checkpoint is the position from which a new owner resumes a process partition. It is stored in
-// the state partition as an rkcyv1.Checkpoint, which documents the fields. The zero value stands for
-// a partition that has never had an owner. See docs/design/checkpoints.md.
+// the state partition as an rkcyv1.Checkpoint, which documents the fields. The zero value means
+// that the partition has never had an owner. See docs/design/checkpoints.md.
 type Checkpoint struct {
 	Epoch, Sequence uint64
 	Next            int64
@@ -54,8 +54,9 @@ func (c Checkpoint) Record(state record.TopicPartition) record.Record {
 	return record.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
 }
 
-// Read updates c with the next record of a state partition. The highest (epoch, sequence) is current.
-// Of equal ones the first is, which decides the race between two workers for an epoch.
+// Read updates c with the next record of a state partition. The checkpoint with the highest (epoch,
+// sequence) is current. On a tie the first one wins, which decides the race between two workers for
+// an epoch.
 func (c *Checkpoint) Read(r record.Record) error {
 	if string(r.Key) != CheckpointKey {
 		return nil
@@ -81,7 +82,7 @@ func (c *Checkpoint) Read(r record.Record) error {
 	return nil
 }
 
-// TailStart returns where the commits begin that the checkpoint does not cover.
+// TailStart returns the journal position of the first commit that the checkpoint does not cover.
 func (c Checkpoint) TailStart() JournalPosition { return JournalPosition{c.Writer, c.Journal, c.From} }
 
 // Follow advances the checkpoint to the end of its writer's tail. last has the offset of the last
@@ -114,7 +115,7 @@ type Bid struct {
 	First Checkpoint
 	// ReadOffset is the offset up to which the bidder has read the state partition.
 	ReadOffset int64
-	// restorer, if not nil, receives the state records between read and the bid.
+	// restorer, if not nil, receives the state records between ReadOffset and the bid.
 	restorer *Restorer
 
 	// The caller sets Offset to where First was written, and Err to the result of Decide or of the write.
@@ -162,7 +163,8 @@ type checkpointState struct {
 	failed bool
 	// offset is the offset of the last acknowledged checkpoint in the state partition.
 	offset int64
-	// suspectsSequence is that of the last checkpoint from the crash tracker, which can overtake earlier ones.
+	// suspectsSequence is the sequence number of the crash tracker's last checkpoint, which can
+	// overtake earlier ones.
 	suspectsSequence uint64
 	// storageEnd is the offset after the last acknowledged storage record.
 	storageEnd int64
@@ -196,8 +198,8 @@ func (e *Engine) recordStorageEnds(last map[record.TopicPartition]int64) {
 	}
 }
 
-// idleCheckpointMs is how often an idle partition gets a checkpoint while other partitions extend the
-// journal. Without one the journal could not be trimmed.
+// idleCheckpointMs is the interval between checkpoints of an idle partition while other partitions
+// extend the journal. Without them the journal could not be trimmed.
 const idleCheckpointMs = 5000
 
 // checkpoints returns the checkpoints to write, by process partition, once b and all earlier batches
@@ -236,8 +238,8 @@ func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicP
 	return out
 }
 
-// JournalBids returns the bids that move all partitions to another journal.
-// The preconditions are those of FinalCheckpoints.
+// JournalBids returns the bids that move all partitions to another journal. It has the same
+// preconditions as FinalCheckpoints.
 func (e *Engine) JournalBids(j JournalPosition) []*Bid {
 	if e.violation != nil {
 		return nil

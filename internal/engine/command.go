@@ -32,7 +32,7 @@ type Command struct {
 	run func(ctx concern.Context, instance proto.Message, raw payload) (after, result proto.Message, err error)
 }
 
-// CommandSet has the commands of a Concern. It is immutable, so engines can share it.
+// CommandSet holds the commands of a Concern. It is immutable, so engines can share it.
 type CommandSet struct {
 	Definition concern.Definition
 	byName     map[string]*Command
@@ -76,7 +76,8 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 	return s, nil
 }
 
-// misplaced runs a command that calls another service where that is not possible.
+// misplaced returns the run function of an external command. It always fails, because it is reached
+// only if the step is not alone in a saga's visit.
 func misplaced(name string) func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 	return func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, so it must be the only step of its visit in a saga; use the generated step", name)
@@ -96,14 +97,16 @@ func (s *CommandSet) missing(ctx concern.Context) error {
 	return txn.Errorf(errcode.NotFound, "%s %q does not exist", s.Definition.Name, ctx.Key())
 }
 
-// payload is that of a step, serialized, with what earlier steps feed into it.
+// payload is the serialized payload of a step, with the inputs that copy results of earlier steps
+// into it.
 type payload struct {
 	value   []byte
 	inputs  []*rkcyv1.Input
 	results []*rkcyv1.StepResult
 }
 
-// decode fills a message. Errors call it the "part of command".
+// decode unmarshals the payload into a message and applies the inputs. part and command are used in
+// error messages.
 func (p payload) decode(part, command string, into proto.Message) error {
 	if err := proto.Unmarshal(p.value, into); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w", part, command, into.ProtoReflect().Descriptor().FullName(), err)
@@ -175,7 +178,7 @@ func (s *CommandSet) update(ctx concern.Context, instance proto.Message, raw pay
 	return after, after, nil
 }
 
-// setPath sets the field of dst that a dotted path names to what src has.
+// setPath copies the field at a dotted path from src to dst.
 func setPath(dst, src protoreflect.Message, path string) error {
 	name, rest, nested := strings.Cut(path, ".")
 	fd := dst.Descriptor().Fields().ByName(protoreflect.Name(name))
@@ -220,7 +223,7 @@ func (s *CommandSet) own(own concern.Command) func(concern.Context, proto.Messag
 		}
 		given := instance
 		if own.ReadOnly {
-			given = proto.Clone(instance) // what it changes is dropped
+			given = proto.Clone(instance) // discard any changes that the handler makes
 		}
 		result, err := own.Run(ctx, given, in)
 		return instance, result, err
@@ -241,7 +244,7 @@ func (s *CommandSet) writes(v *rkcyv1.Visit) (bool, error) {
 	return write, nil
 }
 
-// external returns the command of a visit that calls another service, and nil for any other visit.
+// external returns the command of v if its only step is an external call, and nil otherwise.
 func (s *CommandSet) external(v *rkcyv1.Visit) *Command {
 	steps := protocol.StepsOf(v)
 	if len(steps) != 1 {

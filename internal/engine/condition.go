@@ -20,13 +20,13 @@ type Condition struct {
 	Partition record.TopicPartition
 	// Reason is a label for metrics.
 	Reason string
-	// Cause says what is wrong, and Remedy what an operator should do.
+	// Cause describes the problem, and Remedy the action for an operator.
 	Cause, Remedy string
-	// Grace is how long the condition must last before it is reported.
+	// Grace is the time that the condition must last before it is reported.
 	Grace time.Duration
 }
 
-// databaseGrace is how long the database may lag before that is reported.
+// databaseGrace is the time that the database may lag before the lag is reported.
 const databaseGrace = 10 * time.Second
 
 // Conditions returns the conditions that follow from the engine's current state, at most one for
@@ -64,8 +64,8 @@ func (e *Engine) Conditions() (out []Condition) {
 // whatever its deadline. Its age is measured by the owner, so the edge's clock does not matter.
 const lockOverdueAfter = 2 * protocol.DefaultTimeout
 
-// gapGrace is how long a gap may stay open before it is reported. A sender notices a failed write
-// within 10 s, and then restores its partitions and sends the messages again.
+// gapGrace is the time that a gap may stay open before it is reported. A sender notices a failed
+// write within 10 s, and then restores its partitions and resends the messages.
 const gapGrace = 30 * time.Second
 
 // gapCondition describes the first open gap of a partition, if it has one.

@@ -164,7 +164,7 @@ type Watchdog interface {
 	// Begin is called before a handler runs. Its result is passed to End.
 	Begin(ctx concern.Context, command string) uint64
 	// End is called when the handler has returned or panicked. If the caller has abandoned the
-	// engine meanwhile, End must not return; it calls runtime.Goexit.
+	// engine since Begin, End must not return; it calls runtime.Goexit.
 	End(call uint64)
 }
 

@@ -14,9 +14,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// constrain returns the steps that a change of an instance adds to its
-// transaction, so that unique values stay unique: take the new value, give the
-// old one back. An instance that it refers to now is read, which fails without one.
+// constrain returns the steps that enforce the constraints of a changed instance. For a changed
+// unique field, they reserve the new value and release the old one. For a changed reference, a step
+// reads the referenced instance, and fails if it does not exist.
 func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcyv1.Step, *txn.Error) {
 	var out []*rkcyv1.Step
 	for _, u := range s.Definition.Unique {
@@ -59,15 +59,15 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 	return out, nil
 }
 
-// extend returns the visit with steps added to the end of its transaction, as
-// visits of their own in order of (Concern, key).
+// extend appends steps to the transaction of v, as new visits ordered by (Concern, key). It returns
+// the updated visit, and results with an empty entry for each new step.
 func extend(v *rkcyv1.Visit, results []*rkcyv1.StepResult, steps []*rkcyv1.Step) (*rkcyv1.Visit, []*rkcyv1.StepResult) {
-	// What another attempt adds may be something else.
+	// Remember how many steps were submitted, because another attempt may add different ones.
 	submitted := v.GetTxn().GetSubmittedSteps()
 	if submitted == 0 {
 		submitted = uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // < MaxSteps
 	}
-	// Nobody else adds to them, so they grow in place.
+	// No other code appends to these slices, so they can grow in place.
 	t := protocol.WithPlan(v.GetTxn(), append(v.GetTxn().GetSteps(), steps...), v.GetTxn().GetVisits(), submitted)
 	first := uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // < MaxSteps
 	for _, p := range txnplan.Visits(steps, nil, nil) {
@@ -85,8 +85,8 @@ func extend(v *rkcyv1.Visit, results []*rkcyv1.StepResult, steps []*rkcyv1.Step)
 	}, results
 }
 
-// relate returns what the parents of an instance have to be told of a change
-// of it. before and after are nil where the instance does not exist.
+// relate returns the updates to send to the parents of a changed instance. before is nil for a
+// creation, and after for a deletion.
 func (s *CommandSet) relate(key string, before, after proto.Message) ([]*rkcyv1.Related, error) {
 	var out []*rkcyv1.Related
 	for _, r := range s.Definition.Relations {
@@ -115,13 +115,14 @@ func (s *CommandSet) relate(key string, before, after proto.Message) ([]*rkcyv1.
 	return out, nil
 }
 
-// copyForParent returns what a parent sees of a child, and the parent's key; "" for none.
+// copyForParent returns the serialized copy that a parent keeps of a child, and the parent's key.
+// The key is empty if the child has no parent.
 func copyForParent(r concern.Relation, child proto.Message) (copied []byte, parent string, err error) {
 	if child == nil {
 		return nil, "", nil
 	}
 	if parent = r.ParentKey(child); txnplan.CheckKey(parent) != nil {
-		return nil, "", nil // none, or one that no instance can have
+		return nil, "", nil // the parent key is empty or invalid
 	}
 	copied, err = proto.MarshalOptions{Deterministic: true}.Marshal(r.Copy(child))
 	return copied, parent, err

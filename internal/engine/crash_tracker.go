@@ -9,23 +9,24 @@ import (
 )
 
 const (
-	// recordAfterCrashes is how many owners in a row must die before a partition records its attempts.
-	// After one crash it does not, so an ordinary failover runs at full speed.
+	// recordAfterCrashes is the number of consecutive owners that must die before a partition
+	// records its attempts. It is above 1 so that an ordinary failover runs at full speed.
 	recordAfterCrashes = 2
-	// maxVisitAttempts is how many attempts of a visit may fail to return before it is dead-lettered.
+	// maxVisitAttempts is the number of unfinished attempts after which a visit is dead-lettered.
 	maxVisitAttempts = 2
 	// maxCallAttempts is the same for external calls. It is one more because the first attempt runs
 	// concurrently with other calls.
 	maxCallAttempts = 3
 	// maxSuspects bounds the suspects of a partition, and so the size of a checkpoint.
 	maxSuspects = 64
-	// stableAfterMs is how long an owner must survive after it has caught up for the crash count to be reset.
+	// stableAfterMs is the time that an owner must survive after catching up before the crash count
+	// is reset.
 	stableAfterMs = 3000
-	// suspectLifeMs is how long a suspect is remembered if its visit does not run again.
+	// suspectLifeMs is the time after which a suspect is dropped if its visit has not run again.
 	suspectLifeMs = 3_600_000
 	// attemptsPerBatch bounds the recorded attempts in a batch, so that slow progress is still committed.
 	attemptsPerBatch = 32
-	// suspectCallPauseMs is how long an external call waits before it asks again for its turn.
+	// suspectCallPauseMs is the delay before a postponed external call is tried again.
 	suspectCallPauseMs = 100
 )
 
@@ -50,7 +51,7 @@ type suspect struct {
 
 	// calling is set while this owner's external call is in progress.
 	calling bool
-	// deadBefore, if not 0, says that the visit is dead-lettered in a batch with a lower number.
+	// deadBefore is nonzero if the visit was dead-lettered, in a batch with a lower number.
 	deadBefore uint64
 }
 
@@ -94,12 +95,13 @@ type crashTracker struct {
 	env *environment
 	out *output
 
-	// recording makes all partitions record their attempts. One with too many crashes suffices, because its
-	// input can cause a local visit in any other.
+	// recording makes all partitions record their attempts. It is set if any partition has too many
+	// crashes, because that partition's input can cause a local visit in any other.
 	recording bool
 	// attempt is the last one that began.
 	attempt attempt
-	// pauseCallsMs is until when new external calls wait for the call of a suspect, in Unix ms.
+	// pauseCallsMs is the time until which new external calls yield to a suspect's call, in Unix
+	// ms.
 	pauseCallsMs int64
 }
 
@@ -194,7 +196,8 @@ func (c *crashTracker) abandonAttempt() {
 	}
 }
 
-// excuseCalls takes back the repeated attempts of external calls, because a visit explains the last crash.
+// excuseCalls stops counting the repeated attempts of external calls, because a visit explains the
+// last crash.
 func (c *crashTracker) excuseCalls() {
 	for _, p := range c.env.sorted {
 		changed := false

@@ -13,7 +13,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// dispositionOf returns what becomes of a message that is dead-lettered and rejected.
+// dispositionOf returns the disposition of a message that is dead-lettered and rejected.
 func dispositionOf(m *message) rkcyv1.Disposition {
 	switch v := m.visit; {
 	case m.other.GetRelated() != nil:
@@ -54,7 +54,7 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 		letter.Disposition = rkcyv1.Disposition_DISPOSITION_COMPENSATING
 	case t.Next != nil:
 		letter.Disposition = rkcyv1.Disposition_DISPOSITION_UNDOING
-	case hasEffects(v): // which have no compensation
+	case hasEffects(v): // the earlier visits have no compensation
 		letter.Disposition = rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
 	default:
 		letter.Disposition, letter.Txn = rkcyv1.Disposition_DISPOSITION_ABORTED, v.GetTxn()

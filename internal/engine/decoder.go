@@ -67,7 +67,7 @@ func (d *decoder) decode(r record.Record) *message {
 	return m
 }
 
-// recycle takes back a message that is no longer referenced.
+// recycle adds a message that is no longer referenced to the free list.
 func (d *decoder) recycle(m *message) {
 	*m = message{}
 	d.free = append(d.free, m)
@@ -146,7 +146,8 @@ func checkWire(t *rkcyv1.Transaction) error {
 	return nil
 }
 
-// isFirstVisit reports whether nothing of the transaction can have run before v.
+// isFirstVisit reports whether v is the very first visit of its transaction, so that no step has
+// run yet.
 func isFirstVisit(v *rkcyv1.Visit) bool {
 	return v.GetVisit() == 0 && v.GetAttempt() <= 1 && len(v.GetParticipants()) == 0 && len(v.GetResults()) == 0
 }

@@ -56,7 +56,7 @@ func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission)
 
 // processQueue processes queued messages until the batch is full.
 func (d *dispatcher) processQueue() {
-	within := false // an aggregated record, whose messages share an offset
+	within := false // inside an aggregated record, whose messages share an offset
 	for n, m := range d.queue {
 		if d.out.isFull() && !within {
 			d.queue = slices.Delete(d.queue, 0, n)

@@ -134,8 +134,8 @@ func (e *Engine) add(p *partition) {
 	})
 }
 
-// Drop removes a partition and declines its queued submissions. The batch being built must have
-// nothing of the partition.
+// Drop removes a partition and declines its queued submissions. The batch being built must not have
+// touched the partition.
 func (e *Engine) Drop(tp record.TopicPartition) (declined []*Submission) {
 	env := e.env
 	if p := env.partitions[tp]; p != nil {

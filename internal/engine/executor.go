@@ -53,7 +53,7 @@ type localVisit struct {
 	bytes int
 	// reserved is its share of output.reserved.
 	reserved int
-	// via is executor.via for the visit.
+	// via is the value of executor.via while the visit runs.
 	via *partition
 }
 
@@ -77,7 +77,7 @@ func (x *executor) forward(v *rkcyv1.Visit) {
 	}
 	x.env.stats.LocalVisits++
 	next := localVisit{part: p, visit: v, bytes: x.sized.bytesOf(v), via: x.via}
-	if len(x.local) > 0 { // sizeLimits allows for the first one
+	if len(x.local) > 0 { // sizeLimits already accounts for the first local visit
 		if next.reserved = next.bytes; next.reserved == 0 {
 			next.reserved = proto.Size(v)
 		}

@@ -7,7 +7,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// mergeForeign returns the instance to, with the columns that other programs own taken from the instance from.
+// mergeForeign returns to, with the columns that other programs own copied from the instance from.
 func (s *CommandSet) mergeForeign(to, from *rkcyv1.Instance) *rkcyv1.Instance {
 	if s.Definition.Keep == nil || to.GetVersion() == 0 || from.GetVersion() == 0 {
 		return to
@@ -33,7 +33,8 @@ func (p *partition) refreshIntent(l *locktable.Lock, limit int) {
 	current := p.instances.Peek(l.Key)
 	switch intent := p.concern.Commands.mergeForeign(l.Intent(), current); {
 	case current == nil, intent != l.Intent() && len(intent.GetValue()) > limit:
-		// The commit cannot be rejected any more. The database keeps those columns anyway.
+		// It is too late to reject the commit. The database preserves those columns, so reload the
+		// row.
 		p.instances.MarkStale(l.Key)
 	case intent != l.Intent():
 		l.SetIntent(intent)

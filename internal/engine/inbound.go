@@ -27,7 +27,8 @@ type inbound struct {
 	requests map[uint64]*requestSet // by writer
 	// evicted is the highest id of an evicted edge.
 	evicted uint64
-	// dirty lists the writers whose state changed since the last flush. 0 stands for evicted.
+	// dirty lists the writers whose state changed since the last flush. 0 denotes the evicted
+	// field.
 	dirty []uint64
 }
 

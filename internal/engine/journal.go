@@ -27,8 +27,8 @@ func (b *Batch) Marshal(to []byte) []byte {
 	for _, p := range b.parts {
 		start := w.Begin(1)
 		w.Number(1, index(p.tp.Topic))
-		w.Number(2, uint64(p.tp.Partition)) //nolint:gosec // as protobuf does it
-		w.Number(3, uint64(p.next))         //nolint:gosec // the same
+		w.Number(2, uint64(p.tp.Partition)) //nolint:gosec // protobuf encodes signed integers this way
+		w.Number(3, uint64(p.next))         //nolint:gosec // as above
 		w.Number(4, p.changes)
 		w.End(start)
 	}
@@ -36,12 +36,12 @@ func (b *Batch) Marshal(to []byte) []byte {
 		for i := range records {
 			r, start := &records[i], w.Begin(field)
 			w.Number(1, index(r.Topic))
-			w.Number(2, uint64(r.Partition)) //nolint:gosec // the same
+			w.Number(2, uint64(r.Partition)) //nolint:gosec // as above
 			w.Data(3, r.Key)
 			w.Data(4, r.Value)
 			for _, h := range r.Headers {
 				header := w.Begin(5)
-				w.Text(1, strings.ToValidUTF8(h.Key, "?")) // else nobody could read the commit
+				w.Text(1, strings.ToValidUTF8(h.Key, "?")) // invalid UTF-8 would make the commit undecodable
 				w.Data(2, h.Value)
 				w.End(header)
 			}
@@ -56,7 +56,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 	list(6, b.Responses)
 	w.Number(15, uint64(b.Offset)) //nolint:gosec // not negative
 	for _, topic := range topics {
-		start := w.Begin(2) // not Text, which would leave out an empty name and so shift the others
+		start := w.Begin(2) // Text would omit an empty name and shift the later indexes
 		w.Bytes = append(w.Bytes, topic...)
 		w.End(start)
 	}
@@ -68,10 +68,10 @@ func (b *Batch) Marshal(to []byte) []byte {
 // including those of other partitions. Receivers drop duplicates.
 type Tail struct {
 	from  int64                              // offset in the journal at which the tail begins
-	parts map[record.TopicPartition]position // where partitions were last
+	parts map[record.TopicPartition]position // last position of each partition
 	Effects
-	State []record.Record // the newest of each key
-	at    map[stateAt]int // its index in state
+	State []record.Record // the newest record of each key
+	at    map[stateAt]int // index of each key in State
 }
 
 type stateAt struct {
@@ -91,7 +91,8 @@ func (t *Tail) Add(value []byte) error {
 		return fmt.Errorf("not a commit: %w", err)
 	}
 	if c.GetOffset() < t.from {
-		// The client appended it again after a checkpoint. Its locks may have ended without a trace in the state topic.
+		// The Kafka client appended this commit again after a checkpoint. Its locks may since have
+		// been released without a tombstone in the state topic.
 		return nil
 	}
 	topic := func(i uint32) string {

@@ -184,7 +184,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	case rec.GetOutcome() != nil:
 		k.env.stats.Repeats++
 		k.out.respond(v, retryResponse(rec, t.GetId()))
-	case protocol.IsAccepted(v) && !rec.GetAccepted(): // by waiting it would share a failure that an outage causes
+	case protocol.IsAccepted(v) && !rec.GetAccepted(): // if it waited, an outage that fails the original would fail it too
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries:
 		k.env.stats.Shed++

@@ -17,7 +17,7 @@ import (
 const (
 	// refreshPause is the pause after a stale row could not be read.
 	refreshPause = time.Second
-	// maxRefreshes is how many stale rows are read in one Step.
+	// maxRefreshes is the maximum number of stale rows to read in one Step.
 	maxRefreshes = 1000
 )
 

@@ -21,31 +21,35 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Move says from where to where a Concern moves.
+// Move describes the repartitioning of a Concern from one set of topics to another.
 type Move struct {
 	Concern string
 	From    Topics
 	To      Topics
-	// Partitions of the new topics; FromPartitions of the old ones.
+	// Partitions is the partition count of the new topics, and FromPartitions the count of the old
+	// ones.
 	Partitions, FromPartitions int32
-	// MaxBytes bounds what is taken along, all of which is in memory. Default 256 MiB.
+	// MaxBytes limits the size of the moved records, which are all kept in memory. The default is
+	// 256 MiB.
 	MaxBytes int64
 }
 
-// Mover makes the records that a Concern's new partitions begin with from what
-// its old ones have. It is pure, and used by one goroutine. Give it, for each old
-// partition, all state records, the storage records from the primary's watermark on, and the
-// process records from the committed offset on; nobody else may write to them but edges.
+// Mover computes the initial records of a Concern's new partitions from the records of its old
+// ones. It does no I/O and is not safe for concurrent use.
+//
+// For each old partition, pass it all state records, the storage records from the primary target's
+// applied offset, and the process records from the committed offset. Only edges may write to the
+// old partitions during the move.
 type Mover struct {
 	move  Move
 	parts []movedPartition
-	// changes are the last storage records of the instances that the primary does
-	// not have yet, by key; order is that of their first one.
+	// changes has, by key, the last storage record of each instance that the primary target has not
+	// applied. order lists those keys in order of first appearance.
 	changes map[string]record.Record
 	order   []string
 	// blocks are the new storage records for the unflushed idempotency records.
 	blocks  []record.Record
-	numbers []uint64 // of the last storage record, by new partition
+	numbers []uint64 // last storage sequence number of each new partition
 	bytes   int64
 }
 
@@ -53,14 +57,13 @@ type movedPartition struct {
 	state   *Restorer
 	changes record.Sequence
 	process []record.Record
-	// end is behind the last storage record that counts.
+	// end is the offset after the last storage record that is not a duplicate.
 	end int64
 	// number is the sequence number of that record.
 	number uint64
 }
 
-// NewMover returns a mover. applied has, for each old partition, the number of the last
-// storage record that the primary has, and the offset behind it.
+// NewMover returns a mover. applied has the primary target's applied offset for each old partition.
 func NewMover(m Move, applied []record.AppliedOffset) *Mover {
 	if m.MaxBytes == 0 {
 		m.MaxBytes = 256 << 20
@@ -78,10 +81,10 @@ func (m *Mover) partition(key string) int32 {
 	return record.PartitionFor([]byte(key), m.move.Partitions)
 }
 
-// State takes a state record, in the order of its partition.
+// State adds the next state record of an old partition.
 func (m *Mover) State(r record.Record) error { return m.parts[r.Partition].state.AddState(r) }
 
-// Change takes a storage record, in the order of its partition, from the watermark on.
+// Change adds the next storage record of an old partition, starting at the applied offset.
 func (m *Mover) Change(r record.Record) error {
 	p := &m.parts[r.Partition]
 	if !p.changes.Take(&r) {
@@ -100,14 +103,13 @@ func (m *Mover) Change(r record.Record) error {
 		m.order = append(m.order, c.GetKey())
 	}
 	m.changes[c.GetKey()] = record.Record{
-		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value), // not its whole pack
+		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value), // do not retain the whole aggregated record
 		Headers: append(r.Headers, record.Header{Key: record.Again}),
 	}
 	return m.grow(int64(len(r.Value) - len(old.Value)))
 }
 
-// Process takes a process record that was not worked on, in the order of its
-// partition.
+// Process adds the next unprocessed record of an old process partition.
 func (m *Mover) Process(r record.Record) error {
 	p := &m.parts[r.Partition]
 	p.process = append(p.process, r)
@@ -123,8 +125,8 @@ func (m *Mover) grow(n int64) error {
 	return nil
 }
 
-// StorageEnds returns, by old partition, the offset behind the last storage
-// record: what a target must have applied before it begins with the new generation.
+// StorageEnds returns the offset after the last storage record of each old partition. A target must
+// reach these offsets before it starts on the new generation.
 func (m *Mover) StorageEnds() []int64 {
 	ends := make([]int64, len(m.parts))
 	for i, p := range m.parts {
@@ -133,7 +135,8 @@ func (m *Mover) StorageEnds() []int64 {
 	return ends
 }
 
-// Check returns an error if state records or changes of an old partition are missing. Call it when all were given.
+// Check returns an error if state records or changes of an old partition are missing. Call it after
+// adding all records.
 func (m *Mover) Check(partition int32, s Settled) error {
 	p := &m.parts[partition]
 	if err := p.state.checkComplete(record.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
@@ -170,12 +173,12 @@ type Settled struct {
 	StateEnd, StorageEnd int64
 }
 
-// Moved counts what a Mover takes along.
+// Moved counts the moved records by kind.
 type Moved struct {
 	State, Changes, Process int
 }
 
-// Records returns what has to be written, in order, and how much that is.
+// Records returns the records to write to the new topics, in order, and their counts.
 func (m *Mover) Records() ([]record.Record, Moved, error) {
 	var out []record.Record
 	var n Moved
@@ -221,7 +224,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 			case *rkcyv1.StateRecord_Deferred: // the keys are in order
 				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
 			case *rkcyv1.StateRecord_Cancel:
-				err = everywhere(key, rec) // the transaction may come anywhere
+				err = everywhere(key, rec) // the transaction may arrive at any partition
 			case *rkcyv1.StateRecord_ReadEpoch:
 				readEpoch = max(readEpoch, k.ReadEpoch.GetNumber())
 			default:
@@ -242,8 +245,8 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 			return nil, n, err
 		}
 	}
-	// All that waits for one instance comes from one old partition, so its order
-	// stays.
+	// All waiters for an instance come from the same old partition, so sorting preserves their
+	// order.
 	slices.SortStableFunc(waiting, func(a, b *rkcyv1.SuspendedVisit) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
 	for _, w := range waiting {
 		seq++

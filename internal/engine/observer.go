@@ -22,7 +22,7 @@ type Execution struct {
 	Visit *rkcyv1.Visit
 	// Index is the index of the step in its transaction.
 	Index uint32
-	// Offset and Time are those of the record that brought the visit. Time is zero if the visit was
+	// Offset and Time identify the record that carried the visit. Time is zero if the visit was
 	// passed on in memory, and Offset is negative for a Submission.
 	Offset int64
 	Time   time.Time

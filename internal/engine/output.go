@@ -132,7 +132,8 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transac
 	o.effects.Replies = append(o.effects.Replies, Reply{to.GetEdge(), value[:size:size]})
 }
 
-// write applies a committed change to its instance, and emits it. readEpoch is that of the decision to commit.
+// write applies a committed change to its instance, and emits it. readEpoch is the read epoch in
+// which the commit was decided.
 func (o *output) write(p *partition, change *rkcyv1.Change, readEpoch uint64) {
 	change.ReadEpoch = readEpoch
 	p.relations.Written(change.GetKey())
@@ -153,7 +154,7 @@ func (o *output) updateLock(p *partition, l *locktable.Lock) {
 	o.bytes += reserve
 }
 
-// bufferBytes is how much is allocated at once for changes and responses, which become garbage together.
+// bufferBytes is the size of the buffers for changes and responses, which become garbage together.
 const bufferBytes = 16 << 10
 
 // spare returns an empty buffer to append to. Pass the result to use.
@@ -164,7 +165,7 @@ func (o *output) spare() []byte {
 	return o.buffer
 }
 
-// use returns what was appended to spare, and makes sure that nothing overwrites it.
+// use takes ownership of the bytes that were appended to spare, so that nothing overwrites them.
 func (o *output) use(raw []byte, err error) []byte {
 	if len(raw) <= cap(o.buffer) {
 		o.buffer = o.buffer[len(raw):len(raw)]

@@ -54,8 +54,8 @@ func (u *parentUpdater) apply(p *partition, r *rkcyv1.Related) {
 	}
 }
 
-// store makes after the state of a parent. It writes a change only once the unwritten updates are as
-// large as the parent; until then each update is a state record.
+// store replaces the state of a parent with after. It writes a change only once the unwritten
+// updates are as large as the parent; until then each update is a state record.
 func (u *parentUpdater) store(p *partition, after *rkcyv1.Instance, r *rkcyv1.Related) {
 	cfg := &u.env.cfg
 	ofParent, total := p.relations.UnwrittenBytesWith(r)

@@ -16,7 +16,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// never is a time that does not come, in Unix ms.
+// never is a Unix time in ms that is later than any other.
 const never = math.MaxInt64
 
 // partition is the state of one process partition that the engine owns.
@@ -84,7 +84,7 @@ func (p *partition) nextSequence() uint64 {
 // hasBacklog reports whether the partition has yet to process records that were sent before the takeover.
 func (p *partition) hasBacklog() bool { return p.next < p.backlog || len(p.deferred) > 0 }
 
-// isTouched reports whether the batch being built has anything of the partition.
+// isTouched reports whether the batch being built has changed the partition.
 func (p *partition) isTouched() bool { return p.touched || p.state.Dirty() }
 
 func (p *partition) position() position { return position{p.tp, p.next, p.epoch, p.changes} }

@@ -102,8 +102,8 @@ func (r *Restorer) Bid(first Checkpoint) *Bid {
 	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
 }
 
-// AddState applies the next record of the state partition. Of the records with one key, the one with
-// the highest sequence number counts, because those of a former owner can arrive late.
+// AddState applies the next record of the state partition. For each key, the record with the
+// highest sequence number wins, because a former owner's records can arrive late.
 func (r *Restorer) AddState(rec record.Record) error {
 	r.state.Advance(rec.Offset)
 	key := string(rec.Key)
@@ -127,13 +127,13 @@ func (r *Restorer) AddState(rec record.Record) error {
 	return nil
 }
 
-// checkState returns an error unless finish can take the record.
+// checkState returns an error if finish could not restore the record.
 func checkState(record *rkcyv1.StateRecord) (err error) {
 	switch k := record.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
 		_, err = protocol.IDFromBytes(k.Lock.GetTxnId())
 	case *rkcyv1.StateRecord_SuspendedVisit:
-		// An older processor must not end what it does not understand.
+		// An older processor must not abort a transaction that it does not understand.
 		if err = checkWire(k.SuspendedVisit.GetVisit().GetTxn()); err == nil {
 			_, err = protocol.IDFromBytes(k.SuspendedVisit.GetVisit().GetTxn().GetId())
 		}
@@ -167,7 +167,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	if after == nil {
 		after = &rkcyv1.Instance{}
 	}
-	// A copy, since the record around it is as large again and would stay.
+	// Copy the value. It would otherwise keep the whole record, about twice its size, in memory.
 	after.Value = bytes.Clone(after.GetValue())
 	r.p.changes = rec.Sequence
 	r.p.instances.Restore(c.GetKey(), after, rec.Sequence)

@@ -20,10 +20,10 @@ type Retirement struct {
 	Ends []int64
 }
 
-// rerouted returns what becomes of a process record that was meant for another
-// number of partitions. What is not about one instance goes everywhere: where it
-// is not expected it does nothing. A record that cannot be read goes by its own
-// key, to be quarantined there.
+// rerouted returns the copies of a process record to write to a topic with a different number of
+// partitions. Markers, cancels and retries name no instance, so they go to every partition;
+// partitions that do not know the transaction are unaffected. An invalid record is routed by its
+// record key, and dead-lettered on arrival.
 func rerouted(r record.Record, concern, topic string, partitions int32) []record.Record {
 	one := func(key string) []record.Record {
 		return []record.Record{{
@@ -78,10 +78,9 @@ func (d *dispatcher) forwardRetired(p *partition, r record.Record) {
 	}
 }
 
-// remapParticipants replaces what a visit names of former generations: partitions that
-// hold something for it, and the home of its idempotency key. What was in one
-// partition is now where the hash of its key says; a partition that is told of
-// an end and holds nothing does nothing.
+// remapParticipants replaces the retired partitions among the participants of a visit, and in its
+// idempotency coordinator, with current ones. It finds them by routing the keys again. That may add
+// a partition without locks, which ignores the marker.
 func (env *environment) remapParticipants(v *rkcyv1.Visit) {
 	if len(env.retired) == 0 {
 		return

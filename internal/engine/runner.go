@@ -19,8 +19,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// runner runs the handlers of visits. Apart from the dead letter of a panic, it has no effects: the
-// executor decides what becomes of the result.
+// runner runs the handlers of visits. Its only side effect is the dead letter for a panic; the
+// executor applies or discards the result.
 type runner struct {
 	env *environment
 	out *output
@@ -53,7 +53,7 @@ func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1
 		}
 	}
 	if isPlainRead(v) && base.GetVersion() > 0 {
-		// The provided read returns what is stored, as it is stored.
+		// The built-in read returns the stored bytes without decoding them.
 		for _, i := range protocol.StepsOf(v) {
 			r.started()
 			out.results[i] = &rkcyv1.StepResult{Value: base.GetValue(), Version: base.GetVersion()}
@@ -65,12 +65,12 @@ func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1
 	if err != nil {
 		return out, err
 	}
-	var serialized []byte // the instance, if the last step that ran has returned it
+	var serialized []byte // encoding of the instance, if the last step returned it as its result
 	steps := protocol.StepsOf(v)
 	for _, i := range steps {
 		s := protocol.StepAt(v, i)
 		c := set.byName[s.GetCommand()]
-		if c == nil { // a program that had the command suspended the visit
+		if c == nil { // the visit was suspended by a program version that had this command
 			return out, stepError(set.unknown(s.GetCommand()), s)
 		}
 		skip, err := txnplan.Skips(s, out.results)
@@ -100,7 +100,7 @@ func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1
 		}
 		published = nil
 		if protocol.Undoing(v) {
-			continue // compensations that follow may want the results
+			continue // keep the original results, which later compensations may need
 		}
 		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(result)
 		if err != nil {
@@ -123,13 +123,14 @@ func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1
 	return out, nil
 }
 
-// conclude checks the instance that a visit has made of base, and adds it to out with what follows from the change.
-// serialized, unless it is nil, has the instance already.
+// conclude validates the instance that a visit has produced from base. It stores the encoding, the
+// constraint steps and the parent updates in out. serialized is the encoding of instance, or nil if
+// it has not been computed.
 func (s *CommandSet) conclude(out *runResult, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool, limit int) error {
 	var decoded proto.Message
-	before := func() proto.Message { // most changes do not need it
+	before := func() proto.Message { // decodes lazily, because most changes do not need the old value
 		if decoded == nil {
-			decoded, _ = s.decode(base, key) // it was decoded before
+			decoded, _ = s.decode(base, key) // cannot fail: run has already decoded it
 		}
 		return decoded
 	}
@@ -143,7 +144,7 @@ func (s *CommandSet) conclude(out *runResult, key string, base *rkcyv1.Instance,
 	if out.after, failure = s.encode(instance, key, serialized, limit); failure != nil {
 		return failure
 	}
-	// What a saga took away may come back.
+	// A compensation may restore unknown fields that its saga removed.
 	if !undoing && instance != nil && !wire.Known(instance.ProtoReflect().Descriptor(), out.after) && hasUnknown(instance) && !hasUnknown(before()) {
 		return txn.Errorf(errcode.InvalidArgument, "%s %q cannot be stored because it would have an unknown field", s.Definition.Name, key)
 	}
@@ -169,7 +170,7 @@ func (env *environment) handlerContext(p *partition, v *rkcyv1.Visit, key string
 	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.Name(), key, effective, related...).WithConfig(env.configSet)
 }
 
-// event returns what a command has published.
+// event validates and serializes a message that command c has published.
 func (s *CommandSet) event(c *Command, m proto.Message) (*rkcyv1.Event, error) {
 	name := m.ProtoReflect().Descriptor().FullName()
 	topic := EventTopic(m.ProtoReflect().Descriptor())
@@ -188,14 +189,16 @@ func (s *CommandSet) event(c *Command, m proto.Message) (*rkcyv1.Event, error) {
 	return &rkcyv1.Event{Type: string(name), Topic: topic, Value: value}, nil
 }
 
-// EventTopic returns the topic that messages of a type are published to; "" if they are no events.
+// EventTopic returns the topic to which messages of type m are published, or "" if m is not an
+// event.
 func EventTopic(m protoreflect.MessageDescriptor) string {
 	option, _ := proto.GetExtension(m.Options(), rkcyv1.E_Event).(*rkcyv1.EventOptions)
 	return option.GetTopic()
 }
 
-// hasUnknown reports whether an instance, nil for none, has fields that only a newer program
-// knows. Where it had none before, they are from a client, in an Any for instance.
+// hasUnknown reports whether an instance, which may be nil, has unknown fields. Stored ones were
+// written by a newer program. Any that a change introduces come from a client, for example inside
+// an Any.
 func hasUnknown(instance proto.Message) bool {
 	if instance == nil {
 		return false
@@ -227,7 +230,8 @@ func (s *CommandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *
 	return m, nil
 }
 
-// encode checks an instance and serializes it, unless after has it already. It returns nil if it is not to exist.
+// encode validates an instance and returns its encoding, or nil if instance is nil. If after is not
+// nil, it is used as the encoding.
 func (s *CommandSet) encode(instance proto.Message, key string, after []byte, limit int) ([]byte, *txn.Error) {
 	if instance == nil {
 		return nil, nil
@@ -273,7 +277,7 @@ func (r *runner) step(
 	return c.run(ctx, instance, payload{s.GetPayload(), s.GetInputs(), results})
 }
 
-// stepError adds to an error which step it came from.
+// stepError adds the Concern, key and command of a step to the details of an error.
 func stepError(err error, s *rkcyv1.Step) *txn.Error {
 	e := txn.AsError(err)
 	for _, d := range [][2]string{

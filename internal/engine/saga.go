@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// compensationTries is how often a compensation may be rejected before its saga is stuck.
+	// compensationTries is the number of rejections of a compensation after which its saga is
+	// stuck.
 	compensationTries = 10
 	// The pause between tries doubles from compensationPauseMs to maxCompensationPauseMs.
 	compensationPauseMs    = 100
@@ -28,7 +29,7 @@ func withTries(v *rkcyv1.Visit, tries uint32) *rkcyv1.Visit {
 }
 
 // retryCompensation schedules the next try of a rejected compensation, or leaves it to an operator.
-// An unavailable database does not count as a try.
+// Failures due to an unavailable database are not counted.
 func (x *executor) retryCompensation(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	tries := v.GetTries()
 	if err.Code != errcode.Unavailable {

@@ -10,8 +10,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Input is everything that has happened since the last Step. Only Now is required. Input for a
-// partition that the engine does not own is ignored.
+// Input holds the events since the last Step. Only Now is required. Input for a partition that the
+// engine does not own is ignored.
 type Input struct {
 	// Now returns the time. Step calls it once, after it has read the database.
 	Now func() time.Time
@@ -46,7 +46,7 @@ type Offer struct {
 	View     *cache.View
 	Key      string
 	Instance *rkcyv1.Instance
-	// Version is that of the lookup that missed.
+	// Version is the cache.Result.Version of the lookup that missed.
 	Version uint64
 }
 
@@ -94,8 +94,8 @@ func (e *Engine) advance(tp record.TopicPartition, applied uint64) {
 	}
 }
 
-// missing returns the instances to load before messages are processed. It includes those that
-// waiters, timers and earlier messages need, which may have been evicted meanwhile.
+// missing returns the instances to load before messages are processed. It includes the instances
+// that waiters, timers and earlier messages need, which may have been evicted since.
 func (e *Engine) missing(messages []*message) (refs []instanceRef) {
 	l := e.loader
 	for _, m := range messages {
@@ -138,7 +138,7 @@ func (e *Engine) tick() {
 }
 
 // Ready ends the batch being built and returns it. The caller appends it to the journal, unless it
-// is empty, and then calls Committed. The next batch can be built meanwhile.
+// is empty, and then calls Committed. The next batch can be built during the append.
 //
 // With checkpoint set, the batch also has the records that bring the state topics up to date.
 //
@@ -156,7 +156,7 @@ func (e *Engine) Ready(checkpoint bool) (b *Batch, err error) {
 // flight is a batch that is finished, but not known to be in the journal.
 type flight struct {
 	number uint64
-	// partitions are those that the batch has changed.
+	// partitions lists the partitions that the batch has changed.
 	partitions []*partition
 	calls      []*Call
 }

@@ -8,7 +8,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxTimerLoads is how many instances the timers of a partition request at once.
+// maxTimerLoads is the maximum number of instances that the timers of a partition request at once.
 const maxTimerLoads = 1000
 
 func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }

@@ -183,8 +183,9 @@ func (x *executor) sendParentUpdates(updates []*rkcyv1.Related) []record.TopicPa
 	return x.parents.send(updates)
 }
 
-// transition returns what follows a visit whose steps have run. updates are for parents, and travel with
-// an isolated transaction until it commits. An error means that the next record would be too large.
+// transition returns the next state of a transaction after the steps of v have run. updates are for
+// parents, and travel with an isolated transaction until it commits. An error means that the next
+// record would be too large.
 func (x *executor) transition(p *partition, v *rkcyv1.Visit, results []*rkcyv1.StepResult, updates []*rkcyv1.Related) (protocol.Transition, *txn.Error) {
 	saga, limit := txnplan.IsSaga(v.GetTxn()), x.env.cfg.limits.record
 	var t protocol.Transition

@@ -27,7 +27,7 @@ const (
 
 // A Builder collects the records of one block. The zero value is ready to use.
 type Builder struct {
-	entries []byte // serialized rkcyv1.Entry messages, each preceded by its length
+	entries []byte // serialized rkcyv1.IdempotencyRecord messages, each preceded by its length
 	digests []byte
 	times   []int64 // timestamp of each key, or 0
 	scratch []byte

@@ -40,10 +40,10 @@ const (
 // Queue has the holders and waiters of the lock on one instance. W is the payload of a waiter. The
 // zero value is empty.
 //
-// There are no deadlocks. A transaction that has a lock waits only for younger ones, whether they hold
-// the lock or wait ahead of it, so no cycle can form. One without locks blocks nobody at other instances.
-// There is no starvation either, because the oldest transaction never dies and the queue is in order
-// of arrival.
+// There are no deadlocks. A transaction that has a lock waits only for younger ones, whether they
+// hold the lock or wait ahead of it, so no cycle can form. A transaction without locks cannot block
+// others at another instance. There is no starvation either, because the oldest transaction never
+// dies and the queue is in order of arrival.
 type Queue[W any] struct {
 	holders []Request
 	waiters []Waiting[W]

@@ -33,7 +33,8 @@ type Lock struct {
 	Attempt, Visit uint32
 	Key            string
 	Write          bool
-	// Change is what a commit writes. It is nil for a shared lock. Call Table.Update after replacing it.
+	// Change is the change to write on commit. It is nil for a shared lock. Call Table.Update after
+	// replacing it.
 	Change *rkcyv1.Change
 
 	// bytes is the size of the lock. In the last lock of a transaction, total is the sum over all of them.

@@ -9,11 +9,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Origin identifies the input record that the engine is working on, and the trace that the resulting
-// records belong to. The zero value stands for work that no record brought. Origins are not
+// Origin identifies the input record that the engine is working on, and the trace that the
+// resulting records belong to. The zero value means that no record caused the work. Origins are not
 // persisted.
 type Origin struct {
-	// Offset and Time are those of the record.
+	// Offset and Time are the record's offset and timestamp.
 	Offset int64
 	Time   time.Time
 	// Waited is set if the work has waited for a lock or a timer.

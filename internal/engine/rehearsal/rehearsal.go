@@ -38,22 +38,22 @@ type Config struct {
 // Rehearsal is a platform in memory. It is a txnplan.Router and a txnclient.Sender. It has no clock,
 // and is used by one goroutine at a time.
 type Rehearsal struct {
-	keys     idempotency.Table // stands in for the database
+	keys     idempotency.Table // replaces the database's idempotency table
 	engine   *engine.Engine
 	concerns map[string]*engine.Concern // by process topic
 	// processes has the process topic of each storage topic.
 	processes   map[string]string
 	coordinator string
-	// ends of all topics, each of which has one partition.
+	// ends has the end offset of each topic. Every topic has one partition.
 	ends map[record.TopicPartition]int64
-	// state is what the database has: by Concern and key.
+	// state holds the rows of the database, by Concern and key.
 	state   map[string]map[string]*rkcyv1.Instance
-	waiting []record.Record // in process topics, not worked on
+	waiting []record.Record // unprocessed records of the process topics
 	// applied has the sequence number of the last change, by process partition.
 	applied     map[record.TopicPartition]uint64
 	now         time.Time
 	config      *concern.ConfigSet
-	results     []*engine.CallResult // of other services
+	results     []*engine.CallResult // results of external calls, for the next Step
 	responses   [][]byte
 	changes     []Change
 	deadLetters []*rkcyv1.DeadLetter
@@ -62,7 +62,7 @@ type Rehearsal struct {
 // Change is a record of a storage topic, with the previous state of its instance.
 type Change struct {
 	Concern string
-	Before  *rkcyv1.Instance // nil: there was none
+	Before  *rkcyv1.Instance // nil if the instance did not exist
 	*rkcyv1.Change
 }
 
@@ -122,7 +122,7 @@ func (r *Rehearsal) Route(concern, _ string) (string, int32, error) {
 // IdempotencyCoordinator implements txnplan.Router.
 func (r *Rehearsal) IdempotencyCoordinator() string { return r.coordinator }
 
-// Send implements txnclient.Sender. Run does the work.
+// Send implements txnclient.Sender. It queues the record for the next call of Run.
 func (r *Rehearsal) Send(_ context.Context, topic string, partition int32, key, value []byte) error {
 	r.write(record.Record{Topic: topic, Partition: partition, Key: key, Value: value})
 	return nil
@@ -175,7 +175,7 @@ func (r *Rehearsal) DeadLetters() []*rkcyv1.DeadLetter {
 // Due returns the earliest time that a transaction waits for. ok is false if none waits.
 func (r *Rehearsal) Due() (at time.Time, ok bool) { return r.engine.NextDue() }
 
-// Run works until there is nothing left to do at now.
+// Run processes queued records, and the timers that are due at now, until no work is left.
 func (r *Rehearsal) Run(now time.Time) error {
 	r.now = now
 	for {
@@ -250,7 +250,7 @@ func (r *Rehearsal) write(rec record.Record) {
 	tp := record.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
 	rec.Offset = r.ends[tp]
 	r.ends[tp]++
-	rec.Sequence = 0 // nothing comes twice here
+	rec.Sequence = 0 // a rehearsal has no duplicates to detect
 	switch {
 	case r.concerns[rec.Topic] != nil:
 		r.waiting = append(r.waiting, rec)

@@ -77,7 +77,7 @@ func (t *Table) Restore(r *rkcyv1.Related) {
 	t.bytes += growth
 }
 
-// add adds an update. applied says whether it is unwritten or undelivered.
+// add adds an update: an unwritten one if applied is set, and otherwise an undelivered one.
 func (t *Table) add(r *rkcyv1.Related, applied bool) {
 	r = &rkcyv1.Related{Concern: r.GetConcern(), Parent: r.GetParent(), Child: r.GetChild(), Removed: r.GetRemoved(), Known: applied}
 	t.Restore(r)
@@ -126,8 +126,8 @@ func (t *Table) Undelivered(parent string) (out []*rkcyv1.Related) {
 // AddUnwritten records an update that was applied to its parent in memory only.
 func (t *Table) AddUnwritten(r *rkcyv1.Related) { t.add(r, true) }
 
-// UnwrittenBytesWith returns the size that the unwritten updates of r's parent would have with r, and
-// an upper bound for the size of those of all parents.
+// UnwrittenBytesWith returns the size that the unwritten updates of r's parent would have with r,
+// and an upper bound for the total over all parents.
 func (t *Table) UnwrittenBytesWith(r *rkcyv1.Related) (parent, total int) {
 	n := proto.Size(r)
 	if u := t.unwritten[r.GetParent()]; u != nil {

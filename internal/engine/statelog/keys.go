@@ -6,8 +6,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// The first byte of a key says which part of the engine owns the record. Checkpoints share the
-// state partition under the key "checkpoint", which is shorter than the key of a cancel.
+// The first byte of a key identifies the part of the engine that owns the record. Checkpoints share
+// the state partition under the key "checkpoint", which is shorter than the key of a cancel.
 const (
 	KindCancel      = 'c'
 	KindPlaceholder = 'g'

@@ -4,8 +4,8 @@ import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 
 // Reader rebuilds a Log from a state partition.
 //
-// The records of a former owner can arrive late, so their order in the partition does not count.
-// Each has a stamp instead, which orders records by owner and then by batch.
+// The records of a former owner can arrive late, so offsets do not give their order. Each record
+// has a stamp instead, which orders records by owner and then by batch.
 type Reader struct {
 	log *Log
 	// stamps has the highest stamp of each key.

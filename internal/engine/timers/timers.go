@@ -41,8 +41,8 @@ type Timer struct {
 	// Err is set if a restored visit is invalid for this program.
 	Err    error
 	Origin origin.Origin
-	// Calling is set while this owner's call is in progress, and Version is that of the instance
-	// that the call was given.
+	// Calling is set while this owner's call is in progress. Version is the version of the instance
+	// that was passed to the call.
 	Calling bool
 	Version uint64
 	// Inherited is set if a previous owner may have made the call.
