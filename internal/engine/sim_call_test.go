@@ -13,12 +13,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// simProvider takes payments. It answers no, late, twice or not at all, and a payment may arrive when
-// nobody waits for it any more, even after it was refunded.
+// simProvider models a payment service. It can decline a payment, lose the response or be
+// unreachable. A payment can also arrive after its call has timed out, even after its refund.
 type simProvider struct {
 	payments map[string]*simPayment // by idempotency key
-	late     []string               // keys of payments on their way
-	// answer, where set, says how a call ends, in the order of the calls.
+	late     []string               // keys of payments whose call timed out and that have yet to arrive
+	// respond, if not nil, runs before each call and can make it fail.
 	respond func(concern.Call) error
 	calls   []concern.Call
 }
@@ -29,7 +29,7 @@ type simPayment struct {
 	declined, paid, refunded bool
 }
 
-// payments are the commands that call the provider.
+// payments returns the commands that call the provider.
 func (s *sim) payments() []concern.Command {
 	own := func(name string, call func(concern.Call, *list) error) concern.Command {
 		return concern.Command{
@@ -62,7 +62,7 @@ func (s *sim) payments() []concern.Command {
 			}
 			err := s.provider.pay(ctx.IdempotencyKey())
 			if s.rng.IntN(6) == 0 {
-				return fmt.Errorf("the answer is lost")
+				return fmt.Errorf("the response was lost")
 			}
 			return err
 		}),
@@ -76,7 +76,7 @@ func (s *sim) payments() []concern.Command {
 	}
 }
 
-// payment returns what is known of a key. A step has one, and no other step has the same.
+// payment returns the payment for an idempotency key, and fails if two steps share the key.
 func (s *sim) payment(ctx concern.Call, key string) *simPayment {
 	p := s.provider.payments[key]
 	if p == nil {
@@ -92,13 +92,14 @@ func (s *sim) payment(ctx concern.Call, key string) *simPayment {
 func (p *simProvider) pay(key string) error {
 	of := p.payments[key]
 	if of.refunded && !of.paid {
-		return txn.Errorf(errcode.FailedPrecondition, "was refunded before it came")
+		return txn.Errorf(errcode.FailedPrecondition, "the payment was refunded before it arrived")
 	}
 	of.paid = true
 	return nil
 }
 
-// call lets some of the calls of a worker end, and gives the engine what became of them.
+// call runs some of a worker's pending calls, or all if calm is set, and passes the results to its
+// engine.
 func (cl *simCluster) call(w *simWorker, calm bool) {
 	for i := 0; i < len(w.calls); {
 		if !calm && cl.sim.rng.IntN(2) == 0 {
@@ -114,7 +115,8 @@ func (cl *simCluster) call(w *simWorker, calm bool) {
 	}
 }
 
-// forgetCalls makes an engine believe that no former owner has called anybody, where a test wants that.
+// forgetCalls injects the forgetful bug, if it is enabled: the engine assumes that no previous
+// owner has made a call.
 func (cl *simCluster) forgetCalls(e *Engine) {
 	for _, p := range e.env.sorted {
 		for w := range p.timers.All() {
@@ -123,7 +125,8 @@ func (cl *simCluster) forgetCalls(e *Engine) {
 	}
 }
 
-// stray lets calls go on whose worker is gone, and payments arrive that were on their way.
+// stray runs the calls of crashed workers and delivers late payments: all of them, or a random
+// number.
 func (cl *simCluster) stray(all bool) {
 	for len(cl.strays) > 0 && (all || cl.sim.rng.IntN(3) == 0) {
 		cl.strays[0].Run(cl.sim.t.Context(), cl.strays[0].Command.External.Timeout)
@@ -135,7 +138,8 @@ func (cl *simCluster) stray(all bool) {
 	}
 }
 
-// checkPayments verifies that who has what he paid for has paid, once, and nobody else has.
+// checkPayments verifies that each executed Pay step of a committed saga was charged exactly once,
+// and that all other payments were refunded or never made.
 func (ch *simChecker) checkPayments() (errs []error) {
 	paid := map[txn.ID]int{}
 	for _, key := range slices.Sorted(maps.Keys(ch.sim.provider.payments)) {
@@ -151,13 +155,13 @@ func (ch *simChecker) checkPayments() (errs []error) {
 			}
 		}
 		if paid[x.id] != want {
-			errs = append(errs, fmt.Errorf("%v has paid %d times, not %d: %v", x.id, paid[x.id], want, x.response.GetError()))
+			errs = append(errs, fmt.Errorf("%v paid %d times, want %d: %v", x.id, paid[x.id], want, x.response.GetError()))
 		}
 	}
 	return errs
 }
 
-// undidPayment reports whether a saga went back over a payment.
+// undidPayment reports whether a saga has refunded a payment.
 func (ch *simChecker) undidPayment(id txn.ID) bool {
 	for _, p := range ch.sim.provider.payments {
 		if p.by == id && p.refunded {

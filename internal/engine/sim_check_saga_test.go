@@ -23,12 +23,12 @@ func (x *simTxn) ran(command string) bool {
 	return false
 }
 
-// checkKeys verifies what idempotency keys promise: of the transactions with
-// one key, one at most took effect; others got its outcome, or ran after it had
-// ended without effect, or were refused since they are another request.
+// checkKeys verifies that at most one transaction took effect for each idempotency key. The others
+// must have received its response, run after it failed without effect, or been rejected for a
+// different fingerprint.
 func (ch *simChecker) checkKeys() (errs []error) {
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	first := map[string]*simTxn{} // by key: who committed
+	first := map[string]*simTxn{} // the committed transaction of each key
 	for _, x := range ch.sim.edge.order {
 		original, err := protocol.IDFromBytes(x.response.GetOriginalTxnId())
 		switch {
@@ -40,7 +40,7 @@ func (ch *simChecker) checkKeys() (errs []error) {
 		case err == nil:
 			of := ch.sim.edge.txns[original]
 			if of.key != x.key || of.print != x.print || of == x {
-				report("%v (key %s %s) got the answer of %v (key %s %s)", x.id, x.key, x.print, of.id, of.key, of.print)
+				report("%v (key %s %s) got the response of %v (key %s %s)", x.id, x.key, x.print, of.id, of.key, of.print)
 			}
 			if len(x.parts) > 0 {
 				report("%v is a repeat of %v and took effect", x.id, of.id)
@@ -48,7 +48,7 @@ func (ch *simChecker) checkKeys() (errs []error) {
 			want := proto.CloneOf(x.response)
 			want.TxnId, want.OriginalTxnId = original[:], nil
 			if !slices.ContainsFunc(append(slices.Clone(of.stuck), of.response), func(r *rkcyv1.Response) bool {
-				want.ReadEpoch = r.GetReadEpoch() // it may have been answered behind another one
+				want.ReadEpoch = r.GetReadEpoch() // the retry's response may belong to a later read epoch
 				return proto.Equal(r, want)
 			}) {
 				report("%v, a repeat of %v, got %v and not %v", x.id, of.id, x.response, of.response)
@@ -64,16 +64,16 @@ func (ch *simChecker) checkKeys() (errs []error) {
 			continue // cancelled while it waited to repeat a failed lookup
 		}
 		if x.print != was.print && x.response.GetError().GetCode() != errcode.InvalidArgument {
-			report("%v has the key %s of another request, and got %v", x.id, x.key, x.response)
+			report("%v reused key %s with another fingerprint and got %v, want INVALID_ARGUMENT", x.id, x.key, x.response)
 		}
 		if x.print == was.print && x.response.GetOriginalTxnId() == nil {
-			report("%v came after %v, with the same key, and got %v", x.id, was.id, x.response)
+			report("%v retried the key of %v and got %v, want the original response", x.id, was.id, x.response)
 		}
 	}
 	return errs
 }
 
-// checkSagas verifies that each saga did all, or undid what it did, in reverse.
+// checkSagas verifies that each saga either completed or undid its visits in reverse order.
 func (ch *simChecker) checkSagas() (errs []error) {
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	for _, x := range ch.sim.edge.order {
@@ -85,7 +85,7 @@ func (ch *simChecker) checkSagas() (errs []error) {
 		for _, p := range x.parts {
 			change := count(p.after, x.id) - count(p.before, x.id)
 			if !sameBut(p.before, p.after, x.id) {
-				report("visit %d of saga %v made %v of %v", p.visit, x.id, p.after, p.before)
+				report("visit %d of saga %v changed entries of other transactions: got %v, was %v", p.visit, x.id, p.after, p.before)
 			}
 			if p.visit < n {
 				if change <= 0 || len(done) > 0 && done[len(done)-1].visit >= p.visit {
@@ -109,11 +109,11 @@ func (ch *simChecker) checkSagas() (errs []error) {
 				report("saga %v ended with %v, and %d visits are not undone", x.id, x.response.GetError(), len(done))
 			}
 			if was := len(x.parts) > 0 || ch.undidPayment(x.id); was != (x.response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaCompensated) {
-				report("saga %v was undone: %v, and tells %v", x.id, was, x.response.GetError())
+				report("saga %v: compensated = %v, but its error is %v", x.id, was, x.response.GetError())
 			}
 			continue
 		}
-		// Each visit that had something to append is among the parts.
+		// Every visit with an executed Append must have a matching change.
 		for i, plan := range x.plan {
 			want := 0
 			for _, at := range plan.GetSteps() {
@@ -135,7 +135,8 @@ func (ch *simChecker) checkSagas() (errs []error) {
 	return errs
 }
 
-// checkSeen verifies that a saga, which waits for no hold, reads what had been answered before it.
+// checkSeen verifies that a saga's reads, which do not wait for locks, see every write that was
+// acknowledged before the saga was submitted.
 func (ch *simChecker) checkSeen() (errs []error) {
 	for _, x := range ch.sim.edge.order {
 		if !x.saga || x.response.GetError() != nil || x.response.GetOriginalTxnId() != nil {
@@ -150,7 +151,7 @@ func (ch *simChecker) checkSeen() (errs []error) {
 			seen := slices.IndexFunc(states, func(st state) bool { return st.is != nil && proto.Equal(st.is, got) })
 			for _, later := range states[seen+1:] {
 				if w := ch.sim.edge.txns[later.by]; seen >= 0 && w != nil && w.responseClock < x.submitted {
-					errs = append(errs, fmt.Errorf("saga %v read %s/%s without what %v had done before", x.id, step.Concern, step.Key, w.id))
+					errs = append(errs, fmt.Errorf("saga %v read %s/%s and missed the acknowledged write of %v", x.id, step.Concern, step.Key, w.id))
 				}
 			}
 		}
@@ -158,7 +159,7 @@ func (ch *simChecker) checkSeen() (errs []error) {
 	return errs
 }
 
-// count returns how often a transaction is in a list.
+// count returns the number of times that a transaction appears in a list.
 func count(l *list, id txn.ID) (n int) {
 	for _, path := range l.GetPaths() {
 		if path == id.String() {
@@ -168,7 +169,7 @@ func count(l *list, id txn.ID) (n int) {
 	return n
 }
 
-// sameBut reports whether two lists differ in one transaction only.
+// sameBut reports whether two lists are equal apart from the entries of one transaction.
 func sameBut(a, b *list, id txn.ID) bool {
 	without := func(l *list) []string {
 		return slices.DeleteFunc(slices.Clone(l.GetPaths()), func(p string) bool { return p == id.String() || p == "-"+id.String() })

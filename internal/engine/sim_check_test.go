@@ -23,19 +23,19 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// check verifies the history: every transaction ended exactly once; nothing is
-// held or parked any more, in memory or in the log; what is committed can be
-// put in one order that respects who saw whose writes and real time; run again
-// in that order, one after another, on a plain map, the transactions return
-// what clients have got and leave what the database has.
+// check verifies the history of a run:
+//   - Every transaction ended exactly once.
+//   - No locks, waiters or timers remain, in memory or in the state log.
+//   - The committed transactions have a serial order that respects data dependencies and real time.
+//   - Replaying them in that order on a map yields the clients' results and the database's rows.
 func (ch *simChecker) check() error {
 	var errs []error
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	for _, x := range ch.sim.edge.order {
 		if x.responses != 1 && (x.responses == 0 || !x.lone()) {
-			report("%v has %d answers", x.id, x.responses)
+			report("%v has %d responses, want 1", x.id, x.responses)
 		} else if x.response.GetError() == nil && (x.ran("Refuse") || x.ran("Panic")) {
-			report("%v committed although a handler refused", x.id)
+			report("%v committed although a handler failed", x.id)
 		}
 	}
 	if len(errs) == 0 {
@@ -48,7 +48,7 @@ func (ch *simChecker) check() error {
 			}
 			for _, p := range w.engine.env.sorted {
 				if p.locks.Slots() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
-					report("%v: %d slots, %d holds, %d live state records are left (restored: %v)", p.tp, p.locks.Slots(), p.locks.Holders(), liveState(p), again)
+					report("%v: %d slots, %d lock holders, %d live state records are left (restored: %v)", p.tp, p.locks.Slots(), p.locks.Holders(), liveState(p), again)
 				}
 			}
 		}
@@ -57,7 +57,7 @@ func (ch *simChecker) check() error {
 		return errors.Join(errs...)
 	}
 	if _, err := ch.serialize(true); err != nil {
-		return fmt.Errorf("with cuts: %w", err)
+		return fmt.Errorf("with read epochs: %w", err)
 	}
 	order, err := ch.serialize(false)
 	if err != nil {
@@ -66,12 +66,12 @@ func (ch *simChecker) check() error {
 	return ch.replay(order)
 }
 
-// serialize puts the committed transactions in an order that respects writes,
-// reads and real time, or says that there is none. With cuts, a snapshot may lie between any two
-// transactions with different ones; then real time counts for those that write only, since a single
-// read may pass an instance that another transaction holds.
+// serialize returns an order of the committed transactions that respects writes, reads and real
+// time, or an error if there is none. If readEpochs is set, the order must also respect read
+// epochs, because a snapshot can separate any two of them. Real time then constrains only writers,
+// since a single read may pass an instance that another transaction has locked.
 func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
-	before := map[*simTxn]map[*simTxn]bool{} // what must come before a transaction
+	before := map[*simTxn]map[*simTxn]bool{} // predecessors of each transaction
 	edge := func(a, b *simTxn) {
 		if a == nil || b == nil || a == b {
 			return
@@ -85,7 +85,7 @@ func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
 			before[x] = map[*simTxn]bool{}
 		}
 		for i, p := range x.parts {
-			p.responseClock = x.responseClock // nobody hears of it before
+			p.responseClock = x.responseClock // the client learns of a visit only from the saga's response
 			done = append(done, &p.simTxn)
 			before[&p.simTxn] = map[*simTxn]bool{}
 			if i > 0 {
@@ -112,7 +112,7 @@ func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
 		for i, step := range x.steps {
 			states := ch.history[step.Concern+"/"+step.Key]
 			if slices.ContainsFunc(states, func(st state) bool { return st.by == x.id }) {
-				continue // the order of writes says it
+				continue // already ordered by its write
 			}
 			if x.response.GetResults()[i].GetSkipped() {
 				continue
@@ -123,7 +123,7 @@ func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
 			}
 			seen := slices.IndexFunc(states, func(st state) bool { return st.is != nil && proto.Equal(st.is, got) })
 			if seen < 0 {
-				return nil, fmt.Errorf("%v step %d returned %v, which %s/%s never was", x.id, i, got, step.Concern, step.Key)
+				return nil, fmt.Errorf("%v step %d returned %v, which is no committed state of %s/%s", x.id, i, got, step.Concern, step.Key)
 			}
 			edge(byID(states[seen].by), x)
 			if seen+1 < len(states) {
@@ -162,14 +162,14 @@ func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
 		}
 	}
 	if len(order) != len(done) {
-		return nil, fmt.Errorf("not strictly serializable: %d of %d transactions are in circles or after them, such as %v",
+		return nil, fmt.Errorf("not strictly serializable: %d of %d transactions are in or after a dependency cycle, such as %v",
 			len(done)-len(order), len(done), circle(before, waits))
 	}
 	return order, nil
 }
 
-// circle returns transactions that must each come before the one that follows,
-// and the last before the first.
+// circle returns the transactions of a dependency cycle. Each one must come after the next, and the
+// last after the first.
 func circle(before map[*simTxn]map[*simTxn]bool, waits map[*simTxn]int) (ids []string) {
 	inOrder := func(set map[*simTxn]bool) []*simTxn {
 		return slices.SortedFunc(maps.Keys(set), func(a, b *simTxn) int { return bytes.Compare(a.id[:], b.id[:]) })
@@ -270,13 +270,13 @@ func (ch *simChecker) replay(order []*simTxn) error {
 			return err
 		}
 		if (got.GetVersion() > 0) != (want != nil) || want != nil && !proto.Equal(l, want) {
-			return fmt.Errorf("the database has %v of %s, not %v", l, at, want)
+			return fmt.Errorf("the database has %v for %s, want %v", l, at, want)
 		}
 	}
 	return nil
 }
 
-// runSeed runs one seed. A panic of the engine is a fault like any other.
+// runSeed runs and checks one seed. It returns a panic of the engine as an error.
 func runSeed(t *testing.T, seed uint64, prepare func(*sim)) (s *sim, err error) {
 	s = newSim(t, seed)
 	prepare(s)
@@ -353,15 +353,15 @@ func TestSimulation(t *testing.T) {
 	if *simSeed != 0 || t.Failed() {
 		return
 	}
-	// A run in which nothing happens proves nothing.
+	// Make sure that the runs exercised every mechanism.
 	if committed < ended/3 || truncated == 0 || total.LockWaits == 0 || total.Restarts == 0 || total.Duplicates == 0 || total.Markers == 0 ||
 		total.Expired == 0 || total.Shed == 0 || total.Panics == 0 || total.LocalVisits == 0 || total.Hops == 0 ||
 		total.Undone == 0 || total.Stuck == 0 || total.Repeats == 0 || total.KeyLookups == 0 || cancelled == 0 || refunded == 0 || paid == refunded {
-		t.Errorf("too little happened: %d of %d committed, %d truncated, %+v", committed, ended, truncated, total)
+		t.Errorf("the runs did not exercise every mechanism: %d of %d committed, %d truncated, %+v", committed, ended, truncated, total)
 	}
 }
 
-// A seed that failed can only be studied if it writes the same records again.
+// A seed must write the same records on every run, or its failures could not be debugged.
 func TestSimulationReplays(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(max(*simSeeds/30, 2)) {
@@ -380,20 +380,20 @@ func TestSimulationReplays(t *testing.T) {
 		// Values are compared by size, because protobuf writes maps in any order.
 		same := func(x, y record.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
 		if a.cluster.stats != b.cluster.stats || !maps.EqualFunc(a.brokers.log, b.brokers.log, func(x, y []record.Record) bool { return slices.EqualFunc(x, y, same) }) {
-			t.Errorf("seed %d has two outcomes: something depends on the order of a map", 42+seed)
+			t.Errorf("seed %d is not deterministic; look for a dependency on map order", 42+seed)
 		}
 	}
 }
 
-// The simulation must fail when a mechanism is switched off, or it would tell
-// us nothing about it.
+// The simulation must fail when any one mechanism is disabled. That proves that it tests the
+// mechanism.
 func TestSimulationFinds(t *testing.T) {
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
-		"missing holds":                        func(s *sim) { s.edge.plain, s.bugs.locksOff = true, true },
-		"reads that wait for no hold":          func(s *sim) { s.bugs.readsPastLocks = true },
-		"reads that wait for no commit":        func(s *sim) { s.bugs.readsPastCommits = true },
-		"missing entries":                      func(s *sim) { s.bugs.runningKeysOff = true },
+		"missing locks":                        func(s *sim) { s.edge.plain, s.bugs.locksOff = true, true },
+		"reads that ignore locks":              func(s *sim) { s.bugs.readsPastLocks = true },
+		"reads that ignore pending commits":    func(s *sim) { s.bugs.readsPastCommits = true },
+		"missing idempotency records":          func(s *sim) { s.bugs.runningKeysOff = true },
 		"checkpoints in group offsets":         func(s *sim) { s.bugs.offsetsOnly = true },
 		"epochs without compare-and-set":       func(s *sim) { s.bugs.bidsOff = true },
 		"keys that are not looked up":          func(s *sim) { s.idempotency.lookupsOff = true },
@@ -403,38 +403,39 @@ func TestSimulationFinds(t *testing.T) {
 		"crashes that are not counted":         func(s *sim) { s.makeLethal(false) },
 		"no seal":                              func(s *sim) { s.bugs.sealOff = true },
 		"no check of offsets":                  func(s *sim) { s.bugs.orderOff = true },
-		"messages that come twice":             func(s *sim) { s.bugs.numbersOff = true },
-		"requests that come twice":             func(s *sim) { s.bugs.requestsOff = true },
-		"messages that come too early":         func(s *sim) { s.bugs.gapsOff = true },
+		"duplicate messages":                   func(s *sim) { s.bugs.numbersOff = true },
+		"duplicate requests":                   func(s *sim) { s.bugs.requestsOff = true },
+		"messages after a gap":                 func(s *sim) { s.bugs.gapsOff = true },
 		"false acknowledgements are trusted":   func(s *sim) { s.env.trustAcks = true },
 		"writers are forgotten after 48 hours": func(s *sim) { s.longRun(true); s.env.forgetWriters = true },
-		"answers before messages": func(s *sim) {
+		"responses before messages": func(s *sim) {
 			s.edge.plain, s.edge.readers, s.bugs.earlyResponses, s.bugs.indirect = true, true, true, true
 		},
-		"reads that overtake markers": func(s *sim) { s.edge.plain, s.edge.readers, s.bugs.overtakingOff = true, true, true },
-		"cuts that are not passed on": func(s *sim) { s.bugs.readEpochsOff = true },
-		"cuts that ignore holds":      func(s *sim) { s.bugs.positionsIgnoreLocks = true },
-		"state without stamps":        func(s *sim) { s.bugs.stampsOff = true },
-		"calls before the commit":     func(s *sim) { s.bugs.earlyCalls = true },
-		"calls of who is gone":        func(s *sim) { s.bugs.forgetful = true },
-		"snapshots without a mark":    func(s *sim) { s.edge.plain, s.bugs.snapshotMarkOff = true, true },
-		"accepted work that fails":    func(s *sim) { s.bugs.acceptedOff = true },
-		"commits that are too large":  func(s *sim) { s.shrink(); s.sizes.off = true },
+		"reads that overtake markers":        func(s *sim) { s.edge.plain, s.edge.readers, s.bugs.overtakingOff = true, true, true },
+		"read epochs are not propagated":     func(s *sim) { s.bugs.readEpochsOff = true },
+		"positions that ignore locks":        func(s *sim) { s.bugs.positionsIgnoreLocks = true },
+		"state without stamps":               func(s *sim) { s.bugs.stampsOff = true },
+		"calls before the commit":            func(s *sim) { s.bugs.earlyCalls = true },
+		"forgotten calls of previous owners": func(s *sim) { s.bugs.forgetful = true },
+		"snapshots without a mark":           func(s *sim) { s.edge.plain, s.bugs.snapshotMarkOff = true, true },
+		"accepted work that fails":           func(s *sim) { s.bugs.acceptedOff = true },
+		"commits that are too large":         func(s *sim) { s.shrink(); s.sizes.off = true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for seed := uint64(1); seed <= 1000; seed++ {
 				_, err := runSeed(t, seed, off)
-				// The checks of the simulation must find it even where an assertion of the engine does not.
+				// Skip seeds that trip an assertion of the engine: the checker must find the bug by
+				// itself.
 				if _, asserted := errors.AsType[*invariant.Violation](err); err != nil && !asserted {
 					t.Logf("seed %d: %.300v", seed, err)
 					if strings.HasPrefix(err.Error(), "panic") {
-						t.Error("it crashed before a check could notice")
+						t.Error("the run panicked before a check detected the bug")
 					}
 					return
 				}
 			}
-			t.Error("1000 seeds, and nothing was noticed")
+			t.Error("the bug was not detected in 1000 seeds")
 		})
 	}
 }

@@ -61,7 +61,7 @@ func (br *simBrokers) commitOffset(w *simWorker, tp record.TopicPartition, c Che
 	return w.generation == br.sim.cluster.generation
 }
 
-// placeBid does what placeBids does, and reports whether the bid has won.
+// placeBid models the processor's placeBids, and reports whether the bid has won.
 func (cl *simCluster) placeBid(b *Bid, calm bool) bool {
 	rec := b.First.Record(b.State)
 	if !calm && cl.sim.rng.IntN(20) == 0 {
@@ -85,7 +85,7 @@ func (cl *simCluster) placeBid(b *Bid, calm bool) bool {
 	return b.Err == nil || cl.sim.bugs.bidsOff
 }
 
-// changeJournal does what worker.changeJournal does.
+// changeJournal models a worker that moves its partitions to another journal.
 func (cl *simCluster) changeJournal(w *simWorker) {
 	if w.flight != nil || len(w.restoring) > 0 || w.generation != cl.generation || !cl.flush(w) {
 		return
@@ -102,7 +102,8 @@ func (cl *simCluster) changeJournal(w *simWorker) {
 	}
 }
 
-// disturbOffsets now and then resets or expires the group's offsets. The caller then restarts workers without warning.
+// disturbOffsets occasionally resets or expires the group's offsets. The caller then restarts
+// workers without warning.
 func (br *simBrokers) disturbOffsets() {
 	switch br.sim.rng.IntN(8) {
 	case 0:

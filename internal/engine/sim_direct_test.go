@@ -11,12 +11,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// checkDirect is called when records are in the log, and before the worker that
-// wrote them knows. Whoever sees a response in them may read at once, from the
-// owner of each instance that the transaction wrote: it waits, or sees what was
-// written, or something later.
+// checkDirect verifies read-your-writes for the responses of a batch that is in the journal, before
+// its worker knows that. A client that has a response may at once read the written instances from
+// their owners. Each read must wait, or return that write or a later one.
 func (ch *simChecker) checkDirect(records []record.Record) {
-	if ch.sim.moving.on { // it looks at the topics of one generation
+	if ch.sim.moving.on { // the check supports only the first generation of topics
 		return
 	}
 	var responses []record.Record
@@ -56,7 +55,7 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 		look := p.instances.View().Lookup(key, session, []txn.ID{id})
 		if look.Wait != nil {
 			if many := p.instances.View().Lookup(key, true, make([]txn.ID, cache.MaxSession)); many.Wait == nil && !many.Uncertain {
-				ch.sim.fail("who was told of more than it can name reads %s/%s without %s", concern, key, id)
+				ch.sim.fail("a session with too many transactions to name reads %s/%s without waiting for %s", concern, key, id)
 			}
 			ch.directWaits++
 			continue
@@ -74,10 +73,10 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 			}
 		}
 		if at < 0 {
-			ch.sim.fail("a read of %s/%s does not wait for the change of %s, which is not there", concern, key, id)
+			ch.sim.fail("a read of %s/%s does not wait for the change of %s, which is not committed yet", concern, key, id)
 		}
 		if !slices.ContainsFunc(changes[at:], func(c *rkcyv1.Change) bool { return c.GetKey() == key && proto.Equal(c.GetAfter(), value) }) {
-			ch.sim.fail("a read of %s/%s after %s sees what was there before it", concern, key, id)
+			ch.sim.fail("a read of %s/%s after %s returns an earlier state", concern, key, id)
 		}
 	}
 }

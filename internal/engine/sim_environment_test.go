@@ -101,7 +101,7 @@ func (ed *simEdge) restart() {
 	}
 }
 
-// outage stops the platform, in order or not, for two days to two months. When it starts again,
+// outage stops the platform, gracefully or not, for two days to two months. When it starts again,
 // direct requests can overtake the backlog.
 func (s *sim) outage() {
 	s.edge.giveUp(true)
@@ -113,7 +113,7 @@ func (s *sim) outage() {
 	s.cluster.rebalance(true)
 }
 
-// setClocks sets each clock right, or off by up to limit.
+// setClocks gives each clock either the correct time or a random skew of up to limit.
 func (s *sim) setClocks(limit time.Duration) {
 	skew := func() time.Duration {
 		if limit == 0 || s.rng.IntN(3) > 0 {

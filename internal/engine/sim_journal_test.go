@@ -9,29 +9,30 @@ import (
 
 // journaled is a record of a journal.
 type journaled struct {
-	kind   byte // 'c' claim, 's' seal, 'r' record
+	kind   byte // 'c' acquisition, 's' seal, 'r' record
 	writer uint64
 	value  []byte
 }
 
-// simOutbox has what a worker has committed and not delivered, in order.
+// simOutbox holds the effects that a worker has committed but not yet delivered, in order.
 type simOutbox struct {
 	items []simItem
-	// broken: something could not be sent, so no answer is any more.
+	// broken is set after a failed send. No further responses are delivered.
 	broken bool
 }
 
-// simItem is a record on its way, or, without a topic, the end of a batch.
+// simItem is a record in transit. An item without a topic marks the end of a batch.
 type simItem struct {
 	record.Record
 	response bool
-	bulk     bool   // for a state or storage topic: answers need not wait for it
-	batch    *Batch // of which this is the end
-	from     int64  // the journal's offset behind that batch
+	bulk     bool   // goes to a state or storage topic, so responses need not wait for it
+	batch    *Batch // the batch that ends here
+	from     int64  // journal offset after that batch
 	last     map[record.TopicPartition]int64
 }
 
-// counts reports whether a record of a writer at the end of a journal counts.
+// counts reports whether a record that writer appends to a journal now is valid, that is, whether
+// the writer has been neither sealed nor replaced.
 func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool {
 	for _, r := range slices.Backward(br.journals[journal]) {
 		switch {
@@ -44,8 +45,8 @@ func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool 
 	return false
 }
 
-// land brings the batch in flight into the journal: it counts, or it does not, or the worker
-// crashes before or after it. It reports whether the worker has lost what it had in memory.
+// land appends the batch in flight to the journal. The writer may turn out to be fenced, and the
+// worker may crash before or after the append. land reports whether the worker has lost its memory.
 func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 	b := w.flight
 	w.flight = nil
@@ -69,9 +70,9 @@ func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 				cl.sim.checker.remember(r)
 			}
 		}
-		cl.sim.say("%s[%d]@%d commit by %x, counts: %v", w.journal.Topic, w.journal.Partition, at, w.writer, counts)
+		cl.sim.say("%s[%d]@%d commit by %x, valid: %v", w.journal.Topic, w.journal.Partition, at, w.writer, counts)
 		if !cl.sim.bugs.orderOff && at != w.next && !counts {
-			cl.sim.say("somebody else has written to the journal")
+			cl.sim.say("another writer has appended to the journal")
 			cl.crash(w)
 			return true
 		}
@@ -93,7 +94,7 @@ func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 	return false
 }
 
-// dispatch puts the effects of a batch on their way.
+// dispatch adds the effects of a batch to the worker's outbox.
 func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 	last := map[record.TopicPartition]int64{}
 	for _, r := range slices.Concat(b.StateRecords, record.AggregateChanges(b.Changes), b.Copies()) {
@@ -108,8 +109,9 @@ func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 	w.out.items = append(w.out.items, simItem{batch: b, from: w.next, last: last})
 }
 
-// deliver lets some of what is on its way arrive, all for n < 0: in order within a partition,
-// answers once all that was sent before them has arrived. w is nil if nobody is told any more.
+// deliver delivers up to n items of an outbox, or all of them if n < 0. Records keep their order
+// within a partition, and a response follows all earlier messages. w is nil if the sender has
+// crashed.
 func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 	for ; len(o.items) > 0 && n != 0; n-- {
 		i := 0
@@ -149,7 +151,7 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 	}
 }
 
-// arrived is called when all effects of a batch have.
+// arrived is called when all effects of a batch have been delivered.
 func (cl *simCluster) arrived(w *simWorker, item simItem) {
 	w.engine.recordStorageEnds(item.last)
 	for _, tp := range sortedPartitions(item.batch.Obsolete) {
@@ -161,8 +163,8 @@ func (cl *simCluster) arrived(w *simWorker, item simItem) {
 	cl.writeCheckpoints(w, w.engine.checkpoints(item.batch, JournalPosition{w.writer, w.journal, item.from}))
 }
 
-// rebalance gives the partitions to others. Some workers do not hear of it until a commit of theirs
-// does not count.
+// rebalance reassigns the partitions. Unless all is set, some workers miss the rebalance and keep
+// running until they are fenced.
 func (cl *simCluster) rebalance(all bool) {
 	orderly := map[*simWorker]bool{}
 	for _, w := range cl.workers {
@@ -187,11 +189,12 @@ func (cl *simCluster) rebalance(all bool) {
 	}
 }
 
-// release ends the work on all partitions of a worker in order, so that nobody needs its journal.
+// release hands over all partitions of a worker gracefully, so that the next owners do not need its
+// journal.
 func (cl *simCluster) release(w *simWorker) {
 	if cl.flush(w) {
 		cl.writeCheckpoints(w, w.engine.FinalCheckpoints(w.owns))
-		cl.sim.say("partitions released in order")
+		cl.sim.say("partitions released gracefully")
 	}
 }
 
@@ -202,7 +205,7 @@ func (cl *simCluster) flush(w *simWorker) bool {
 	}
 	cl.deliver(w.out, w, -1)
 	if w.writer == 0 {
-		return false // it broke
+		return false // a failed send crashed the worker
 	}
 	b := w.engine.finish(true)
 	if !b.IsEmpty() {
@@ -218,7 +221,7 @@ func (cl *simCluster) flush(w *simWorker) bool {
 	return w.writer != 0
 }
 
-// join tells a worker what is its own now.
+// join gives a worker its current assignment.
 func (cl *simCluster) join(w *simWorker) {
 	if w.engine == nil {
 		w.engine = cl.newEngine()
@@ -227,9 +230,9 @@ func (cl *simCluster) join(w *simWorker) {
 	cl.crash(w)
 }
 
-// crash throws away all that a worker has in memory. What it had committed may be on its way.
+// crash discards the memory of a worker. Effects that it has committed may still arrive.
 func (cl *simCluster) crash(w *simWorker) {
-	w.engine.crashes.discard() // only a lethal handler prevents it
+	w.engine.crashes.discard() // a real worker does this unless a handler has killed its process
 	cl.stats = cl.stats.Add(w.engine.env.stats)
 	if len(w.out.items) > 0 && cl.sim.rng.IntN(2) == 0 {
 		cl.zombies = append(cl.zombies, w.out)
@@ -286,8 +289,8 @@ func (cl *simCluster) adopt(w *simWorker, calm bool) {
 	})
 }
 
-// takeOver does what worker.takeOver does: the former owner is ended, its effects are sent again, and
-// state and storage partitions are read.
+// takeOver models the processor's takeover: it seals the previous owner's journal, resends its
+// effects, and reads the state and storage partitions.
 func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 	served := cl.sim.served[r.tp.Topic]
 	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: r.tp.Partition}
@@ -305,7 +308,7 @@ func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 		t := cl.sim.brokers.tail(c)
 		records := slices.Concat(t.State, t.Changes, t.Messages, t.Responses)
 		if !calm && cl.sim.rng.IntN(8) == 0 {
-			cl.sim.say("who takes %s[%d] over dies halfway", r.tp.Topic, r.tp.Partition)
+			cl.sim.say("the takeover of %s[%d] crashes halfway", r.tp.Topic, r.tp.Partition)
 			cl.sim.brokers.append(records[:cl.sim.rng.IntN(len(records)+1)])
 			return
 		}
@@ -339,7 +342,7 @@ func (cl *simCluster) acquireJournal(w *simWorker) {
 	cl.sim.say("%s[%d] belongs to %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
 }
 
-// tail seals a journal and reads what a writer has left.
+// tail seals the writer of a checkpoint and reads its commits after that checkpoint.
 func (br *simBrokers) tail(c Checkpoint) *Tail {
 	if !br.sim.bugs.sealOff && br.counts(c.Journal, c.Writer) {
 		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: 's', writer: c.Writer})
@@ -370,7 +373,7 @@ func (cl *simCluster) readState(r *Restorer) {
 			cl.sim.fail("%v", err)
 		}
 	}
-	// Truncation may overtake the reader, which then goes on behind it.
+	// Truncation may overtake the reader, which then continues at the new start offset.
 	records := cl.sim.brokers.read(stateTP, r.StateOffset())
 	at := 0
 	if len(records) > 0 {
@@ -389,7 +392,8 @@ func (cl *simCluster) readState(r *Restorer) {
 	}
 }
 
-// liveState counts what is held, parked and remembered in a partition, besides sequence numbers.
+// liveState counts the state records of a partition, except the kinds that remain when it is idle:
+// sequence numbers, the read epoch and idempotency bounds.
 func liveState(p *partition) (n int) {
 	for _, key := range p.state.Keys() {
 		if key[0] != statelog.KindReceived && key != statelog.KeyReadEpoch && key != statelog.KeyIdempotencyBounds {

@@ -34,7 +34,7 @@ func (k *simIdempotency) window() time.Duration {
 	return cmp.Or(k.customWindow, defaults.IdempotencyWindow)
 }
 
-// datedKey returns a UUIDv7 with a time and a serial number.
+// datedKey returns a UUIDv7 built from a time and a counter.
 func datedKey(at time.Time, n int) string {
 	ms := at.UnixMilli()
 	return fmt.Sprintf("%08x-%04x-7000-8000-%012d", ms>>16, ms&0xffff, n)
@@ -56,8 +56,8 @@ func (db *simDatabase) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
 	db.sim.must(db.sim.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, db.sim.now))
 }
 
-// lookUpKeys does the worker's part before a batch: it scans, evicts and looks up.
-// Scans span batches, and the database is sometimes unavailable.
+// lookUpKeys models the worker's key handling before a batch: it scans, evicts and looks up. Scans
+// span batches, and the database is sometimes unavailable.
 func (cl *simCluster) lookUpKeys(e *Engine, inputs []*message, calm bool) {
 	k := &cl.sim.idempotency
 	if k.scans == nil {

@@ -13,19 +13,18 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// simMoving is what the simulation knows of changes of numbers of partitions.
+// simMoving is the simulation's state for repartitioning.
 type simMoving struct {
 	on          bool
 	generations map[string]int
 	counts      map[string]int32
 	retired     map[string]string // process topic -> Concern
-	// former are the storage topics of a Concern before the current one, with
-	// their partitions and ends.
+	// former has the retired generations of each Concern, oldest first.
 	former map[string][]simFormer
-	// copied is where the changes end that a new storage partition began with.
+	// copied has, for each new storage partition, the offset after the moved changes.
 	copied map[record.TopicPartition]int64
 	moves  int
-	// forget leaves a part out, to show that it is noticed.
+	// forget names a kind of state to omit from a move, to show that the checks notice.
 	forget string
 }
 
@@ -50,7 +49,7 @@ func (s *sim) suffix(concern string) string {
 	return ""
 }
 
-// topic returns the current process topic of a Concern, count its partitions.
+// topic returns the current process topic of a Concern.
 func (s *sim) topic(concern string) string { return processTopic(concern) + s.suffix(concern) }
 
 func (s *sim) count(concern string) int32 {
@@ -69,8 +68,8 @@ func (s *sim) countOf(storage, concern string) int32 {
 	return s.count(concern)
 }
 
-// persisting returns the storage topic that is written from now, and whether it
-// is the current one: the first that was not passed.
+// persisting returns the oldest storage topic of a Concern that the database has not fully applied,
+// and whether it is the current one.
 func (db *simDatabase) persisting(concern string) (string, bool) {
 	for _, f := range db.sim.moving.former[concern] {
 		for i, end := range f.ends {
@@ -82,7 +81,7 @@ func (db *simDatabase) persisting(concern string) (string, bool) {
 	return "storage." + concern + db.sim.suffix(concern), true
 }
 
-// dealRetired gives the process topics of the past to somebody, too.
+// dealRetired assigns the partitions of retired process topics to workers.
 func (cl *simCluster) dealRetired() {
 	for _, c := range simConcerns {
 		for _, f := range cl.sim.moving.former[c] {
@@ -94,19 +93,19 @@ func (cl *simCluster) dealRetired() {
 	}
 }
 
-// repartition gives a Concern another number of partitions: whoever does it owns
-// all, so that every commit in flight is refused, and may die before its own.
+// repartition changes the partition count of a Concern. The mover takes over all partitions, which
+// fences every commit in flight, and may crash before its own commit.
 func (s *sim) repartition() {
 	if s.rng.IntN(3) > 0 {
-		return // seldom
+		return // keep moves rare
 	}
 	c := simConcerns[s.rng.IntN(len(simConcerns))]
 	if s.moving.generations[c] >= 3 {
 		return
 	}
-	s.cluster.generation++ // nobody else's commit is accepted from here on
+	s.cluster.generation++ // remove all workers from the group
 	if s.rng.IntN(4) == 0 {
-		s.say("who changes the partitions of %s dies before the commit", c)
+		s.say("the repartitioning of %s crashes before its commit", c)
 		s.cluster.rebalance(true)
 		return
 	}
@@ -173,7 +172,7 @@ func (s *sim) repartition() {
 			s.moving.retired[f.process] = c
 		}
 	}
-	s.brokers.truncations = nil // of the past
+	s.brokers.truncations = nil // drop truncations that were requested before the move
 	s.cluster.rebalance(true)
 }
 
@@ -186,7 +185,8 @@ func receivedOf(r record.Record) *rkcyv1.Received {
 	return state.GetReceived()
 }
 
-// recoverAll does what Settle does, and returns the checkpoints that begin the new epochs.
+// recoverAll models the processor's recovery of all journals, and returns the checkpoints that
+// begin the new epochs.
 func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
 	recovered := map[record.TopicPartition]Checkpoint{}
 	for _, tp := range s.cluster.processPartitions() {
@@ -232,8 +232,8 @@ func runMoving(t *testing.T, seed uint64, forget string) (moves int, err error) 
 	return s.moving.moves, s.checker.check()
 }
 
-// Numbers of partitions change while transactions, sagas and timers are in
-// flight: everything that holds without that holds.
+// All guarantees hold when partition counts change while transactions, sagas and timers are in
+// flight.
 func TestSimulationRepartition(t *testing.T) {
 	t.Parallel()
 	seeds := uint64(*simSeeds)
@@ -254,7 +254,7 @@ func TestSimulationRepartition(t *testing.T) {
 	}
 }
 
-// What is not taken along is noticed.
+// The simulation must fail if a move omits any kind of state.
 func TestSimulationRepartitionFinds(t *testing.T) {
 	t.Parallel()
 	for _, forget := range []string{"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges"} {
@@ -264,7 +264,7 @@ func TestSimulationRepartitionFinds(t *testing.T) {
 			found = err != nil
 		}
 		if !found {
-			t.Errorf("%s can be left out, and nothing happens", forget)
+			t.Errorf("omitting %s from a move was not detected", forget)
 		}
 	}
 }

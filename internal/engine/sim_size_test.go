@@ -19,7 +19,7 @@ import (
 
 // simSizes makes a simulation run with small size limits, which its events and before-images reach.
 type simSizes struct {
-	// limits is zero for the real ones.
+	// limits is zero for the production limits.
 	limits sizeLimits
 	// off is Config.sizesOff.
 	off bool
@@ -69,8 +69,9 @@ func (ed *simEdge) inventBulk(x *simTxn) bool {
 	return true
 }
 
-// stopsAt reports whether a worker would leave an input for the next batch. With the real limits,
-// the simulation goes on, so that more messages are deferred. last has the offsets of the last inputs taken.
+// stopsAt reports whether a worker would leave an input for the next batch. With the production
+// limits it never does, so that more messages are deferred. last has the offset of the last input
+// taken from each partition.
 func (cl *simCluster) stopsAt(e *Engine, in *message, last map[*partition]int64) bool {
 	offset, ok := last[in.part]
 	if cl.sim.sizes.limits.record != 0 && e.out.isFull() && (!ok || offset != in.record.Offset) {
@@ -90,7 +91,7 @@ func (ch *simChecker) checkSizes(b *Batch, commit []byte) {
 	}
 	for _, list := range [][]record.Record{b.state, b.StateRecords, b.Changes, b.Messages, b.Responses} {
 		for _, aggregated := range list {
-			for _, r := range aggregated.Split() { // packs have a limit of their own, which does not shrink
+			for _, r := range aggregated.Split() { // aggregated records have a separate limit, which does not shrink
 				if n := len(r.Key) + len(r.Value); n > limits.record*5/2 {
 					ch.sim.fail("a record for %s has %d bytes; the limit is %d", r.Topic, n, limits.record*5/2)
 				}

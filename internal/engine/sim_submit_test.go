@@ -16,7 +16,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// submit makes up a transaction, or repeats one, and appends its first record.
+// submit generates a transaction, or retries an earlier one, and sends its first record.
 func (ed *simEdge) submit() {
 	x := &simTxn{submitted: ed.sim.clock, inputs: map[int]int{}, skips: map[int]simSkip{}}
 	for i := range x.id {
@@ -38,7 +38,7 @@ func (ed *simEdge) submit() {
 	ed.send(x)
 }
 
-// invent makes up what a transaction does.
+// invent generates the steps and options of a transaction.
 func (ed *simEdge) invent(x *simTxn) {
 	x.saga = ed.sagas && !ed.plain && ed.sim.rng.IntN(3) == 0
 	if ed.readers && ed.sim.rng.IntN(2) == 0 {
@@ -79,7 +79,7 @@ func (ed *simEdge) invent(x *simTxn) {
 			x.skips[i] = simSkip{ed.sim.rng.IntN(i), ed.sim.rng.IntN(2) == 0}
 		}
 	}
-	// Any order of visits must do: undo the planner's sorting now and then.
+	// Any order of visits must work, so sometimes reverse the planner's order.
 	x.reversed = len(x.inputs)+len(x.skips) == 0 && ed.sim.rng.IntN(2) == 0
 	if ed.sim.rng.IntN(5) == 0 && !ed.plain {
 		x.key, x.print = ed.newKey(), "a"
@@ -162,14 +162,14 @@ func (ed *simEdge) send(x *simTxn) {
 	ed.give(record)
 }
 
-// simLane is what the edge sends to one partition directly, one record at a time.
+// simLane is the edge's direct connection to one partition. It carries one record at a time.
 type simLane struct {
 	writer, number uint64
 	waiting        *record.Record
 }
 
-// give sends a first record to the owner of its partition, or to who takes himself for it, or appends it
-// to the log.
+// give submits a record directly to a worker that believes it owns the partition, or appends it to
+// the log.
 func (ed *simEdge) give(rec record.Record) {
 	tp := record.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
 	l := ed.lanes[tp]
@@ -199,10 +199,10 @@ func (ed *simEdge) give(rec record.Record) {
 	direct := rec
 	direct.Offset = directOffset
 	l.waiting, w.direct = &rec, append(w.direct, direct)
-	ed.sim.say("directly, as %x %d", l.writer, l.number)
+	ed.sim.say("submitted directly by writer %x, sequence number %d", l.writer, l.number)
 }
 
-// giveUp appends what an edge has no word of to the log, all of it or some.
+// giveUp appends unacknowledged submissions to the log: all of them, or a random subset.
 func (ed *simEdge) giveUp(all bool) {
 	for _, tp := range slices.SortedFunc(maps.Keys(ed.lanes), func(a, b record.TopicPartition) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
@@ -215,7 +215,8 @@ func (ed *simEdge) giveUp(all bool) {
 	}
 }
 
-// acknowledge tells the edge that what came directly with a batch is committed. It may not hear of it.
+// acknowledge notifies the edge that the submissions of a batch are committed. Some notifications
+// are lost.
 func (ed *simEdge) acknowledge(b *Batch) {
 	for _, x := range b.Submissions {
 		l := ed.lanes[record.TopicPartition{Topic: x.Record.Topic, Partition: x.Record.Partition}]
@@ -225,13 +226,14 @@ func (ed *simEdge) acknowledge(b *Batch) {
 	}
 }
 
-// simRedriven is a record that may be sent several times.
+// simRedriven is a redriven record, which may be sent several times.
 type simRedriven struct {
 	record.Record
 	concern, key string
 }
 
-// redriveAgain sends such a record once more, to where it went or where it belongs now.
+// redriveAgain resends a redriven record, to its original partition or to the current one for its
+// key.
 func (ed *simEdge) redriveAgain() {
 	if len(ed.redriven) == 0 {
 		return
@@ -244,8 +246,7 @@ func (ed *simEdge) redriveAgain() {
 	ed.sim.brokers.append([]record.Record{r.Record})
 }
 
-// interfere cancels one of the latest transactions, or asks for one to be
-// tried again.
+// interfere requests a position, or cancels or retries a recent transaction.
 func (ed *simEdge) interfere() {
 	if ed.sim.rng.IntN(3) == 0 {
 		ed.requestPosition()
@@ -255,7 +256,7 @@ func (ed *simEdge) interfere() {
 		return
 	}
 	if ed.sagas && ed.sim.rng.IntN(20) == 0 {
-		ed.sim.now = ed.sim.now.Add(15 * time.Second) // pauses of compensations pass
+		ed.sim.now = ed.sim.now.Add(15 * time.Second) // skip the backoff of compensations
 	}
 	x := ed.order[max(0, len(ed.order)-1-ed.sim.rng.IntN(8))]
 	if ed.sim.rng.IntN(4) == 0 {
@@ -276,14 +277,14 @@ func (ed *simEdge) broadcast(r *rkcyv1.ProcessRecord) {
 	}
 }
 
-// simPositionRequest is a question for the position of a partition.
+// simPositionRequest is a request for the position of a partition.
 type simPositionRequest struct {
 	tp       record.TopicPartition
 	clock    int
 	response *rkcyv1.Response
 }
 
-// requestPosition tells one partition of a new cut. The others hear of it by what follows.
+// requestPosition begins a new read epoch in one partition. Messages propagate it to the others.
 func (ed *simEdge) requestPosition() {
 	c := simConcerns[ed.sim.rng.IntN(len(simConcerns))]
 	tp := record.TopicPartition{Topic: ed.sim.topic(c), Partition: ed.sim.rng.Int32N(ed.sim.count(c))}
@@ -304,10 +305,10 @@ func (ch *simChecker) checkPosition(r record.Record, c *rkcyv1.Change) {
 		}
 		id := txn.ID(c.GetTxnId())
 		if x := ch.sim.edge.txns[id]; x.responses > 0 && x.responseClock < request.clock {
-			ch.sim.fail("position %d lacks a change of %v, which was answered before", i+1, id)
+			ch.sim.fail("position %d lacks a change of %v, which was acknowledged before the request", i+1, id)
 		}
 		if c.GetReadEpoch() <= uint64(i) && (request.response.GetLocksResolved() || ch.sim.bugs.positionsIgnoreLocks) {
-			ch.sim.fail("position %d lacks a change of %v, which lies before its cut", i+1, id)
+			ch.sim.fail("position %d lacks a change of %v, which belongs to an earlier read epoch", i+1, id)
 		}
 	}
 }

@@ -16,13 +16,15 @@ import (
 
 // simLethal models handlers that kill their process.
 type simLethal struct {
-	// kills counts how often the handlers of each transaction have done so. It is nil if there are no such handlers.
+	// kills counts the processes that each transaction has killed. It is nil if no handler is
+	// lethal.
 	kills map[txn.ID]int
 	// tooMany is a transaction that has killed more than maxSimKills processes.
 	tooMany *txn.ID
 	// counted makes takeovers count crashes, which is the fix.
 	counted bool
-	// dead is set from the kill until the worker is replaced. The engine runs on, but nothing of it is written.
+	// dead is set from the kill until the worker is replaced. The engine keeps running, but its
+	// output is discarded.
 	dead bool
 }
 
@@ -78,7 +80,7 @@ func (cl *simCluster) died(w *simWorker) bool {
 	return true
 }
 
-// SaveCheckpoint implements Config.SaveCheckpoint.
+// saveCheckpoint implements Config.SaveCheckpoint.
 func (cl *simCluster) saveCheckpoint(tp record.TopicPartition, c Checkpoint) {
 	if !cl.sim.lethal.dead {
 		cl.sim.brokers.append([]record.Record{c.Record(record.TopicPartition{Topic: cl.sim.served[tp.Topic].Topics.State, Partition: tp.Partition})})
@@ -98,8 +100,8 @@ func (ch *simChecker) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
 	return out
 }
 
-// Handlers that kill their process are dead-lettered, whether they run for a request, a timer, a compensation or an
-// external call. No other transaction is, and all guarantees hold.
+// Handlers that kill their process are dead-lettered, whether they run for a request, a timer, a
+// compensation or an external call. No other transaction is dead-lettered, and all guarantees hold.
 func TestSimulationLethalHandlers(t *testing.T) {
 	t.Parallel()
 	first, last := uint64(1), uint64(*simSeeds/5)

@@ -26,21 +26,23 @@ import (
 
 var (
 	simSeeds = flag.Int("sim.seeds", 150, "number of seeds that the simulation runs")
-	simSeed  = flag.Uint64("sim.seed", 0, "run this seed only, and say what happens")
+	simSeed  = flag.Uint64("sim.seed", 0, "run only this seed, and log every event")
 )
 
-// The simulation runs the partition logic of several workers on a simulated
-// log, one batch at a time, in an order that a seed decides: crashes at every point
-// of a commit, partitions that move while others work, workers that do not know that
-// theirs have moved, takeovers that die halfway or are overtaken by truncation, effects
-// that arrive twice, late, in another order or not at all, a database that
-// lags or is away, caches that hold next to nothing. sim_journal_test.go has journals and
-// takeovers, sim_check_test.go says what must hold in the end.
+// The simulation runs the engines of several workers on a simulated log, one batch at a time. A
+// seed determines the order of events and these faults:
+//   - Workers crash at every stage of a commit.
+//   - Partitions move under load, and their previous owners may not notice.
+//   - Takeovers crash halfway or are overtaken by truncation.
+//   - Effects arrive twice, late, out of order or not at all.
+//   - The database lags or is unavailable, and caches are nearly empty.
 //
-// The instances are lists: a transaction appends its id to some, reads, makes
-// and deletes others, so no two states of an instance are alike.
+// sim_journal_test.go models journals and takeovers, and sim_check_test.go has the final checks.
+//
+// The instances are lists. Transactions append their id to some lists, and read, create and delete
+// others, so every state of an instance is unique.
 
-// unappend is the compensation of Append, which the simulation may refuse.
+// unappend returns the compensation of Append. sim.unwilling can make it fail.
 func (s *sim) unappend() concern.Command {
 	return concern.Command{
 		Name: "Unappend", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
@@ -56,7 +58,7 @@ func (s *sim) unappend() concern.Command {
 			if at < 0 {
 				return nil, txn.Errorf(errcode.FailedPrecondition, "%v is not in the list", id)
 			}
-			l.Paths[at] = "-" + id.String() // no state comes back
+			l.Paths[at] = "-" + id.String() // mark the entry instead of removing it, so that states stay unique
 			return &list{}, nil
 		},
 	}
@@ -131,10 +133,10 @@ type simEdge struct {
 type simCluster struct {
 	sim     *sim
 	workers []*simWorker
-	// generation is that of the consumer group, and deal its assignment.
+	// generation is the generation of the consumer group, and deal its assignment.
 	generation int
 	deal       map[*simWorker][]record.TopicPartition
-	// zombies are effects that their worker has abandoned, and that arrive all the same.
+	// zombies are effects that their worker has abandoned, but that still arrive.
 	zombies []*simOutbox
 	// strays are the external calls of workers that are gone.
 	strays []*Call
@@ -203,8 +205,8 @@ type truncation struct {
 	before int64
 }
 
-// simWorker is a member of the group. One whose generation is not the group's
-// has not been told yet that others own its partitions.
+// simWorker is a member of the consumer group. If its generation differs from the group's, it has
+// not yet noticed that its partitions were reassigned.
 type simWorker struct {
 	engine     *Engine
 	owns       []record.TopicPartition
@@ -212,14 +214,16 @@ type simWorker struct {
 	restoring  []*simRestore
 	// skew is how far its clock is ahead.
 	skew time.Duration
-	// flight is a batch that is on its way to the journal; the next one is built meanwhile.
+	// flight is the batch being appended to the journal while the next one is built.
 	flight *Batch
-	// direct came without the log, taken is what of it is in the batch being built.
+	// direct has the submissions that wait for a batch, and taken the submissions in the batch
+	// being built.
 	direct []record.Record
 	taken  []*Submission
-	// calls of other services are under way.
+	// calls has the external calls in progress.
 	calls []*Call
-	// Of its journal, if it has one: where it is, who writes, and the next offset.
+	// journal, writer and next are the worker's journal partition, writer id and next offset.
+	// writer is 0 if the worker has no journal.
 	journal record.TopicPartition
 	writer  uint64
 	next    int64
@@ -228,8 +232,8 @@ type simWorker struct {
 
 type simRestore struct {
 	tp       record.TopicPartition
-	restorer *Restorer  // nil: has not been read
-	from     Checkpoint // of the previous owner, after its tail
+	restorer *Restorer  // nil until the partition has been read
+	from     Checkpoint // the previous owner's checkpoint, advanced past its tail
 }
 
 type simTxn struct {
@@ -239,34 +243,34 @@ type simTxn struct {
 	submitted     int
 	responseClock int
 	responses     int
-	response      *rkcyv1.Response // the first answer
+	response      *rkcyv1.Response // the first response
 	last          *rkcyv1.Response
-	stuck         []*rkcyv1.Response // answers of a saga before its last
+	stuck         []*rkcyv1.Response // responses that reported the saga as stuck
 
 	saga      bool
 	accepted  bool
 	skips     map[int]simSkip // by step
-	reversed  bool            // the planner's order of visits is undone
+	reversed  bool            // the visits run in the reverse of the planner's order
 	notBefore time.Time
 	key       string // idempotency key
 	print     string
 	plan      []*rkcyv1.VisitPlan
-	// readEpoch is the last one before it, where it changed something.
+	// readEpoch is the read epoch of its changes. It is valid only if wrote is set.
 	readEpoch uint64
 	wrote     bool
-	// Of a saga: what its visits changed, in order.
+	// parts has the changes that the visits of a saga made, in order.
 	parts []*simPart
 }
 
-// simSkip is a condition: the step is skipped if the result of another has
-// paths, or if it has none.
+// simSkip is the condition for skipping a step: the result of step from has paths (if set is true)
+// or has none (if it is false).
 type simSkip struct {
 	from int
 	set  bool
 }
 
-// simPart is what one visit of a saga changed. In the order of transactions it
-// is one of its own.
+// simPart is the change that one visit of a saga made. The checker orders it as a separate
+// transaction.
 type simPart struct {
 	simTxn
 	of            *simTxn
@@ -279,15 +283,15 @@ func (x *simTxn) uses(command string) bool {
 	return slices.ContainsFunc(x.steps, func(s txn.Step) bool { return s.Command == command })
 }
 
-// lone reports whether all of it is a read of one instance, which may be
-// answered twice.
+// lone reports whether the transaction only reads one instance. Such a transaction may get two
+// responses.
 func (x *simTxn) lone() bool {
 	return !slices.ContainsFunc(x.steps, func(s txn.Step) bool {
 		return s.Access == rkcyv1.Access_ACCESS_WRITE || s.Concern != x.steps[0].Concern || s.Key != x.steps[0].Key
 	})
 }
 
-// state is a committed state of an instance; nil: it does not exist.
+// state is a committed state of an instance. Its list is nil if the instance does not exist.
 type state struct {
 	by txn.ID
 	is *list
@@ -426,7 +430,7 @@ func (br *simBrokers) append(records []record.Record) map[record.TopicPartition]
 	return last
 }
 
-// remember notes a change that was committed.
+// remember adds a committed change to the history.
 func (ch *simChecker) remember(r record.Record) {
 	concern, _, _ := strings.Cut(strings.TrimPrefix(r.Topic, "storage."), ".")
 	c := &rkcyv1.Change{}
@@ -462,7 +466,7 @@ func (ch *simChecker) remember(r record.Record) {
 		st.by = part.id
 	} else if x != nil {
 		if x.wrote && x.readEpoch != c.GetReadEpoch() {
-			ch.sim.fail("%v lies on both sides of a cut", x.id)
+			ch.sim.fail("%v has changes in two read epochs", x.id)
 		}
 		x.readEpoch, x.wrote = c.GetReadEpoch(), true
 	}
@@ -471,7 +475,7 @@ func (ch *simChecker) remember(r record.Record) {
 
 func (br *simBrokers) end(tp record.TopicPartition) int64 { return int64(len(br.log[tp])) }
 
-// read returns the records from an offset on, those of packs by themselves.
+// read returns the records from an offset to the end, with aggregated records split.
 func (br *simBrokers) read(tp record.TopicPartition, from int64) []record.Record {
 	var out []record.Record
 	for _, r := range br.log[tp][min(max(from, br.start[tp]), br.end(tp)):] {
@@ -491,7 +495,7 @@ func (ed *simEdge) respond(value []byte) {
 	x := ed.txns[txn.ID(r.GetTxnId())]
 	same := func(other *rkcyv1.Response) bool { return proto.Equal(r, other) }
 	if !ed.sim.table && (same(x.response) || same(x.last) || slices.ContainsFunc(x.stuck, same)) {
-		return // it was sent again
+		return // a duplicate
 	}
 	x.last = r
 	switch {
@@ -503,16 +507,16 @@ func (ed *simEdge) respond(value []byte) {
 		ed.sim.say("stuck %v", x.id)
 		return
 	case r.GetError() == nil && r.GetOriginalTxnId() == nil && ed.sim.now.Add(ed.sim.env.maxSkew).Before(x.notBefore):
-		ed.sim.fail("%v ran before its time", x.id)
+		ed.sim.fail("%v ran before its start time", x.id)
 	}
 	if x.responses++; x.responses > 1 {
 		return
 	}
 	x.responseClock, x.response = ed.sim.clock, r
-	ed.sim.say("answer %v %v", x.id, r.GetError().GetCode())
+	ed.sim.say("response %v %v", x.id, r.GetError().GetCode())
 }
 
-// describeRecord says what a record is, for whoever follows a seed.
+// describeRecord formats a record for the verbose log of a seed.
 func describeRecord(r record.Record) string {
 	at := fmt.Sprintf("%s[%d]@%d", r.Topic, r.Partition, r.Offset)
 	var m proto.Message = &rkcyv1.ProcessRecord{}
@@ -538,7 +542,7 @@ func describeRecord(r record.Record) string {
 	case strings.HasPrefix(r.Topic, "process"):
 		_ = proto.Unmarshal(r.Value, m)
 		if v := m.(*rkcyv1.ProcessRecord).GetVisit(); v != nil {
-			return fmt.Sprintf("%s visit %d of %v attempt %d claim %v", at, v.GetVisit(), txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetCheckIdempotency())
+			return fmt.Sprintf("%s visit %d of %v attempt %d key check %v", at, v.GetVisit(), txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetCheckIdempotency())
 		}
 		if m.(*rkcyv1.ProcessRecord).GetMarker() == nil {
 			return fmt.Sprintf("%s %v", at, m)
@@ -556,7 +560,8 @@ func (br *simBrokers) truncate() {
 	br.truncations = nil
 }
 
-// fetch takes records of all partitions of a worker, each in order.
+// fetch returns records from all partitions of an engine, interleaved at random but in order within
+// each partition.
 func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
 	var queues [][]record.Record
 	for _, p := range e.env.sorted {
@@ -564,7 +569,7 @@ func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
 		if !calm && len(records) > 0 {
 			records = records[:cl.sim.rng.IntN(len(records)+1)]
 			for n := len(records); n > 0 && records[n-1].Next() == records[n-1].Offset; n = len(records) {
-				records = records[:n-1] // those of a pack are worked on together
+				records = records[:n-1] // an aggregated record is fetched whole or not at all
 			}
 		}
 		if len(records) > 0 {
@@ -581,8 +586,8 @@ func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
 	return inputs
 }
 
-// batch lets a worker work on what its partitions have, and then commits,
-// crashes before the commit, or crashes after it.
+// batch makes a worker process its input and then commit, possibly with a crash before or after the
+// commit. It reports whether the worker did anything.
 func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	e := w.engine
 	inputs := cl.fetch(e, calm)
@@ -596,7 +601,7 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	unavailable := !calm && cl.sim.rng.IntN(50) == 0
 	load := func(p *partition, key string) {
 		if unavailable || cl.sim.database.unreadable == p.concern.Commands.Definition.Name {
-			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
+			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is unavailable"))
 		} else {
 			e.loader.put(p, key, cl.sim.database.rows[p.concern.Commands.Definition.Name+"/"+key])
 		}
@@ -636,7 +641,7 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	}
 	if w.flight != nil {
 		if !calm && cl.sim.rng.IntN(3) == 0 {
-			return true // the batch grows
+			return true // keep building the batch while the previous one is in flight
 		}
 		if cl.land(w, calm) {
 			return true
@@ -662,7 +667,8 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	return true
 }
 
-// persist is the storage worker: it moves a watermark by a few records.
+// persist models the storage worker: it applies some or all of the pending changes of each
+// partition.
 func (db *simDatabase) persist(all bool) {
 	for _, c := range simConcerns {
 		storage, last := db.persisting(c)
@@ -742,10 +748,10 @@ func (s *sim) run(events int) {
 	s.edge.giveUp(true)
 	s.setClocks(0)
 	s.cluster.stray(true)
-	// Calm down: no more faults until nothing moves.
+	// Stop injecting faults, and run until the system is idle.
 	s.cluster.rebalance(true)
-	// Some sagas are stuck before the end, those that only wait for a database
-	// cannot be.
+	// Let some compensations keep failing so that their sagas get stuck. A compensation that fails
+	// as unavailable would be retried forever.
 	maps.DeleteFunc(s.edge.reluctant, func(id txn.ID, code errcode.Code) bool { return code == errcode.Unavailable || id[15]%2 == 0 })
 	s.rest()
 	clear(s.edge.reluctant)
@@ -758,15 +764,14 @@ func (s *sim) run(events int) {
 			}
 		}
 	}
-	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.idempotency.customWindow) // cancels and keys are forgotten
+	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.idempotency.customWindow) // let cancels and idempotency keys expire
 	s.rest()
 	for range 1 + len(s.moving.retired) {
 		s.database.persist(true)
 	}
 }
 
-// rest lets all workers go on until nothing moves and nothing waits for its
-// time.
+// rest runs all workers until they are idle and no timer is scheduled.
 func (s *sim) rest() {
 	for _, z := range s.cluster.zombies {
 		s.cluster.deliver(z, nil, -1)
@@ -787,16 +792,15 @@ func (s *sim) rest() {
 			}
 		}
 		if (end-s.clock)%50 == 0 {
-			s.database.persist(true) // delayed transactions wait while too many changes do
+			s.database.persist(true) // delayed transactions wait while too many changes are unflushed
 		}
 		if s.clock > end {
-			s.fail("the system does not come to rest")
+			s.fail("the system does not become idle")
 		}
 	}
 }
 
-// retryStuck asks for a retry of every saga that is stuck, and reports whether
-// there was one.
+// retryStuck requests a retry of every stuck saga, and reports whether there was one.
 func (ed *simEdge) retryStuck() bool {
 	var stuck []txn.ID
 	for _, w := range ed.sim.cluster.workers {
