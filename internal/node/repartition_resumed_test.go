@@ -82,7 +82,7 @@ func TestRepartitionWaitsForProcessorsToResume(t *testing.T) {
 	if n, _ := positions(done.Version.GetConfig(), "character"); n != 0 {
 		t.Errorf("processors work on %d partitions that are paused", n)
 	}
-	if text := strings.Join(told, "; "); strings.Contains(text, "no processor works") || done.Pause <= 0 {
+	if text := strings.Join(told, "; "); strings.Contains(text, "has not resumed") || done.Pause <= 0 {
 		t.Errorf("the repartition waited for paused partitions: %s", text)
 	}
 }

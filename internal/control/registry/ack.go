@@ -11,36 +11,39 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// AckQuery asks who has acknowledged a version.
+// AckQuery selects the acknowledgements to check or wait for.
 type AckQuery struct {
 	Version uint64
-	// Phase of a change that has several; "" says that the member goes by it.
+	// Phase selects one phase of a multi-phase change. If empty, it selects the acknowledgement
+	// that the member is using the version.
 	Phase string
-	// Roles: members that have any of them. Empty: all.
+	// Roles limits the query to members with any of these roles. If empty, all members are
+	// included.
 	Roles []string
-	// Timeout is how long to wait. Default 10 s.
+	// Timeout limits AwaitAcks. It defaults to 10 s.
 	Timeout time.Duration
-	// Author of the fence.
+	// Author is recorded in the fence.
 	Author string
 }
 
-// AckReport is what has become of it.
+// AckReport is the result of an AckQuery.
 type AckReport struct {
-	// Acknowledged and Missing are those whose session with the brokers lasts.
-	Acknowledged, Missing []*rkcyv1.Member
-	// Dead are edges that ended without a word, so that they may be asleep.
+	// Acknowledged are the live members that have acknowledged the version.
+	Acknowledged []*rkcyv1.Member
+	// Missing are the live members that have not.
+	Missing []*rkcyv1.Member
+	// Dead are the edges that lost their session without a clean shutdown. They may only be frozen.
 	Dead []*rkcyv1.Member
-	// Fenced are those that have to start again: missing ones and dead ones. What
-	// edges among them submit is refused from now on.
+	// Fenced are the members that AwaitAcks fenced: Missing and Dead. They must be restarted.
 	Fenced []*rkcyv1.Member
 }
 
-// ackPause is how long AwaitAcks rests between two looks.
+// ackPause is the polling interval of AwaitAcks.
 const ackPause = 50 * time.Millisecond
 
-// AwaitAcks waits until every member that lives has acknowledged a version. Those
-// that have not when the time is over are fenced, and so are edges that ended
-// without a word. Errors have errcode.Unavailable.
+// AwaitAcks waits until every live member has acknowledged a version, or until the timeout. It then
+// fences the missing members and the dead edges. If the brokers are unreachable, the error has code
+// Unavailable.
 func AwaitAcks(ctx context.Context, log kafka.Config, names topology.Names, q AckQuery) (*AckReport, error) {
 	if q.Timeout == 0 {
 		q.Timeout = 10 * time.Second
@@ -69,10 +72,10 @@ func AwaitAcks(ctx context.Context, log kafka.Config, names topology.Names, q Ac
 	}
 }
 
-// LookAtAcks says who has acknowledged a version up to now, and fences nobody.
+// LookAtAcks reports the acknowledgements so far, without waiting or fencing.
 func LookAtAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names topology.Names, q AckQuery) (*AckReport, error) {
-	// The sessions first: who is in none of them then, and has not read the version
-	// before, reads it before it does anything.
+	// List the sessions before reading the topic. A process that has no session yet reads the
+	// version before it starts serving, so it need not be waited for.
 	alive, err := Alive(ctx, admin, names)
 	if err != nil {
 		return nil, err
@@ -101,7 +104,7 @@ func LookAtAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names
 	return report, nil
 }
 
-// Alive returns the ids of the members whose session with the brokers lasts.
+// Alive returns the IDs of the members that have a live session with the brokers.
 func Alive(ctx context.Context, admin *kafka.Admin, names topology.Names) (map[string]bool, error) {
 	group := names.MembersGroup()
 	groups, err := admin.DescribeGroups(ctx, []string{group})
@@ -117,8 +120,9 @@ func Alive(ctx context.Context, admin *kafka.Admin, names topology.Names) (map[s
 	return alive, nil
 }
 
-// FenceMembers makes members end that do not go by a version, and refuses what edges
-// among them submit. It takes effect as it is read.
+// FenceMembers appends a fence for members that have not acknowledged a version. A fenced member
+// exits when it reads the fence, and processors reject a fenced edge's transactions once they have
+// read it.
 func FenceMembers(ctx context.Context, log kafka.Config, names topology.Names, version uint64, author string, members []*rkcyv1.Member) error {
 	if len(members) == 0 {
 		return nil
@@ -133,7 +137,7 @@ func FenceMembers(ctx context.Context, log kafka.Config, names topology.Names, v
 	return Append(ctx, log, names, keyFence, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Fence{Fence: f}})
 }
 
-// Keys of records that are no versions.
+// Keys of the records other than versions.
 const (
 	keyMember    = "member"
 	keyAck       = "acknowledgement"

@@ -14,12 +14,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ActionRepartition is the action of the operation that announces a change of the
-// number of partitions: processors stop until it has an outcome, a version with
-// other generations is published, or RepartitionLease has passed.
+// ActionRepartition is the action of the operation that announces a change of partition counts.
+// Processors pause until the operation has an outcome, a version with new generations is published,
+// or RepartitionLease has passed.
 const ActionRepartition = "repartition"
 
-// RepartitionLease is how long processors wait for whoever announced.
+// RepartitionLease is the longest that processors pause for an announced repartitioning.
 const RepartitionLease = 20 * time.Second
 
 // Announce appends an operation to the platform topic and returns its offset.
@@ -85,9 +85,9 @@ func (f *RepartitionFence) Decide(ctx context.Context, announcement int64) (*Sta
 	return f.aborted, nil
 }
 
-// FollowRepartitions calls fn with every operation of ActionRepartition that is
-// appended from now on, its start and its outcome, until ctx ends. started is
-// called once nothing can be missed any more.
+// FollowRepartitions calls fn with the announcement and the outcome of each repartitioning,
+// starting with those younger than RepartitionLease, until ctx is done. It calls started once it is
+// following the end of the topic.
 func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Names, started func(), fn func(*rkcyv1.Operation)) error {
 	reader, err := kafka.NewReader(log)
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Of a repartitioning's version and its abort, the first in the log counts, also across a snapshot.
+// If a repartitioning's version races with its abort, the first in the log wins, even across a
+// snapshot.
 func TestAbortAndVersionExcludeEachOther(t *testing.T) {
 	log := kafkatest.Config(t)
 	text := "name: " + kafkatest.Name("abort") + "\nconcerns:\n  - {name: player, partitions: 1}\n"

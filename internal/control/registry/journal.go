@@ -17,7 +17,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Bounds of what is remembered of the platform topic.
+// Limits on the entries that a State retains.
 const (
 	maxVersions   = 100
 	maxMembers    = 10_000
@@ -25,36 +25,37 @@ const (
 	maxFences     = 1_000
 )
 
-// State is what the platform topic says, up to an offset. It is immutable.
+// State is the state derived from the platform topic up to an offset. It is immutable.
 type State struct {
-	// Next is the offset of the first record that is not part of it.
+	// Next is the offset of the first record that has not been applied.
 	Next int64
 	// Current is the published version, nil if there is none.
 	Current *rkcyv1.PlatformVersion
-	// Versions are the newest of them, oldest first, Current included.
+	// Versions are the most recent versions, oldest first, ending with Current.
 	Versions []*rkcyv1.PlatformVersion
 	// Operations is the audit log, oldest first.
 	Operations []*rkcyv1.Operation
-	// Pauses are the operations that paused what is paused now, oldest first.
+	// Pauses are the pause operations that are in effect, oldest first.
 	Pauses []*rkcyv1.Operation
-	// Fences are the newest of them, oldest first.
+	// Fences are the most recent fences, oldest first.
 	Fences []*rkcyv1.Fence
 
 	members   map[string]*rkcyv1.Member
 	acks      map[ackKey]*rkcyv1.Acknowledgement
-	schedules []*rkcyv1.ScheduleState // as they are published
+	schedules []*rkcyv1.ScheduleState // in the order of the published configuration
 	// starts has one entry for each group and topic that an OffsetGuard protects.
 	starts []*rkcyv1.ReaderStart
 	// decided is the offset up to which every announced repartitioning is published or aborted.
 	decided int64
-	// base is the offset of the last snapshot, and records are those since.
-	base    int64
+	// base is the offset of the last snapshot.
+	base int64
+	// records counts the records since the last snapshot.
 	records int
 }
 
 type ackKey struct{ member, phase string }
 
-// Version returns a published version, nil if it is not remembered.
+// Version returns a published version, or nil if the state does not retain it.
 func (s *State) Version(number uint64) *rkcyv1.PlatformVersion {
 	for _, v := range s.Versions {
 		if v.GetVersion() == number {
@@ -64,20 +65,19 @@ func (s *State) Version(number uint64) *rkcyv1.PlatformVersion {
 	return nil
 }
 
-// Members returns who has announced itself, and neither stopped in order nor was
-// fenced, by start.
+// Members returns the members that have announced themselves and have neither left nor been fenced,
+// sorted by start time. It includes members that have crashed; see Alive.
 func (s *State) Members() []*rkcyv1.Member {
 	return slices.SortedFunc(maps.Values(s.members), func(a, b *rkcyv1.Member) int {
 		return cmp.Or(cmp.Compare(a.GetStartedMs(), b.GetStartedMs()), cmp.Compare(a.GetId(), b.GetId()))
 	})
 }
 
-// Has says whether a member has announced itself, and neither stopped in order nor
-// was fenced.
+// Has reports whether Members includes the member with this ID. s may be nil.
 func (s *State) Has(member string) bool { return s != nil && s.members[member] != nil }
 
-// Acknowledged returns the newest version that a member acknowledged in a phase,
-// and up to which offset of the topic it had read; 0 if it did not yet.
+// Acknowledged returns the newest version that a member has acknowledged in a phase, and the offset
+// up to which it had read the topic. Both are 0 if it has acknowledged none.
 func (s *State) Acknowledged(member, phase string) (version uint64, offset int64) {
 	a := s.acks[ackKey{member, phase}]
 	return a.GetVersion(), a.GetOffset()
@@ -111,7 +111,7 @@ func (s *State) SourcePaused(name string) *rkcyv1.Operation {
 	return s.paused(func(scope *rkcyv1.PauseScope) bool { return scope.GetSource() == name })
 }
 
-// FencedEdge returns the fence that an edge is behind, nil if there is none.
+// FencedEdge returns the fence that excludes an edge, or nil if there is none.
 func (s *State) FencedEdge(edge uint64) *rkcyv1.Fence {
 	for _, f := range s.Fences {
 		if slices.Contains(f.GetEdges(), edge) {
@@ -121,7 +121,7 @@ func (s *State) FencedEdge(edge uint64) *rkcyv1.Fence {
 	return nil
 }
 
-// FencedMember returns the fence that a member is behind, nil if there is none.
+// FencedMember returns the fence that excludes a member, or nil if there is none.
 func (s *State) FencedMember(id string) *rkcyv1.Fence {
 	for _, f := range s.Fences {
 		if slices.Contains(f.GetMembers(), id) {
@@ -140,8 +140,8 @@ func (s *State) clone() *State {
 	return &c
 }
 
-// journal folds the records of the platform topic. Versions are a chain: each is
-// one more than the last, and of several with the same number the first counts.
+// journal folds the records of the platform topic into a State. Versions are numbered without gaps;
+// if several records have the same number, the first wins.
 type journal struct {
 	logger *slog.Logger
 	state  *State
@@ -151,7 +151,7 @@ func newJournal(logger *slog.Logger) *journal {
 	return &journal{logger: logger, state: &State{members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}}}
 }
 
-// add takes a record in. It returns true if the record says something new.
+// add applies a record. It returns false if the record was ignored.
 func (j *journal) add(r record.Record) bool {
 	s := j.state
 	s.Next = r.Offset + 1
@@ -159,11 +159,11 @@ func (j *journal) add(r record.Record) bool {
 	if string(r.Key) == platformKey {
 		v := &rkcyv1.PlatformVersion{}
 		if err := proto.Unmarshal(r.Value, v); err != nil {
-			j.logger.Warn("a record on the platform topic is not a version", "topic", r.Topic, "offset", r.Offset, "error", err)
+			j.logger.Warn("cannot decode a version on the platform topic", "topic", r.Topic, "offset", r.Offset, "error", err)
 			return false
 		}
 		if v.GetVersion() != s.Current.GetVersion()+1 {
-			j.logger.Debug("a version lost against another", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
+			j.logger.Debug("ignoring a version that is out of sequence", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
 			return false
 		}
 		if v.GetAnnouncement() != 0 && s.isDecided(v.GetAnnouncement()) {
@@ -178,7 +178,7 @@ func (j *journal) add(r record.Record) bool {
 	}
 	m := &rkcyv1.PlatformRecord{}
 	if err := proto.Unmarshal(r.Value, m); err != nil {
-		j.logger.Warn("a record on the platform topic cannot be read", "topic", r.Topic, "offset", r.Offset, "error", err)
+		j.logger.Warn("cannot decode a record on the platform topic", "topic", r.Topic, "offset", r.Offset, "error", err)
 		return false
 	}
 	return j.record(r, m)
@@ -211,12 +211,12 @@ func (j *journal) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 		}
 	case *rkcyv1.PlatformRecord_Snapshot:
 		if k.Snapshot.GetOffset() != r.Offset {
-			j.logger.Debug("a snapshot does not count: something came between", "topic", r.Topic, "offset", r.Offset)
+			j.logger.Debug("ignoring a snapshot that is not at its expected offset", "topic", r.Topic, "offset", r.Offset)
 			return false
 		}
 		j.state = stateOf(k.Snapshot)
 	default:
-		j.logger.Debug("a record of a kind that is not known here", "topic", r.Topic, "offset", r.Offset)
+		j.logger.Debug("ignoring a platform record of an unknown kind", "topic", r.Topic, "offset", r.Offset)
 		return false
 	}
 	return true
@@ -236,17 +236,17 @@ func (s *State) forget(member string) {
 	maps.DeleteFunc(s.acks, func(k ackKey, _ *rkcyv1.Acknowledgement) bool { return k.member == member })
 }
 
-// Actions of operations that the platform itself goes by.
+// Actions of the operations that change the platform's behavior.
 const (
 	ActionPause  = "pause"
 	ActionResume = "resume"
 	ActionSkip   = "skip"
 )
 
-// SkipText is the subject of ActionSkip: a consumer, and the id of a change.
-func SkipText(consumer, id string) string { return "change " + id + " for consumer " + consumer }
+// SkipText returns the subject of an ActionSkip operation for a change handler and a change ID.
+func SkipText(consumer, id string) string { return "change " + id + " for change handler " + consumer }
 
-// Skips reports whether a consumer is to pass over a change.
+// Skips reports whether an operator has told a change handler to skip a change. s may be nil.
 func (s *State) Skips(consumer, id string) bool {
 	text := SkipText(consumer, id)
 	return s != nil && slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool { return op.GetAction() == ActionSkip && op.GetSubject() == text })
@@ -273,7 +273,7 @@ func (s *State) operation(op *rkcyv1.Operation) {
 	}
 }
 
-// ScopeText returns what is paused in words.
+// ScopeText describes the scope of a pause.
 func ScopeText(s *rkcyv1.PauseScope) string {
 	switch {
 	case s.GetTarget() != "":
@@ -288,7 +288,7 @@ func ScopeText(s *rkcyv1.PauseScope) string {
 	return "Concern " + s.GetConcern()
 }
 
-// newest bounds a list whose newest elements are at its end.
+// newest returns the last n elements of list.
 func newest[T any](list []T, n int) []T {
 	if len(list) > n {
 		return slices.Clone(list[len(list)-n:])
@@ -313,15 +313,15 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	return s
 }
 
-// snapshot returns the record that repeats the state, without what is not needed
-// any more: operations from before a time, and members that do not live.
+// snapshot returns a snapshot of the state. It omits operations older than since, and members other
+// than edges for which lives returns false.
 func (s *State) snapshot(since time.Time, lives func(id string) bool) *rkcyv1.PlatformSnapshot {
 	p := &rkcyv1.PlatformSnapshot{
 		Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules,
 		DecidedAnnouncement: s.decided, ReaderStarts: s.starts,
 	}
 	for _, m := range s.Members() {
-		// An edge that died was not told to stop; it is kept until it is fenced.
+		// An edge without a session may only be frozen, so keep it until it is fenced.
 		if m.GetEdge() != 0 || lives(m.GetId()) {
 			p.Members = append(p.Members, m)
 		}
@@ -347,17 +347,15 @@ func (s *State) snapshot(since time.Time, lives func(id string) bool) *rkcyv1.Pl
 	return p
 }
 
-// maxSnapshot is the size of a snapshot above which it leaves out the oldest of
-// what it repeats.
+// maxSnapshot is the size above which a snapshot drops its oldest operations and versions.
 const maxSnapshot = 3 << 20
 
-// AuditRetention is how long operations are kept.
+// AuditRetention is the retention of operations in the audit log.
 const AuditRetention = 90 * 24 * time.Hour
 
-// Compact repeats all that the platform topic says in one record, a snapshot, and
-// deletes what is before it, if there are at least so many records. It reports
-// whether it did. A snapshot counts only at the very offset that it names, so one
-// that something came before is passed over, and tried again another time.
+// Compact appends a snapshot to the platform topic and deletes the records before it, if at least
+// the given number of records follow the last snapshot. It reports whether it did. If a concurrent
+// record precedes the snapshot, the snapshot is invalid and Compact returns false.
 func Compact(ctx context.Context, log kafka.Config, names topology.Names, records int, now time.Time) (bool, error) {
 	s, err := Read(ctx, log, names)
 	if err != nil || s.records < records || s.Current == nil {
@@ -376,7 +374,7 @@ func Compact(ctx context.Context, log kafka.Config, names topology.Names, record
 	if err := Append(ctx, log, names, keySnapshot, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: snapshot}}); err != nil {
 		return false, err
 	}
-	// The log decides whether it counts.
+	// Read the snapshot back to find out whether it is valid.
 	after, err := Read(ctx, log, names)
 	if err != nil {
 		return false, err

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Who follows the platform topic has all of it, up to the end that the brokers tell. Else
-// every process of a platform would take itself for deaf.
+// A follower's state reaches the end offset that the brokers report. Otherwise every process would
+// conclude that it has stopped receiving records.
 func TestFollowersReachTheEnd(t *testing.T) {
 	log := kafkatest.Config(t)
 	text := "name: " + kafkatest.Name("taken") + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2"

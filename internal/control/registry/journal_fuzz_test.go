@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// FuzzJournal folds any two records of the platform topic: what says nothing is
-// passed over, and a snapshot of what came of it can be folded, too.
+// FuzzJournal applies two arbitrary records. Invalid records must be ignored, and a snapshot of the
+// result must be applicable as well.
 func FuzzJournal(f *testing.F) {
 	files, err := filepath.Glob("../../../internal/engine/testdata/wire/*.pb")
 	if err != nil || len(files) == 0 {

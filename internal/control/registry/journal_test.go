@@ -39,8 +39,7 @@ func state(t *testing.T, log kafka.Config, names topology.Names) *registry.State
 	return s
 }
 
-// Many operators publish at the same time, each of them what it has prepared: exactly
-// one of those who prepared on the same version wins, on every broker.
+// Of several concurrent updates based on the same version, exactly one wins.
 func TestOperatorsAtTheSameTime(t *testing.T) {
 	log := kafkatest.Config(t)
 	name := kafkatest.Name("operators")
@@ -77,7 +76,7 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 		if won < 0 || s.Current.GetVersion() != uint64(round+2) || s.Current.GetAuthor() != fmt.Sprint("operator ", won) {
 			t.Fatalf("round %d: %d won, and the log has %v", round, won, s.Current)
 		}
-		// The winner's settings are those of the topic.
+		// The topic has the winner's settings.
 		admin, err := kafka.NewAdmin(log)
 		if err != nil {
 			t.Fatal(err)
@@ -91,8 +90,7 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 	}
 }
 
-// A file that was written for another version, and an operator that expects another
-// one, are refused.
+// An update is rejected if the file or the operator expects a different version.
 func TestExpectedVersion(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small)
@@ -145,7 +143,7 @@ func TestRollback(t *testing.T) {
 	}
 }
 
-// The platform topic stays short, and says the same afterwards.
+// Compaction shortens the platform topic without changing the state.
 func TestCompact(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	_, v := registrytest.Update(t, log, registrytest.Small)
@@ -183,7 +181,7 @@ func TestCompact(t *testing.T) {
 	if op := s.Paused("player", 1); op.GetReason() != "why" {
 		t.Errorf("paused: %v", op)
 	}
-	// A snapshot that something came before does not count.
+	// A snapshot that is not at its expected offset is ignored.
 	late := &rkcyv1.PlatformSnapshot{Offset: s.Next}
 	operation(t, log, names, &rkcyv1.Operation{Id: "between", TimeMs: now})
 	if err := registry.Append(t.Context(), log, names, "snapshot", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Snapshot{Snapshot: late}}); err != nil {
@@ -192,7 +190,7 @@ func TestCompact(t *testing.T) {
 	if s = state(t, log, names); s.Current.GetVersion() != 1 || len(s.Operations) != 11 {
 		t.Errorf("a late snapshot: %v", s.Current)
 	}
-	// Versions go on behind a snapshot.
+	// Version numbers continue after a snapshot.
 	if _, v := registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n"); v.GetVersion() != 2 {
 		t.Errorf("version %d", v.GetVersion())
 	}

@@ -18,21 +18,21 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// MemberMark stands between client id and member id, in what the brokers know a
-// member as.
+// MemberMark separates the client ID from the member ID in the Kafka client ID of a member's
+// session.
 const MemberMark = "#"
 
-// Membership is the presence of a process in its platform. It has a session with
-// the brokers, which ends when the process does, so that nobody needs to write down
-// heartbeats. Run is called once; the other methods are safe for concurrent use.
+// Membership registers a process with its platform. Its consumer group session shows that the
+// process is alive, so no heartbeats are written to the log. Run must be called once; the other
+// methods are safe for concurrent use.
 type Membership struct {
 	log    kafka.Config
 	names  topology.Names
 	member *rkcyv1.Member
-	// session is how long the process may be silent.
+	// session is the session timeout.
 	session time.Duration
 	joined  chan struct{}
-	// forgotten: the platform topic does not have the member any more.
+	// forgotten is set when Run must announce the member again.
 	forgotten atomic.Bool
 	// stalls is the argument of the latest SetStalls.
 	stalls atomic.Pointer[[]*rkcyv1.Stall]
@@ -41,7 +41,8 @@ type Membership struct {
 	stallsUnsure  bool
 }
 
-// NewMembership returns the presence of a member, whose id, roles and edge are set.
+// NewMembership returns the membership of a process. The caller sets member's ID, roles and, for an
+// edge, its edge ID.
 func NewMembership(log kafka.Config, names topology.Names, member *rkcyv1.Member, session time.Duration) *Membership {
 	log = log.WithDefaults()
 	m := proto.CloneOf(member)
@@ -49,19 +50,19 @@ func NewMembership(log kafka.Config, names topology.Names, member *rkcyv1.Member
 	return &Membership{log: log, names: names, member: m, session: session, joined: make(chan struct{})}
 }
 
-// Joined is closed once the member has its session and has announced itself. What is
-// read of the platform topic after that is all that was published for nobody to wait
-// for.
+// Joined returns a channel that is closed once the member has a session and has announced itself.
+// Publishers of later versions wait for its acknowledgement, so the member must read the platform
+// topic after Joined to see all earlier ones.
 func (m *Membership) Joined() <-chan struct{} { return m.joined }
 
-// ID returns the id of the member.
+// ID returns the member's ID.
 func (m *Membership) ID() string { return m.member.GetId() }
 
-// AnnounceAgain is for a member that reads that the platform topic does not have it any
-// more, though nobody fenced it: its session had ended when a snapshot was written.
+// AnnounceAgain makes Run repeat the announcement. Call it if the member is missing from the state
+// without having been fenced, which happens if a snapshot is written while its session is down.
 func (m *Membership) AnnounceAgain() { m.forgotten.Store(true) }
 
-// Run keeps the session until ctx ends, and then says goodbye.
+// Run maintains the session until ctx is done, and then records that the member has left.
 func (m *Membership) Run(ctx context.Context) error {
 	log := m.log
 	log.ClientID += MemberMark + m.ID()
@@ -92,7 +93,7 @@ func (m *Membership) Run(ctx context.Context) error {
 		defer cancel()
 		gone := &rkcyv1.Member{Id: m.ID(), Gone: true}
 		if err := m.append(last, keyMember, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: gone}}); err != nil {
-			m.log.Logger.LogAttrs(ctx, slog.LevelDebug, "a member could not say goodbye", slog.Any("error", err))
+			m.log.Logger.LogAttrs(ctx, slog.LevelDebug, "cannot record the member's departure", slog.Any("error", err))
 		}
 	}
 	return g.Close()
@@ -107,8 +108,8 @@ func (m *Membership) announced() bool {
 	}
 }
 
-// Acknowledge says that the member goes by a version, or has done its part in a
-// phase of it, and has read the platform topic up to an offset.
+// Acknowledge records that the member is using a version, or has completed a phase of it, and has
+// read the platform topic up to offset.
 func (m *Membership) Acknowledge(ctx context.Context, version uint64, phase string, offset int64) error {
 	select {
 	case <-m.joined:
@@ -124,7 +125,7 @@ func (m *Membership) append(ctx context.Context, key string, r *rkcyv1.PlatformR
 	return Append(ctx, m.log, m.names, key, r)
 }
 
-// joiner notes that a group has taken its member in.
+// joiner records that the member has joined its group.
 type joiner struct{ joined bool }
 
 // Assigned implements kafka.Listener.
@@ -135,20 +136,19 @@ func (j *joiner) Revoked([]record.TopicPartition, bool) {}
 
 // Roles of members.
 const (
-	// RoleAdmin: does nothing but the platform's chores.
+	// RoleAdmin only does maintenance.
 	RoleAdmin = "admin"
-	// RoleProcess: owns partitions and runs transactions.
+	// RoleProcess owns partitions and runs transactions.
 	RoleProcess = "process"
 )
 
-// stewardRoles are those of members that can do the chores, the first before the
-// others.
+// stewardRoles lists the roles that can do maintenance, in order of preference.
 var stewardRoles = [][]string{{RoleAdmin}, {RoleProcess, "storage"}}
 
-// Steward returns who does what has to be done once for the whole platform: of the
-// members that live, an admin before the others, and then the one that started
-// first; nil if nobody can. Two that look at the same time may not agree, so
-// whatever a steward does must do no harm when it is done twice.
+// Steward returns the member that does the platform's maintenance: the longest-running live admin
+// or, if there is none, the longest-running live processor or storage process. It returns nil if
+// there is no candidate. Two processes can briefly disagree, so every maintenance task must be safe
+// to run twice.
 func (s *State) Steward(alive map[string]bool) *rkcyv1.Member {
 	members := s.Members()
 	for _, roles := range stewardRoles {

@@ -14,14 +14,14 @@ import (
 const (
 	// ActionRun is the operation that runs a schedule now.
 	ActionRun = "run"
-	// maxRuns bounds what is remembered of a schedule.
+	// maxRuns is the number of runs retained per schedule.
 	maxRuns = 20
-	// MissedAfter is for how long a time is over that nobody can be blamed for: processes
-	// start, and others take over.
+	// MissedAfter is the delay after which a run is considered missed. It allows for restarts and
+	// takeovers.
 	MissedAfter = time.Minute
 )
 
-// Schedule returns what has become of a schedule, nil if it is not published.
+// Schedule returns the progress of a schedule, or nil if the schedule is not published.
 func (s *State) Schedule(name string) *rkcyv1.ScheduleState {
 	for _, x := range s.schedules {
 		if x.GetName() == name {
@@ -44,12 +44,12 @@ func (s *State) SchedulePaused(name string) *rkcyv1.Operation {
 	return s.paused(func(scope *rkcyv1.PauseScope) bool { return scope.GetSchedule() == name })
 }
 
-// Due returns the time whose run is to begin now, and the next one that comes; zero if there
-// is none. Times of a paused schedule never are due.
+// Due returns the planned time of the run that should start now, and the next planned time after
+// now. Either is zero if there is none; both are zero while the schedule is paused.
 func (s *State) Due(c *platformv1.Schedule, now time.Time) (due, next time.Time) {
 	calendar, err := platformfile.ParseCalendar(c.GetCron(), c.GetTimeZone())
 	if err != nil || s.SchedulePaused(c.GetName()) != nil {
-		return due, next // it was checked before it was published
+		return due, next // an invalid expression cannot be published
 	}
 	since := time.UnixMilli(s.Schedule(c.GetName()).GetSinceMs())
 	if next = calendar.Next(since); next.IsZero() || next.After(now) {
@@ -64,7 +64,8 @@ func (s *State) Due(c *platformv1.Schedule, now time.Time) (due, next time.Time)
 	return due, calendar.Next(now)
 }
 
-// Late returns for how long a run is due that nobody has begun; 0 if there is none.
+// Late returns how long a due run has been waiting for an edge to start it, or 0 if no run is
+// waiting.
 func (s *State) Late(c *platformv1.Schedule, now time.Time) time.Duration {
 	due := time.Time{}
 	if open := OpenRun(s.Schedule(c.GetName())); open == nil {
@@ -78,7 +79,8 @@ func (s *State) Late(c *platformv1.Schedule, now time.Time) time.Duration {
 	return now.Sub(due)
 }
 
-// schedule replaces what is known of a schedule; others may still read that.
+// schedule applies change to a copy of a schedule's state, because earlier States share the
+// original.
 func (s *State) schedule(name string, change func(*rkcyv1.ScheduleState)) {
 	for i, x := range s.schedules {
 		if x.GetName() == name {
@@ -91,8 +93,8 @@ func (s *State) schedule(name string, change func(*rkcyv1.ScheduleState)) {
 	}
 }
 
-// published takes the schedules of a version. One that is new, or has other times, begins
-// with the version.
+// published updates the schedules for a new version. A schedule that is new, or whose times have
+// changed, starts at the version's timestamp.
 func (s *State) published(v *rkcyv1.PlatformVersion) {
 	var all []*rkcyv1.ScheduleState
 	for _, c := range v.GetConfig().GetSchedules() {
@@ -111,7 +113,7 @@ func (s *State) published(v *rkcyv1.PlatformVersion) {
 	s.schedules = all
 }
 
-// asked takes a run that somebody asked for. It waits for a process.
+// asked opens a manually requested run, unless a run is already open. An edge leases it later.
 func (s *State) asked(op *rkcyv1.Operation) {
 	s.schedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) {
 		if OpenRun(x) == nil {
@@ -120,7 +122,7 @@ func (s *State) asked(op *rkcyv1.Operation) {
 	})
 }
 
-// call returns what a schedule calls as it is published now.
+// call returns the currently published definition of a schedule.
 func (s *State) call(schedule string) *platformv1.Schedule {
 	for _, c := range s.Current.GetConfig().GetSchedules() {
 		if c.GetName() == schedule {
@@ -130,8 +132,8 @@ func (s *State) call(schedule string) *platformv1.Schedule {
 	return nil
 }
 
-// run takes the begin, the takeover or the end of a run. It returns false for those that
-// came too late.
+// run applies the start, takeover or end of a run. It returns false if the record lost a race or is
+// stale.
 func (s *State) run(r *rkcyv1.ScheduleRun) (counts bool) {
 	s.schedule(r.GetSchedule(), func(x *rkcyv1.ScheduleState) {
 		open := OpenRun(x)

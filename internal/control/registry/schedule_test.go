@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The first record of a run counts, a snapshot changes nothing, and a schedule begins when it
-// is published.
+// The first record of a run wins, a snapshot preserves the runs, and a schedule starts when it is
+// published.
 func TestScheduleRecords(t *testing.T) {
 	j, offset := newJournal(slog.New(slog.DiscardHandler)), int64(0)
 	at := func(text string) time.Time {

@@ -6,7 +6,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The steward is the oldest that lives, and an admin before the others.
+// The maintenance leader is the longest-running live member, with preference for an admin.
 func TestSteward(t *testing.T) {
 	s := &State{members: map[string]*rkcyv1.Member{}}
 	for i, m := range []*rkcyv1.Member{

@@ -15,9 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Current returns the published version. An Error with errcode.NotFound says that
-// the platform was not set up, one with errcode.Unavailable that the brokers are
-// away (bounded by ctx).
+// Current returns the published version. The error has code NotFound if nothing is published, and
+// Unavailable if the brokers do not respond before ctx is done.
 func Current(ctx context.Context, log kafka.Config, names topology.Names) (*rkcyv1.PlatformVersion, error) {
 	s, err := Read(ctx, log, names)
 	if err != nil {
@@ -25,8 +24,8 @@ func Current(ctx context.Context, log kafka.Config, names topology.Names) (*rkcy
 	}
 	if s.Current == nil {
 		hint := ""
-		if log.Security.Enabled() { // brokers hide what one may not see
-			hint = ", if this process may see it: \"platform acls\" tells what it needs"
+		if log.Security.Enabled() { // brokers hide topics that the client may not describe
+			hint = ", or check with \"platform acls\" that this process may read it"
 		}
 		return nil, txn.Errorf(errcode.NotFound, "platform %s has no configuration in environment %s; publish one with the command \"platform update\"%s",
 			names.Platform, names.Environment, hint)
@@ -34,14 +33,14 @@ func Current(ctx context.Context, log kafka.Config, names topology.Names) (*rkcy
 	return s.Current, nil
 }
 
-// Read returns what the platform topic says just now; nothing if there is no such
-// topic. Errors have errcode.Unavailable.
+// Read returns the current state of the platform topic, or an empty state if the topic does not
+// exist. If the brokers are unreachable, the error has code Unavailable.
 func Read(ctx context.Context, log kafka.Config, names topology.Names) (*State, error) {
 	return ReadPast(ctx, log, names, 0)
 }
 
-// ReadPast is Read for who knows that the topic ends at an offset, or later: a broker
-// that has not heard of changes yet may tell the past.
+// ReadPast is like Read, but reads at least up to offset least. Use it after a write, because a
+// stale broker can report an earlier end.
 func ReadPast(ctx context.Context, log kafka.Config, names topology.Names, least int64) (*State, error) {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
@@ -58,7 +57,7 @@ func ReadPast(ctx context.Context, log kafka.Config, names topology.Names, least
 	return readState(ctx, log, names, least)
 }
 
-// readState reads a topic that exists, and ends at an offset or later.
+// readState is like ReadPast, but requires the topic to exist.
 func readState(ctx context.Context, log kafka.Config, names topology.Names, least int64) (*State, error) {
 	log = log.WithDefaults()
 	reader, err := kafka.NewReader(log)
@@ -73,7 +72,8 @@ func readState(ctx context.Context, log kafka.Config, names topology.Names, leas
 	return j.state, nil
 }
 
-// read reads up to the end. Deleted records were in a snapshot.
+// read applies all records up to the end of the topic. Any deleted records are covered by a
+// snapshot.
 func (j *journal) read(ctx context.Context, reader *kafka.Reader, names topology.Names, least int64) error {
 	next, err := reader.ReadPast(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
 		func(r record.Record) error { j.add(r); return nil })
@@ -84,9 +84,8 @@ func (j *journal) read(ctx context.Context, reader *kafka.Reader, names topology
 	return nil
 }
 
-// Follow calls fn with what the platform topic says, at first and whenever that
-// changes, until ctx ends; then it returns nil. fn is called on the caller's
-// goroutine.
+// Follow calls fn with the current state, and again after every record. It returns nil when ctx is
+// done. fn runs on the caller's goroutine.
 func Follow(ctx context.Context, log kafka.Config, names topology.Names, fn func(*State)) error {
 	log = log.WithDefaults()
 	reader, err := kafka.NewReader(log)
@@ -97,20 +96,19 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, fn func
 	j := newJournal(log.Logger)
 	if err := j.read(ctx, reader, names, 0); err != nil {
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the caller ended it
+			return nil //nolint:nilerr // cancellation is not an error
 		}
 		return err
 	}
 	fn(j.state.clone())
 	return reader.Follow(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, j.state.Next, nil, func(r record.Record) {
 		j.add(r)
-		fn(j.state.clone()) // also what says nothing new moves its end
+		fn(j.state.clone()) // even an ignored record advances State.Next
 	})
 }
 
-// Watch calls fn with the published version, if there is one, and with every
-// later one, until ctx ends; then it returns nil. fn is called on the caller's
-// goroutine.
+// Watch calls fn with the published version, if there is one, and with every later version. It
+// returns nil when ctx is done. fn runs on the caller's goroutine.
 func Watch(ctx context.Context, log kafka.Config, names topology.Names, fn func(*rkcyv1.PlatformVersion)) error {
 	var seen uint64
 	return Follow(ctx, log, names, func(s *State) {
@@ -123,15 +121,14 @@ func Watch(ctx context.Context, log kafka.Config, names topology.Names, fn func(
 	})
 }
 
-// platformKey is the key of records that are versions.
+// platformKey is the key of version records.
 const platformKey = "config"
 
-// readBack is how long it may take to find out whether a version was published.
+// readBack is the timeout for finding out whether a version was published.
 const readBack = 10 * time.Second
 
-// Publish publishes a version, whose number is one more than the published one's.
-// Of several with the same number the first in the log counts; the others get
-// errcode.Aborted.
+// Publish publishes a version, whose number must follow the published one. If several are published
+// with the same number, the first in the log wins, and the others fail with code Aborted.
 func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) error {
 	value, err := proto.Marshal(version)
 	if err != nil {
@@ -139,7 +136,8 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 	}
 	names := topology.NewNames(version.GetConfig())
 	next, sendErr := appendValue(ctx, log, names, platformKey, value)
-	// The log decides who was first. Who has sent a version has to know, also if ctx ended meanwhile.
+	// Read the topic to see which version won. The caller needs the result even if ctx has been
+	// cancelled since the write.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readBack)
 	defer cancel()
 	s, err := readState(ctx, log, names, next)
@@ -154,7 +152,7 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 		return txn.Errorf(errcode.Aborted, "processors resumed before version %d was published, so nothing was changed; try again", version.GetVersion())
 	}
 	if !proto.Equal(won, version) {
-		return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; look at the difference again", won.GetAuthor(), version.GetVersion())
+		return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; review the changes and try again", won.GetAuthor(), version.GetVersion())
 	}
 	return nil
 }
@@ -175,7 +173,7 @@ func appendValue(ctx context.Context, log kafka.Config, names topology.Names, ke
 	return last[tp] + 1, nil
 }
 
-// Append writes any other record to the platform topic.
+// Append appends a record other than a version to the platform topic.
 func Append(ctx context.Context, log kafka.Config, names topology.Names, key string, record *rkcyv1.PlatformRecord) error {
 	value, err := proto.Marshal(record)
 	if err != nil {
@@ -189,7 +187,8 @@ func Append(ctx context.Context, log kafka.Config, names topology.Names, key str
 	return producer.Send(ctx, names.PlatformTopic(), 0, []byte(key), value)
 }
 
-// Unavailable marks errors of brokers that could not be asked.
+// Unavailable gives an error from the brokers the code Unavailable, unless it is an authentication
+// or authorization failure.
 func Unavailable(err error) error {
 	if kafka.IsDenied(err) || txn.CodeOf(err) == errcode.Unauthenticated {
 		return err

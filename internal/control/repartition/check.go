@@ -12,11 +12,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// resumedWait is how long it is waited for processors to work again.
+// resumedWait limits the wait for processors to resume.
 const resumedWait = 30 * time.Second
 
-// resumed waits until processors work on every partition again. To own one is not
-// enough: they restore it first. So each gets a record, and its position has to move.
+// resumed waits until processing has resumed on every partition, and sets done.Pause. An assignment
+// is not enough, because a partition must be restored first, so resumed sends each partition a
+// probe and waits for its offset to advance.
 func (r *Change) resumed(ctx context.Context, done *Result) error {
 	if !r.watched {
 		return nil
@@ -25,7 +26,7 @@ func (r *Change) resumed(ctx context.Context, done *Result) error {
 	defer cancel()
 	left := r.working(done.Version.GetConfig())
 	if _, err := r.probe(ctx, left); err != nil && ctx.Err() == nil {
-		r.progress(fmt.Sprintf("when processors work again shows only where there is something to do: %v", err))
+		r.progress(fmt.Sprintf("cannot probe the partitions, so idle ones will not be seen to resume: %v", err))
 	}
 	var failure error
 	for len(left) > 0 && ctx.Err() == nil {
@@ -45,15 +46,14 @@ func (r *Change) resumed(ctx context.Context, done *Result) error {
 	switch {
 	case len(left) == 0:
 	case failure != nil:
-		r.progress(fmt.Sprintf("whether processors work again could not be seen: %v", failure))
+		r.progress(fmt.Sprintf("cannot check whether the processors have resumed: %v", failure))
 	default:
-		r.progress(fmt.Sprintf("no processor works on %s[%d] and %d others yet", left[0].Topic, left[0].Partition, len(left)-1))
+		r.progress(fmt.Sprintf("processing has not resumed yet on %s[%d] and %d other partitions", left[0].Topic, left[0].Partition, len(left)-1))
 	}
 	return nil
 }
 
-// working returns the partitions that processors are to work on: those that nobody has
-// paused.
+// working returns the process partitions that are not paused.
 func (r *Change) working(p *rkcyv1.PlatformConfig) []record.TopicPartition {
 	var out []record.TopicPartition
 	for _, c := range p.GetConcerns() {
@@ -66,8 +66,8 @@ func (r *Change) working(p *rkcyv1.PlatformConfig) []record.TopicPartition {
 	return out
 }
 
-// probe sends each partition something that has no effect: the cancel of a transaction
-// that there is not, too old to be kept. It returns the offsets.
+// probe appends a record without effect to each partition, and returns the records' offsets. The
+// record is an expired cancellation of a nonexistent transaction.
 func (r *Change) probe(ctx context.Context, partitions []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: 1}}})
 	if err != nil {

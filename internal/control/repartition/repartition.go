@@ -31,34 +31,34 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Result tells of a change of numbers of partitions that was made.
+// Result describes a completed repartitioning.
 type Result struct {
 	Version *rkcyv1.PlatformVersion
-	// Moved is what was taken along, by Concern.
+	// Moved counts the records copied to the new partitions, by Concern.
 	Moved map[string]engine.Moved
-	// Pause is how long transactions stood still at most: from the announcement until
-	// processors worked on every partition again. 0 if none ran.
+	// Pause is the time from the announcement until processing had resumed on every partition. It
+	// is 0 if no processor was running.
 	Pause time.Duration
 }
 
-// Run runs an update that changes numbers of partitions, while the
-// platform works. It gets all process partitions for itself, writes what the new ones begin
-// with, and publishes the new version: before that record nothing has happened, with it
-// everything has.
-// progress is told what happens. An error with errcode.Aborted or errcode.FailedPrecondition
-// says that nothing was changed, and processors go on as before.
+// Run applies an update that changes partition counts, while the platform is running. It takes over
+// all process partitions, writes the initial contents of the new partitions, and publishes the new
+// version. That record is the commit point.
+//
+// Run passes status messages to progress. An error with code Aborted or FailedPrecondition means
+// that nothing was changed, and that the processors continue as before.
 func Run(ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, progress func(string)) (*Result, error) {
 	return New(log, cfg, u, author, progress).Run(ctx)
 }
 
-// New returns a change that has not begun. The arguments are those of Run.
+// New returns a Change that has not started. The arguments are the same as for Run.
 func New(log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, progress func(string)) *Change {
 	r := &Change{log: log.WithDefaults(), cfg: cfg, update: u, author: author, progress: progress}
 	r.old, r.now = topology.NewNames(u.Current.GetConfig()), topology.NewNames(u.Wanted)
 	return r
 }
 
-// Change is one attempt to change the partitions: Open, Apply, Close.
+// Change is one attempt at a repartitioning. Call Open, Apply and Close in that order, or Run.
 type Change struct {
 	log      kafka.Config
 	cfg      platformfile.Config
@@ -66,11 +66,11 @@ type Change struct {
 	author   string
 	progress func(string)
 	old, now topology.Names
-	MaxBytes int64 // 0: the default
+	MaxBytes int64 // limit on the data copied per Concern; 0 selects the default
 
 	admin        *kafka.Admin
 	producer     *kafka.Producer
-	state        *registry.State // what was published before
+	state        *registry.State // the platform's state before the change
 	operation    string          // the id of the announcement
 	announcement int64           // its offset in the platform topic
 	group        *kafka.Group
@@ -78,7 +78,7 @@ type Change struct {
 	all          []record.TopicPartition         // every process partition
 	topics       map[string]engine.Topics        // by process topic
 	offsets      map[record.TopicPartition]int64 // where processors begin after the switch
-	watched      bool                            // there are processors, which stand still meanwhile
+	watched      bool                            // processors were running, so the pause can be measured
 	began        time.Time
 }
 
@@ -101,7 +101,8 @@ func (r *Change) Run(ctx context.Context) (*Result, error) {
 	return r.Apply(ctx)
 }
 
-// Open prepares a change; close follows if there was no error.
+// Open connects to the brokers, creates the new topics and checks the plan. If it succeeds, the
+// caller must call Close.
 func (r *Change) Open(ctx context.Context) (err error) {
 	if r.admin, err = kafka.NewAdmin(r.log); err != nil {
 		return err
@@ -112,13 +113,13 @@ func (r *Change) Open(ctx context.Context) (err error) {
 	return err
 }
 
-// Close ends the connections of Open.
+// Close closes the connections that Open made.
 func (r *Change) Close() {
 	r.producer.Close()
 	r.admin.Close()
 }
 
-// Apply announces the change, makes it, and says what came of it.
+// Apply announces the change, performs it and records its outcome.
 func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	op := &rkcyv1.Operation{
 		Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: r.author, Action: registry.ActionRepartition,
@@ -128,7 +129,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	r.operation = op.GetId()
 	announcement, announceErr := registry.Announce(ctx, r.log, r.old, op)
 	r.announcement = announcement
-	// Whatever comes of it, processors are told.
+	// Always record an outcome, so that the processors resume promptly.
 	outcome := "nothing was changed"
 	defer func() {
 		tell, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
@@ -139,7 +140,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 			r.progress(fmt.Sprintf("the outcome could not be written to the log, so processors that did not see the new version wait for %v: %v", registry.RepartitionLease, tellErr))
 		}
 	}()
-	if announceErr != nil { // or it was, and nobody knows
+	if announceErr != nil { // the announcement may have been written anyway
 		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", announceErr)
 	}
 	failpoint.Hit(failpoint.RepartitionAnnounced)
@@ -161,12 +162,12 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	return done, r.resumed(ctx, done)
 }
 
-// overtaken reports whether somebody else has announced a change since: of two, the earlier one
-// gives up.
+// overtaken returns an error if another repartitioning was announced after this one and is still
+// open. The earlier of two concurrent changes gives up.
 func (r *Change) overtaken(ctx context.Context) error {
 	state, err := registry.Read(ctx, r.log, r.old)
 	if err != nil {
-		return nil //nolint:nilerr // the switch tells, if nothing else does
+		return nil //nolint:nilerr // publishing detects a conflict anyway
 	}
 	after := false
 	for _, op := range state.Operations {
@@ -178,22 +179,21 @@ func (r *Change) overtaken(ctx context.Context) error {
 	return nil
 }
 
-// lost names who has published meanwhile, if that is why it failed: what is read then
-// belongs to the past.
+// lost replaces failure with a conflict error if another version has been published in the
+// meantime, since that is then the likely cause.
 func (r *Change) lost(ctx context.Context, failure error) error {
 	current, err := registry.Current(ctx, r.log, r.old)
 	if err != nil || failure == nil || current.GetVersion() == r.update.Current.GetVersion() {
 		return failure
 	}
-	return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; nothing was changed by this, look at the difference again", current.GetAuthor(), current.GetVersion())
+	return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; this update changed nothing, so review the changes and try again", current.GetAuthor(), current.GetVersion())
 }
 
 func errOvertaken(author string) error {
-	return txn.Errorf(errcode.Aborted, "%s changes the platform at the same time; nothing was changed, look at the difference again", author)
+	return txn.Errorf(errcode.Aborted, "%s is changing the platform at the same time; nothing was changed, so review the changes and try again", author)
 }
 
-// alter changes the settings of topics that stay. Whoever does the chores of the
-// platform does it, too, where this fails.
+// alter applies the new settings of existing topics. If it fails, maintenance applies them later.
 func (r *Change) alter(ctx context.Context) {
 	settings := map[string]map[string]string{}
 	for _, a := range r.update.Actions {
@@ -205,11 +205,11 @@ func (r *Change) alter(ctx context.Context) {
 		return
 	}
 	if err := r.admin.AlterTopics(ctx, settings); err != nil {
-		r.progress(fmt.Sprintf("the settings of %d topics could not be changed; the process that does the chores changes them: %v", len(settings), err))
+		r.progress(fmt.Sprintf("the settings of %d topics could not be changed; maintenance will apply them later: %v", len(settings), err))
 	}
 }
 
-// prepare makes new topics, and looks whether the plan still fits.
+// prepare creates the new topics, and checks that the plan is still valid.
 func (r *Change) prepare(ctx context.Context) error {
 	var specs []kafka.TopicSpec
 	for _, a := range r.update.Actions {
@@ -224,18 +224,18 @@ func (r *Change) prepare(ctx context.Context) error {
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}
-	if len(made) < len(specs) { // there were none when the change was planned
-		return errOvertaken("somebody else")
+	if len(made) < len(specs) { // the topics did not exist when the change was planned
+		return errOvertaken("another operator")
 	}
-	// Not the members of the processors' group: they leave it while a change is under way,
-	// also one that was killed.
+	// Use the member sessions, because processors leave their own group during a change, including
+	// one whose command was killed.
 	alive, err := registry.Alive(ctx, r.admin, r.old)
 	if err != nil {
 		return err
 	}
 	if r.state, err = registry.Read(ctx, r.log, r.old); err == nil {
 		if current := r.state.Current; current.GetVersion() != r.update.Current.GetVersion() {
-			err = txn.Errorf(errcode.Aborted, "%s published version %d meanwhile; look at the difference again", current.GetAuthor(), current.GetVersion())
+			err = txn.Errorf(errcode.Aborted, "%s published version %d in the meantime; review the changes and try again", current.GetAuthor(), current.GetVersion())
 		}
 	}
 	if err == nil {
@@ -250,15 +250,15 @@ func (r *Change) prepare(ctx context.Context) error {
 	return err
 }
 
-// refusePaused refuses the change while a single partition of a Concern that moves is
-// paused: its number would have other keys, or none. A pause of the whole Concern
-// goes on.
+// refusePaused returns an error if a single partition of a repartitioned Concern is paused, because
+// that partition number would cover different keys afterwards. A pause of the whole Concern is
+// allowed, and stays in effect.
 func (r *Change) refusePaused() error {
 	for _, m := range r.update.Repartitions() {
 		for _, op := range r.state.Pauses {
 			if s := op.GetScope(); s.GetTarget() == "" && s.GetConcern() == m.Concern && s.GetPartition() >= 0 {
 				return txn.Errorf(errcode.FailedPrecondition,
-					"%s is paused by %s (%s), and would have other keys; resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
+					"%s is paused by %s (%s), and would get different keys; resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
 					registry.ScopeText(s), op.GetAuthor(), op.GetReason()).With(errdetail.Concern, m.Concern)
 			}
 		}
@@ -266,8 +266,7 @@ func (r *Change) refusePaused() error {
 	return nil
 }
 
-// own makes this the only member of the processors' group. From then on no
-// other's work can be committed.
+// own joins the processors' group and waits until it has been assigned every process partition.
 func (r *Change) own(ctx context.Context) (err error) {
 	r.owned, r.topics = map[record.TopicPartition]bool{}, map[string]engine.Topics{}
 	exist, err := r.admin.Topics(ctx)
@@ -277,7 +276,7 @@ func (r *Change) own(ctx context.Context) (err error) {
 	add := func(name string, generation uint32, partitions int32) {
 		topics := r.topicsOf(name, generation)
 		if exist[topics.Process] == 0 {
-			return // of a former generation, and removed
+			return // the topics of this old generation have been deleted
 		}
 		r.topics[topics.Process] = topics
 		for i := range partitions {
@@ -306,7 +305,7 @@ func (r *Change) own(ctx context.Context) (err error) {
 		}
 		if ctx.Err() != nil {
 			return txn.Errorf(errcode.FailedPrecondition,
-				"not all processors stopped in time: %d of %d partitions are still theirs. Nothing was changed; look for processes of an older version with the command \"status\"",
+				"not all processors stopped in time: %d of %d partitions are still assigned to them. Nothing was changed; look for processes of an older version with the command \"status\"",
 				len(r.all)-len(r.owned), len(r.all))
 		}
 	}
@@ -322,7 +321,8 @@ func (r *Change) ownsAll() bool {
 	return true
 }
 
-// move does it, up to the commit. It returns nil if nothing was changed.
+// move performs the change, up to and including the publication. It returns a nil Result unless the
+// version was published.
 func (r *Change) move(ctx context.Context) (*Result, error) {
 	if err := r.own(ctx); err != nil {
 		return nil, err
@@ -380,13 +380,13 @@ const abortTimeout = 10 * time.Second
 
 var errOutcomeUnknown = errors.New(`the new version may or may not be published; processors follow the log either way, and "status" shows the version`)
 
-// publish publishes the version. After any error other than errOutcomeUnknown, the version never counts.
+// publish publishes the version. After any error other than errOutcomeUnknown, the version can never take effect.
 func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) error {
 	publishErr := registry.Publish(ctx, r.log, version)
 	if publishErr == nil || txn.CodeOf(publishErr) == errcode.Aborted {
 		return publishErr
 	}
-	// The record may still be in flight. An abort decides whether it counts.
+	// The record may still be in flight. An abort decides whether it takes effect.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
 	defer cancel()
 	state, err := registry.AbortRepartition(ctx, r.log, r.old, r.announcement)
@@ -399,13 +399,14 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 	return txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", publishErr)
 }
 
-// moving is a Concern whose new partitions are known.
+// moving holds the initial records of a Concern's new partitions.
 type moving struct {
 	*engine.Mover
 	records []record.Record
 }
 
-// moveConcern reads all that the old partitions of a Concern have. It completes config and offsets.
+// moveConcern reads a Concern's old partitions and computes the records for the new ones. It
+// records the end offsets of the old partitions in config and r.offsets.
 func (r *Change) moveConcern(
 	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[record.TopicPartition]engine.Settled,
 ) (*moving, engine.Moved, error) {
@@ -424,14 +425,14 @@ func (r *Change) moveConcern(
 	for i, tp := range storage {
 		watermarks[i] = applied[tp].AppliedOffset()
 	}
-	// A record proves where a partition ends: all that processors have sent lies before it, whatever
-	// a broker says that does not lead any more.
+	// Find the end of each partition by appending a probe. Everything that processors have sent
+	// precedes it, whereas a deposed leader could report a stale end.
 	ends, err := r.probe(ctx, process)
 	if err != nil {
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 	}
 	mover := engine.NewMover(engine.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, watermarks)
-	var mu sync.Mutex // of mover and offsets
+	var mu sync.Mutex // guards mover and r.offsets
 	locked := func(fn func(record.Record) error) func(record.Record) error {
 		return func(rec record.Record) error {
 			mu.Lock()

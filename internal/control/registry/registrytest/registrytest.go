@@ -1,4 +1,4 @@
-// Package registrytest has platform files for tests, and publishes them.
+// Package registrytest provides platform files for tests, and publishes them.
 package registrytest
 
 import (
@@ -17,7 +17,7 @@ import (
 
 // Good is a valid platform file with many settings.
 //
-//nolint:gosec // the password of no server
+//nolint:gosec // not a real password
 const Good = `
 name: rpg # what it is called
 environment: test
@@ -56,7 +56,7 @@ processor:
   assignment: cooperative
 `
 
-// Broker starts a cluster of n brokers that ends with the test.
+// Broker starts an in-process cluster of n brokers, which is closed when the test ends.
 func Broker(t *testing.T, n int) kafka.Config {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(n))
@@ -67,7 +67,7 @@ func Broker(t *testing.T, n int) kafka.Config {
 	return kafka.Config{Bootstrap: strings.Join(c.ListenAddrs(), ",")}
 }
 
-// Parse reads a platform file that must be valid.
+// Parse parses a platform file, and fails the test if it is invalid.
 func Parse(t *testing.T, text string) platformfile.Config {
 	t.Helper()
 	c, err := platformfile.Parse([]byte(text), "test.yaml")
