@@ -170,7 +170,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	}
 	defer admin.Close()
 	eventually(t, "the other one has acknowledged", func() bool { // otherwise it is fenced too
-		report, err := registry.LookAtAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
+		report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
 		return err == nil && len(report.Acknowledged) == 1
 	})
 	report, err := registry.AwaitAcks(t.Context(), w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion(), Timeout: 2 * time.Second, Author: "test"})
@@ -236,7 +236,7 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 	acknowledged := func() {
 		t.Helper()
 		eventually(t, "the node has acknowledged", func() bool {
-			report, err := registry.LookAtAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
+			report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
 			return err == nil && len(report.Acknowledged) == 1 && len(report.Missing) == 1 && n.Knows(late, v.GetVersion())
 		})
 	}
@@ -303,7 +303,7 @@ func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 		return err == nil && len(s.Operations) == 1
 	})
 	eventually(t, "the member has rejoined and acknowledged the version", func() bool {
-		report, err := registry.LookAtAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: 1})
+		report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: 1})
 		return err == nil && len(report.Acknowledged) == 1 && report.Acknowledged[0].GetId() == id
 	})
 }

@@ -146,7 +146,7 @@ func (w *Worker) try(ctx context.Context, action string, task func(context.Conte
 func (w *Worker) isLeader(ctx context.Context) (leader bool) {
 	w.try(ctx, "determine the maintenance leader", func(ctx context.Context) error {
 		alive, err := registry.Alive(ctx, w.admin, w.cfg.Router.Names())
-		leader = err == nil && w.cfg.State().Steward(alive).GetId() == w.cfg.Member
+		leader = err == nil && w.cfg.State().MaintenanceLeader(alive).GetId() == w.cfg.Member
 		return err
 	})
 	return leader
@@ -188,7 +188,7 @@ func (w *Worker) resolveLocks(ctx context.Context) error {
 // if the version was published just before it.
 func (w *Worker) fenceLateMembers(ctx context.Context) error {
 	version, names := w.cfg.State().Current.GetVersion(), w.cfg.Router.Names()
-	report, err := registry.LookAtAcks(ctx, w.admin, w.cfg.Log, names, registry.AckQuery{Version: version})
+	report, err := registry.CheckAcks(ctx, w.admin, w.cfg.Log, names, registry.AckQuery{Version: version})
 	if err != nil {
 		return err
 	}

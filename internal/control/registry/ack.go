@@ -56,7 +56,7 @@ func AwaitAcks(ctx context.Context, log kafka.Config, names topology.Names, q Ac
 	}
 	defer admin.Close()
 	for {
-		report, err := LookAtAcks(ctx, admin, log, names, q)
+		report, err := CheckAcks(ctx, admin, log, names, q)
 		if err != nil {
 			return nil, err
 		}
@@ -72,8 +72,8 @@ func AwaitAcks(ctx context.Context, log kafka.Config, names topology.Names, q Ac
 	}
 }
 
-// LookAtAcks reports the acknowledgements so far, without waiting or fencing.
-func LookAtAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names topology.Names, q AckQuery) (*AckReport, error) {
+// CheckAcks reports the acknowledgements so far, without waiting or fencing.
+func CheckAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names topology.Names, q AckQuery) (*AckReport, error) {
 	// List the sessions before reading the topic. A process that has no session yet reads the
 	// version before it starts serving, so it need not be waited for.
 	alive, err := Alive(ctx, admin, names)

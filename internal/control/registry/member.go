@@ -32,8 +32,8 @@ type Membership struct {
 	// session is the session timeout.
 	session time.Duration
 	joined  chan struct{}
-	// forgotten is set when Run must announce the member again.
-	forgotten atomic.Bool
+	// needsAnnouncement is set when Run must announce the member again.
+	needsAnnouncement atomic.Bool
 	// stalls is the argument of the latest SetStalls.
 	stalls atomic.Pointer[[]*rkcyv1.Stall]
 	// stallsWritten is when Run last tried to publish stalls, and stallsUnsure is set if that failed.
@@ -60,7 +60,7 @@ func (m *Membership) ID() string { return m.member.GetId() }
 
 // AnnounceAgain makes Run repeat the announcement. Call it if the member is missing from the state
 // without having been fenced, which happens if a snapshot is written while its session is down.
-func (m *Membership) AnnounceAgain() { m.forgotten.Store(true) }
+func (m *Membership) AnnounceAgain() { m.needsAnnouncement.Store(true) }
 
 // Run maintains the session until ctx is done, and then records that the member has left.
 func (m *Membership) Run(ctx context.Context) error {
@@ -75,9 +75,9 @@ func (m *Membership) Run(ctx context.Context) error {
 		if _, err := g.Poll(ctx, 1, 200*time.Millisecond); err != nil {
 			return errors.Join(fmt.Errorf("member: %w", err), g.Close())
 		}
-		if group.joined && (m.forgotten.Swap(false) || !m.announced()) {
+		if group.joined && (m.needsAnnouncement.Swap(false) || !m.announced()) {
 			if err := m.append(ctx, keyMember, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: m.member}}); err != nil {
-				m.forgotten.Store(true)
+				m.needsAnnouncement.Store(true)
 				return errors.Join(fmt.Errorf("member: %w", err), g.Close())
 			}
 			if !m.announced() {
@@ -142,16 +142,16 @@ const (
 	RoleProcess = "process"
 )
 
-// stewardRoles lists the roles that can do maintenance, in order of preference.
-var stewardRoles = [][]string{{RoleAdmin}, {RoleProcess, "storage"}}
+// maintenanceRoles lists the roles that can do maintenance, in order of preference.
+var maintenanceRoles = [][]string{{RoleAdmin}, {RoleProcess, "storage"}}
 
-// Steward returns the member that does the platform's maintenance: the longest-running live admin
+// MaintenanceLeader returns the member that does the platform's maintenance: the longest-running live admin
 // or, if there is none, the longest-running live processor or storage process. It returns nil if
 // there is no candidate. Two processes can briefly disagree, so every maintenance task must be safe
 // to run twice.
-func (s *State) Steward(alive map[string]bool) *rkcyv1.Member {
+func (s *State) MaintenanceLeader(alive map[string]bool) *rkcyv1.Member {
 	members := s.Members()
-	for _, roles := range stewardRoles {
+	for _, roles := range maintenanceRoles {
 		for _, m := range members {
 			if alive[m.GetId()] && slices.ContainsFunc(roles, func(r string) bool { return slices.Contains(m.GetRoles(), r) }) {
 				return m

@@ -79,9 +79,9 @@ func (s *State) Late(c *platformv1.Schedule, now time.Time) time.Duration {
 	return now.Sub(due)
 }
 
-// schedule applies change to a copy of a schedule's state, because earlier States share the
+// updateSchedule applies change to a copy of a schedule's state, because earlier States share the
 // original.
-func (s *State) schedule(name string, change func(*rkcyv1.ScheduleState)) {
+func (s *State) updateSchedule(name string, change func(*rkcyv1.ScheduleState)) {
 	for i, x := range s.schedules {
 		if x.GetName() == name {
 			x = &rkcyv1.ScheduleState{Name: name, SinceMs: x.GetSinceMs(), Runs: slices.Clone(x.GetRuns())}
@@ -93,9 +93,9 @@ func (s *State) schedule(name string, change func(*rkcyv1.ScheduleState)) {
 	}
 }
 
-// published updates the schedules for a new version. A schedule that is new, or whose times have
+// applySchedules updates the schedules for a new version. A schedule that is new, or whose times have
 // changed, starts at the version's timestamp.
-func (s *State) published(v *rkcyv1.PlatformVersion) {
+func (s *State) applySchedules(v *rkcyv1.PlatformVersion) {
 	var all []*rkcyv1.ScheduleState
 	for _, c := range v.GetConfig().GetSchedules() {
 		had := slices.IndexFunc(s.Current.GetConfig().GetSchedules(), func(h *platformv1.Schedule) bool {
@@ -113,9 +113,9 @@ func (s *State) published(v *rkcyv1.PlatformVersion) {
 	s.schedules = all
 }
 
-// asked opens a manually requested run, unless a run is already open. An edge leases it later.
-func (s *State) asked(op *rkcyv1.Operation) {
-	s.schedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) {
+// addManualRun opens a manually requested run, unless a run is already open. An edge leases it later.
+func (s *State) addManualRun(op *rkcyv1.Operation) {
+	s.updateSchedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) {
 		if OpenRun(x) == nil {
 			x.Runs = append(x.Runs, &rkcyv1.ScheduleRun{Schedule: x.GetName(), Id: op.GetId(), PlannedMs: op.GetTimeMs(), Call: s.call(x.GetName())})
 		}
@@ -132,10 +132,10 @@ func (s *State) call(schedule string) *platformv1.Schedule {
 	return nil
 }
 
-// run applies the start, takeover or end of a run. It returns false if the record lost a race or is
+// applyRun applies the start, takeover or end of a run. It returns false if the record lost a race or is
 // stale.
-func (s *State) run(r *rkcyv1.ScheduleRun) (counts bool) {
-	s.schedule(r.GetSchedule(), func(x *rkcyv1.ScheduleState) {
+func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
+	s.updateSchedule(r.GetSchedule(), func(x *rkcyv1.ScheduleState) {
 		open := OpenRun(x)
 		switch {
 		case open == nil:
@@ -157,7 +157,7 @@ func (s *State) run(r *rkcyv1.ScheduleRun) (counts bool) {
 			}
 			x.Runs[len(x.Runs)-1] = next
 		}
-		counts = true
+		applied = true
 	})
-	return counts
+	return applied
 }

@@ -16,7 +16,7 @@ import (
 // The first record of a run wins, a snapshot preserves the runs, and a schedule starts when it is
 // published.
 func TestScheduleRecords(t *testing.T) {
-	j, offset := newJournal(slog.New(slog.DiscardHandler)), int64(0)
+	j, offset := newStateBuilder(slog.New(slog.DiscardHandler)), int64(0)
 	at := func(text string) time.Time {
 		got, err := time.Parse("2006-01-02 15:04", "2026-06-"+text)
 		if err != nil {

@@ -52,7 +52,7 @@ func ReadPast(ctx context.Context, log kafka.Config, names topology.Names, least
 		return nil, Unavailable(err)
 	}
 	if _, exists := topics[names.PlatformTopic()]; !exists {
-		return newJournal(log.WithDefaults().Logger).state, nil
+		return newStateBuilder(log.WithDefaults().Logger).state, nil
 	}
 	return readState(ctx, log, names, least)
 }
@@ -65,22 +65,22 @@ func readState(ctx context.Context, log kafka.Config, names topology.Names, leas
 		return nil, err
 	}
 	defer reader.Close()
-	j := newJournal(log.Logger)
-	if err := j.read(ctx, reader, names, least); err != nil {
+	b := newStateBuilder(log.Logger)
+	if err := b.read(ctx, reader, names, least); err != nil {
 		return nil, err
 	}
-	return j.state, nil
+	return b.state, nil
 }
 
 // read applies all records up to the end of the topic. Any deleted records are covered by a
 // snapshot.
-func (j *journal) read(ctx context.Context, reader *kafka.Reader, names topology.Names, least int64) error {
+func (b *stateBuilder) read(ctx context.Context, reader *kafka.Reader, names topology.Names, least int64) error {
 	next, err := reader.ReadPast(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
-		func(r record.Record) error { j.add(r); return nil })
+		func(r record.Record) error { b.add(r); return nil })
 	if err != nil {
 		return Unavailable(err)
 	}
-	j.state.Next = max(j.state.Next, next)
+	b.state.Next = max(b.state.Next, next)
 	return nil
 }
 
@@ -93,17 +93,17 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, fn func
 		return err
 	}
 	defer reader.Close()
-	j := newJournal(log.Logger)
-	if err := j.read(ctx, reader, names, 0); err != nil {
+	b := newStateBuilder(log.Logger)
+	if err := b.read(ctx, reader, names, 0); err != nil {
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is not an error
 		}
 		return err
 	}
-	fn(j.state.clone())
-	return reader.Follow(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, j.state.Next, nil, func(r record.Record) {
-		j.add(r)
-		fn(j.state.clone()) // even an ignored record advances State.Next
+	fn(b.state.clone())
+	return reader.Follow(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, b.state.Next, nil, func(r record.Record) {
+		b.add(r)
+		fn(b.state.clone()) // even an ignored record advances State.Next
 	})
 }
 
@@ -124,8 +124,8 @@ func Watch(ctx context.Context, log kafka.Config, names topology.Names, fn func(
 // platformKey is the key of version records.
 const platformKey = "config"
 
-// readBack is the timeout for finding out whether a version was published.
-const readBack = 10 * time.Second
+// readBackTimeout is the timeout for finding out whether a version was published.
+const readBackTimeout = 10 * time.Second
 
 // Publish publishes a version, whose number must follow the published one. If several are published
 // with the same number, the first in the log wins, and the others fail with code Aborted.
@@ -138,7 +138,7 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 	next, sendErr := appendValue(ctx, log, names, platformKey, value)
 	// Read the topic to see which version won. The caller needs the result even if ctx has been
 	// cancelled since the write.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readBack)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readBackTimeout)
 	defer cancel()
 	s, err := readState(ctx, log, names, next)
 	if err != nil {

@@ -68,18 +68,18 @@ type Change struct {
 	old, now topology.Names
 	MaxBytes int64 // limit on the data copied per Concern; 0 selects the default
 
-	admin        *kafka.Admin
-	producer     *kafka.Producer
-	state        *registry.State // the platform's state before the change
-	operation    string          // the id of the announcement
-	announcement int64           // its offset in the platform topic
-	group        *kafka.Group
-	owned        map[record.TopicPartition]bool
-	all          []record.TopicPartition         // every process partition
-	topics       map[string]engine.Topics        // by process topic
-	offsets      map[record.TopicPartition]int64 // where processors begin after the switch
-	watched      bool                            // processors were running, so the pause can be measured
-	began        time.Time
+	admin         *kafka.Admin
+	producer      *kafka.Producer
+	state         *registry.State // the platform's state before the change
+	operation     string          // the id of the announcement
+	announcement  int64           // its offset in the platform topic
+	group         *kafka.Group
+	owned         map[record.TopicPartition]bool
+	all           []record.TopicPartition         // every process partition
+	topics        map[string]engine.Topics        // by process topic
+	offsets       map[record.TopicPartition]int64 // where processors begin after the switch
+	hadProcessors bool                            // processors were running, so the pause can be measured
+	start         time.Time
 }
 
 // Assigned implements kafka.Listener. Nothing is read through the group.
@@ -125,19 +125,19 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: r.author, Action: registry.ActionRepartition,
 		Subject: strings.Join(rollout.RepartitionTexts(r.update.Repartitions()), "; "), Reason: r.update.Reason,
 	}
-	r.began = time.Now()
+	r.start = time.Now()
 	r.operation = op.GetId()
 	announcement, announceErr := registry.Announce(ctx, r.log, r.old, op)
 	r.announcement = announcement
 	// Always record an outcome, so that the processors resume promptly.
 	outcome := "nothing was changed"
 	defer func() {
-		tell, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		outcomeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		defer cancel()
 		op = proto.CloneOf(op)
 		op.Outcome = outcome
-		if _, tellErr := registry.Announce(tell, r.log, r.old, op); tellErr != nil {
-			r.progress(fmt.Sprintf("the outcome could not be written to the log, so processors that did not see the new version wait for %v: %v", registry.RepartitionLease, tellErr))
+		if _, outcomeErr := registry.Announce(outcomeCtx, r.log, r.old, op); outcomeErr != nil {
+			r.progress(fmt.Sprintf("the outcome could not be written to the log, so processors that did not see the new version wait for %v: %v", registry.RepartitionLease, outcomeErr))
 		}
 	}()
 	if announceErr != nil { // the announcement may have been written anyway
@@ -155,16 +155,16 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if done == nil {
-		return nil, r.lost(ctx, err)
+		return nil, r.explainFailure(ctx, err)
 	}
 	outcome = fmt.Sprintf("version %d", done.Version.GetVersion())
 	r.alter(ctx)
-	return done, r.resumed(ctx, done)
+	return done, r.awaitResume(ctx, done)
 }
 
-// overtaken returns an error if another repartitioning was announced after this one and is still
+// checkSuperseded returns an error if another repartitioning was announced after this one and is still
 // open. The earlier of two concurrent changes gives up.
-func (r *Change) overtaken(ctx context.Context) error {
+func (r *Change) checkSuperseded(ctx context.Context) error {
 	state, err := registry.Read(ctx, r.log, r.old)
 	if err != nil {
 		return nil //nolint:nilerr // publishing detects a conflict anyway
@@ -172,16 +172,16 @@ func (r *Change) overtaken(ctx context.Context) error {
 	after := false
 	for _, op := range state.Operations {
 		if after && op.GetAction() == registry.ActionRepartition && op.GetOutcome() == "" {
-			return errOvertaken(op.GetAuthor())
+			return errSuperseded(op.GetAuthor())
 		}
 		after = after || op.GetId() == r.operation
 	}
 	return nil
 }
 
-// lost replaces failure with a conflict error if another version has been published in the
+// explainFailure replaces failure with a conflict error if another version has been published in the
 // meantime, since that is then the likely cause.
-func (r *Change) lost(ctx context.Context, failure error) error {
+func (r *Change) explainFailure(ctx context.Context, failure error) error {
 	current, err := registry.Current(ctx, r.log, r.old)
 	if err != nil || failure == nil || current.GetVersion() == r.update.Current.GetVersion() {
 		return failure
@@ -189,7 +189,7 @@ func (r *Change) lost(ctx context.Context, failure error) error {
 	return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; this update changed nothing, so review the changes and try again", current.GetAuthor(), current.GetVersion())
 }
 
-func errOvertaken(author string) error {
+func errSuperseded(author string) error {
 	return txn.Errorf(errcode.Aborted, "%s is changing the platform at the same time; nothing was changed, so review the changes and try again", author)
 }
 
@@ -225,7 +225,7 @@ func (r *Change) prepare(ctx context.Context) error {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	if len(made) < len(specs) { // the topics did not exist when the change was planned
-		return errOvertaken("another operator")
+		return errSuperseded("another operator")
 	}
 	// Use the member sessions, because processors leave their own group during a change, including
 	// one whose command was killed.
@@ -239,10 +239,10 @@ func (r *Change) prepare(ctx context.Context) error {
 		}
 	}
 	if err == nil {
-		err = r.refusePaused()
+		err = r.checkPauses()
 	}
 	if err == nil {
-		r.watched = slices.ContainsFunc(r.state.Members(), func(m *rkcyv1.Member) bool {
+		r.hadProcessors = slices.ContainsFunc(r.state.Members(), func(m *rkcyv1.Member) bool {
 			return alive[m.GetId()] && slices.Contains(m.GetRoles(), registry.RoleProcess)
 		})
 		r.producer, err = kafka.NewProducer(r.log)
@@ -250,10 +250,10 @@ func (r *Change) prepare(ctx context.Context) error {
 	return err
 }
 
-// refusePaused returns an error if a single partition of a repartitioned Concern is paused, because
+// checkPauses returns an error if a single partition of a repartitioned Concern is paused, because
 // that partition number would cover different keys afterwards. A pause of the whole Concern is
 // allowed, and stays in effect.
-func (r *Change) refusePaused() error {
+func (r *Change) checkPauses() error {
 	for _, m := range r.update.Repartitions() {
 		for _, op := range r.state.Pauses {
 			if s := op.GetScope(); s.GetTarget() == "" && s.GetConcern() == m.Concern && s.GetPartition() >= 0 {
@@ -293,12 +293,12 @@ func (r *Change) own(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	for look := time.Now(); !r.ownsAll(); {
-		if time.Since(look) > time.Second {
-			if err := r.overtaken(ctx); err != nil {
+	for lastCheck := time.Now(); !r.ownsAll(); {
+		if time.Since(lastCheck) > time.Second {
+			if err := r.checkSuperseded(ctx); err != nil {
 				return err
 			}
-			look = time.Now()
+			lastCheck = time.Now()
 		}
 		if _, err := r.group.Poll(ctx, 1, 20*time.Millisecond); err != nil {
 			return err
@@ -399,8 +399,8 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 	return txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", publishErr)
 }
 
-// moving holds the initial records of a Concern's new partitions.
-type moving struct {
+// concernMove holds the initial records of a Concern's new partitions.
+type concernMove struct {
 	*engine.Mover
 	records []record.Record
 }
@@ -409,7 +409,7 @@ type moving struct {
 // records the end offsets of the old partitions in config and r.offsets.
 func (r *Change) moveConcern(
 	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[record.TopicPartition]engine.Settled,
-) (*moving, engine.Moved, error) {
+) (*concernMove, engine.Moved, error) {
 	from, to := r.topicsOf(m.Concern, m.FromGeneration), r.topicsOf(m.Concern, m.Generation)
 	primary := r.cfg.Primary()
 	storage, process := make([]record.TopicPartition, m.FromPartitions), make([]record.TopicPartition, m.FromPartitions)
@@ -421,9 +421,9 @@ func (r *Change) moveConcern(
 	if err != nil {
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
-	watermarks := make([]record.AppliedOffset, m.FromPartitions)
+	appliedOffsets := make([]record.AppliedOffset, m.FromPartitions)
 	for i, tp := range storage {
-		watermarks[i] = applied[tp].AppliedOffset()
+		appliedOffsets[i] = applied[tp].AppliedOffset()
 	}
 	// Find the end of each partition by appending a probe. Everything that processors have sent
 	// precedes it, whereas a deposed leader could report a stale end.
@@ -431,7 +431,7 @@ func (r *Change) moveConcern(
 	if err != nil {
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 	}
-	mover := engine.NewMover(engine.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, watermarks)
+	mover := engine.NewMover(engine.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, appliedOffsets)
 	var mu sync.Mutex // guards mover and r.offsets
 	locked := func(fn func(record.Record) error) func(record.Record) error {
 		return func(rec record.Record) error {
@@ -464,7 +464,7 @@ func (r *Change) moveConcern(
 		begin := r.offsets[process[i]]
 		mu.Unlock()
 		read(at(from.State), kafka.OffsetBeginning, settled[process[i]].StateEnd, mover.State)
-		read(at(from.Storage), watermarks[i].Next, settled[process[i]].StorageEnd, mover.Change)
+		read(at(from.Storage), appliedOffsets[i].Next, settled[process[i]].StorageEnd, mover.Change)
 		read(process[i], begin, ends[process[i]]+1, mover.Process)
 	}
 	if err := g.Wait(); err != nil {
@@ -489,7 +489,7 @@ func (r *Change) moveConcern(
 	for _, tp := range process {
 		retired.ProcessEnds = append(retired.ProcessEnds, r.offsets[tp])
 	}
-	return &moving{mover, out}, moved, nil
+	return &concernMove{mover, out}, moved, nil
 }
 
 func (r *Change) topicsOf(name string, generation uint32) engine.Topics {
@@ -499,4 +499,4 @@ func (r *Change) topicsOf(name string, generation uint32) engine.Topics {
 	}
 }
 
-func (r *Change) since() time.Duration { return time.Since(r.began).Round(time.Millisecond) }
+func (r *Change) since() time.Duration { return time.Since(r.start).Round(time.Millisecond) }

@@ -40,7 +40,7 @@ func state(t *testing.T, log kafka.Config, names topology.Names) *registry.State
 }
 
 // Of several concurrent updates based on the same version, exactly one wins.
-func TestOperatorsAtTheSameTime(t *testing.T) {
+func TestConcurrentPublishersHaveOneWinner(t *testing.T) {
 	log := kafkatest.Config(t)
 	name := kafkatest.Name("operators")
 	text := "name: " + name + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"

@@ -140,55 +140,55 @@ func (s *State) clone() *State {
 	return &c
 }
 
-// journal folds the records of the platform topic into a State. Versions are numbered without gaps;
+// stateBuilder folds the records of the platform topic into a State. Versions are numbered without gaps;
 // if several records have the same number, the first wins.
-type journal struct {
+type stateBuilder struct {
 	logger *slog.Logger
 	state  *State
 }
 
-func newJournal(logger *slog.Logger) *journal {
-	return &journal{logger: logger, state: &State{members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}}}
+func newStateBuilder(logger *slog.Logger) *stateBuilder {
+	return &stateBuilder{logger: logger, state: &State{members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}}}
 }
 
 // add applies a record. It returns false if the record was ignored.
-func (j *journal) add(r record.Record) bool {
-	s := j.state
+func (b *stateBuilder) add(r record.Record) bool {
+	s := b.state
 	s.Next = r.Offset + 1
 	s.records++
 	if string(r.Key) == platformKey {
 		v := &rkcyv1.PlatformVersion{}
 		if err := proto.Unmarshal(r.Value, v); err != nil {
-			j.logger.Warn("cannot decode a version on the platform topic", "topic", r.Topic, "offset", r.Offset, "error", err)
+			b.logger.Warn("cannot decode a version on the platform topic", "topic", r.Topic, "offset", r.Offset, "error", err)
 			return false
 		}
 		if v.GetVersion() != s.Current.GetVersion()+1 {
-			j.logger.Debug("ignoring a version that is out of sequence", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
+			b.logger.Debug("ignoring a version that is out of sequence", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
 			return false
 		}
 		if v.GetAnnouncement() != 0 && s.isDecided(v.GetAnnouncement()) {
-			j.logger.Debug("ignoring the version of an aborted repartitioning", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
+			b.logger.Debug("ignoring the version of an aborted repartitioning", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
 			return false
 		}
 		s.decided = max(s.decided, v.GetAnnouncement())
 		s.pruneStarts(v.GetConfig())
-		s.published(v)
+		s.applySchedules(v)
 		s.Current, s.Versions = v, newest(append(s.Versions, v), maxVersions)
 		return true
 	}
 	m := &rkcyv1.PlatformRecord{}
 	if err := proto.Unmarshal(r.Value, m); err != nil {
-		j.logger.Warn("cannot decode a record on the platform topic", "topic", r.Topic, "offset", r.Offset, "error", err)
+		b.logger.Warn("cannot decode a record on the platform topic", "topic", r.Topic, "offset", r.Offset, "error", err)
 		return false
 	}
-	return j.record(r, m)
+	return b.record(r, m)
 }
 
-func (j *journal) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
-	s := j.state
+func (b *stateBuilder) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
+	s := b.state
 	switch k := m.GetKind().(type) {
 	case *rkcyv1.PlatformRecord_Member:
-		s.member(k.Member)
+		s.applyMember(k.Member)
 	case *rkcyv1.PlatformRecord_Acknowledgement:
 		a := k.Acknowledgement
 		key := ackKey{a.GetMember(), a.GetPhase()}
@@ -197,9 +197,9 @@ func (j *journal) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 		}
 		s.acks[key] = a
 	case *rkcyv1.PlatformRecord_Operation:
-		s.operation(k.Operation)
+		s.applyOperation(k.Operation)
 	case *rkcyv1.PlatformRecord_Run:
-		return s.run(k.Run)
+		return s.applyRun(k.Run)
 	case *rkcyv1.PlatformRecord_RepartitionAbort:
 		s.decided = max(s.decided, k.RepartitionAbort.GetAnnouncement())
 	case *rkcyv1.PlatformRecord_ReaderStart:
@@ -207,31 +207,31 @@ func (j *journal) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 	case *rkcyv1.PlatformRecord_Fence:
 		s.Fences = newest(append(s.Fences, k.Fence), maxFences)
 		for _, id := range k.Fence.GetMembers() {
-			s.forget(id)
+			s.removeMember(id)
 		}
 	case *rkcyv1.PlatformRecord_Snapshot:
 		if k.Snapshot.GetOffset() != r.Offset {
-			j.logger.Debug("ignoring a snapshot that is not at its expected offset", "topic", r.Topic, "offset", r.Offset)
+			b.logger.Debug("ignoring a snapshot that is not at its expected offset", "topic", r.Topic, "offset", r.Offset)
 			return false
 		}
-		j.state = stateOf(k.Snapshot)
+		b.state = stateOf(k.Snapshot)
 	default:
-		j.logger.Debug("ignoring a platform record of an unknown kind", "topic", r.Topic, "offset", r.Offset)
+		b.logger.Debug("ignoring a platform record of an unknown kind", "topic", r.Topic, "offset", r.Offset)
 		return false
 	}
 	return true
 }
 
-func (s *State) member(m *rkcyv1.Member) {
+func (s *State) applyMember(m *rkcyv1.Member) {
 	switch {
 	case m.GetGone():
-		s.forget(m.GetId())
+		s.removeMember(m.GetId())
 	case s.FencedMember(m.GetId()) == nil && len(s.members) < maxMembers:
 		s.members[m.GetId()] = m
 	}
 }
 
-func (s *State) forget(member string) {
+func (s *State) removeMember(member string) {
 	delete(s.members, member)
 	maps.DeleteFunc(s.acks, func(k ackKey, _ *rkcyv1.Acknowledgement) bool { return k.member == member })
 }
@@ -252,7 +252,7 @@ func (s *State) Skips(consumer, id string) bool {
 	return s != nil && slices.ContainsFunc(s.Operations, func(op *rkcyv1.Operation) bool { return op.GetAction() == ActionSkip && op.GetSubject() == text })
 }
 
-func (s *State) operation(op *rkcyv1.Operation) {
+func (s *State) applyOperation(op *rkcyv1.Operation) {
 	if i := slices.IndexFunc(s.Operations, func(o *rkcyv1.Operation) bool { return o.GetId() == op.GetId() }); i >= 0 {
 		ended := proto.CloneOf(s.Operations[i])
 		ended.Outcome = op.GetOutcome()
@@ -267,9 +267,9 @@ func (s *State) operation(op *rkcyv1.Operation) {
 	case op.GetAction() == ActionResume:
 		s.Pauses = slices.DeleteFunc(s.Pauses, same)
 		s.resumeStarts(op.GetScope())
-		s.schedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) { x.SinceMs = max(x.GetSinceMs(), op.GetTimeMs()) })
+		s.updateSchedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) { x.SinceMs = max(x.GetSinceMs(), op.GetTimeMs()) })
 	case op.GetAction() == ActionRun:
-		s.asked(op)
+		s.addManualRun(op)
 	}
 }
 
@@ -315,14 +315,14 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 
 // snapshot returns a snapshot of the state. It omits operations older than since, and members other
 // than edges for which lives returns false.
-func (s *State) snapshot(since time.Time, lives func(id string) bool) *rkcyv1.PlatformSnapshot {
+func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.PlatformSnapshot {
 	p := &rkcyv1.PlatformSnapshot{
 		Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules,
 		DecidedAnnouncement: s.decided, ReaderStarts: s.starts,
 	}
 	for _, m := range s.Members() {
 		// An edge without a session may only be frozen, so keep it until it is fenced.
-		if m.GetEdge() != 0 || lives(m.GetId()) {
+		if m.GetEdge() != 0 || isAlive(m.GetId()) {
 			p.Members = append(p.Members, m)
 		}
 	}

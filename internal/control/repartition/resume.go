@@ -12,19 +12,19 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// resumedWait limits the wait for processors to resume.
-const resumedWait = 30 * time.Second
+// resumeTimeout limits the wait for processors to resume.
+const resumeTimeout = 30 * time.Second
 
-// resumed waits until processing has resumed on every partition, and sets done.Pause. An assignment
-// is not enough, because a partition must be restored first, so resumed sends each partition a
+// awaitResume waits until processing has resumed on every partition, and sets done.Pause. An assignment
+// is not enough, because a partition must be restored first, so awaitResume sends each partition a
 // probe and waits for its offset to advance.
-func (r *Change) resumed(ctx context.Context, done *Result) error {
-	if !r.watched {
+func (r *Change) awaitResume(ctx context.Context, done *Result) error {
+	if !r.hadProcessors {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, resumedWait)
+	ctx, cancel := context.WithTimeout(ctx, resumeTimeout)
 	defer cancel()
-	left := r.working(done.Version.GetConfig())
+	left := r.activePartitions(done.Version.GetConfig())
 	if _, err := r.probe(ctx, left); err != nil && ctx.Err() == nil {
 		r.progress(fmt.Sprintf("cannot probe the partitions, so idle ones will not be seen to resume: %v", err))
 	}
@@ -42,7 +42,7 @@ func (r *Change) resumed(ctx context.Context, done *Result) error {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
-	done.Pause = time.Since(r.began)
+	done.Pause = time.Since(r.start)
 	switch {
 	case len(left) == 0:
 	case failure != nil:
@@ -53,8 +53,8 @@ func (r *Change) resumed(ctx context.Context, done *Result) error {
 	return nil
 }
 
-// working returns the process partitions that are not paused.
-func (r *Change) working(p *rkcyv1.PlatformConfig) []record.TopicPartition {
+// activePartitions returns the process partitions that are not paused.
+func (r *Change) activePartitions(p *rkcyv1.PlatformConfig) []record.TopicPartition {
 	var out []record.TopicPartition
 	for _, c := range p.GetConcerns() {
 		for i := range c.GetPartitions() {

@@ -7,7 +7,7 @@ import (
 )
 
 // The maintenance leader is the longest-running live member, with preference for an admin.
-func TestSteward(t *testing.T) {
+func TestMaintenanceLeaderIsOldestLiveAdmin(t *testing.T) {
 	s := &State{members: map[string]*rkcyv1.Member{}}
 	for i, m := range []*rkcyv1.Member{
 		{Id: "edge", Roles: []string{"edge"}}, {Id: "dead", Roles: []string{"process"}}, {Id: "old", Roles: []string{"storage"}},
@@ -27,7 +27,7 @@ func TestSteward(t *testing.T) {
 		for _, id := range c.alive {
 			alive[id] = true
 		}
-		if got := s.Steward(alive).GetId(); got != c.want {
+		if got := s.MaintenanceLeader(alive).GetId(); got != c.want {
 			t.Errorf("of %q it is %q, want %q", c.alive, got, c.want)
 		}
 	}

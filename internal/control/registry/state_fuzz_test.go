@@ -11,9 +11,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// FuzzJournal applies two arbitrary records. Invalid records must be ignored, and a snapshot of the
+// FuzzStateBuilder applies two arbitrary records. Invalid records must be ignored, and a snapshot of the
 // result must be applicable as well.
-func FuzzJournal(f *testing.F) {
+func FuzzStateBuilder(f *testing.F) {
 	files, err := filepath.Glob("../../../internal/engine/testdata/wire/*.pb")
 	if err != nil || len(files) == 0 {
 		f.Fatalf("no recordings: %v", err)
@@ -31,7 +31,7 @@ func FuzzJournal(f *testing.F) {
 		f.Add(true, raw[:len(raw)/2], raw)
 	}
 	f.Fuzz(func(t *testing.T, version bool, first, second []byte) {
-		j := newJournal(slog.New(slog.DiscardHandler))
+		j := newStateBuilder(slog.New(slog.DiscardHandler))
 		key := []byte(keyOperation)
 		if version {
 			key = []byte(platformKey)
