@@ -38,7 +38,7 @@ func TestFollowersReachTheEnd(t *testing.T) {
 					return s
 				}
 			case <-time.After(time.Minute):
-				t.Fatalf("version %d never comes", version)
+				t.Fatalf("version %d never arrives", version)
 			}
 		}
 	}
@@ -52,6 +52,6 @@ func TestFollowersReachTheEnd(t *testing.T) {
 	defer admin.Close()
 	topic := record.TopicPartition{Topic: names.PlatformTopic()}
 	if ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{topic}); err != nil || ends[topic] != live.Next {
-		t.Errorf("the topic ends at %d, who follows is at %d: %v", ends[topic], live.Next, err)
+		t.Errorf("the topic ends at %d, the follower is at %d: %v", ends[topic], live.Next, err)
 	}
 }

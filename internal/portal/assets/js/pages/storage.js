@@ -11,7 +11,7 @@ export function storage(root) {
   function draw(s, t) {
     const targets = [...new Set(s.storage.map((x) => x.target))];
     const changes = (concern) => total(t.partitions.filter((p) => p.concern === concern).map((p) => p.changes));
-    put(body, problems(s.problems.filter((p) => p.includes('storage target') || p.includes('consumer ') || p.includes('change handler'))), pauses(s.pauses.filter((p) => p.scope.target)),
+    put(body, problems(s.problems.filter((p) => p.includes('storage target') || p.includes('change handler'))), pauses(s.pauses.filter((p) => p.scope.target)),
       targets.length ? targets.map((target) => {
         const rows = s.storage.filter((x) => x.target === target);
         const lag = sum(rows.map((x) => x.lag)), exact = rows.every((x) => x.exact), paused = rows.some((x) => x.paused), idle = rows.filter((x) => !x.members.length);
