@@ -31,7 +31,7 @@ func (ch *simChecker) checkAccepted() (errs []error) {
 	return errs
 }
 
-// outage lets hours pass with several takeovers, and fails if a transaction ends meanwhile.
+// outage advances the clock by several hours, with takeovers, and fails if s ends during that time.
 func (x *table) outage(s *simTxn, configure func(*Config)) {
 	x.t.Helper()
 	for range 5 {
@@ -39,7 +39,7 @@ func (x *table) outage(s *simTxn, configure func(*Config)) {
 			configure(&x.engines[c].engine.env.cfg)
 		}
 		x.rest()
-		x.rest() // loads what the timers have asked for
+		x.rest() // load the instances that the timers requested
 		if s.responses > 0 {
 			x.t.Fatalf("the transaction ended during the outage: %v", s.response)
 		}
@@ -88,7 +88,7 @@ func TestAcceptedWorkOutlastsOutage(t *testing.T) {
 
 func TestAcceptedWorkOutlastsStoppedProcessors(t *testing.T) {
 	for _, saga := range []bool{false, true} {
-		for visits := range 2 { // that run before the processors stop
+		for visits := range 2 { // number of visits before the processors stop
 			x := newTable(t)
 			s := x.submitAs(request{accepted: true, timeout: time.Second, saga: saga}, "alpha/k0 Append", "beta/k0 Append <0")
 			plain := x.submitAs(request{timeout: time.Second, saga: saga}, "alpha/k1 Append", "beta/k1 Append <0")
@@ -118,7 +118,7 @@ func TestAcceptedWorkReachesCoordinatorLate(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			x, key := newTable(t), "once"
 			if c.uuidV7 {
-				key = "0000000f-4240-7000-8000-000000000000" // made at x.now
+				key = "0000000f-4240-7000-8000-000000000000" // its timestamp is x.now
 			}
 			s := x.submitAs(request{accepted: true, timeout: time.Second, key: key}, "alpha/k0 Append")
 			x.now = x.now.Add(c.late)

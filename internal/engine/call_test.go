@@ -17,7 +17,7 @@ import (
 
 var reservePayConfirm = []string{"alpha/k0 Append", "beta/k0 Pay", "beta/k0 Append <1"}
 
-// wantPaid says what is left of a payment.
+// wantPaid checks whether the payment of s was made and not refunded.
 func (x *table) wantPaid(s *simTxn, want bool) {
 	x.t.Helper()
 	for _, p := range x.provider.payments {
@@ -26,7 +26,7 @@ func (x *table) wantPaid(s *simTxn, want bool) {
 		}
 	}
 	if want && len(x.provider.payments) == 0 {
-		x.t.Error("nobody has paid")
+		x.t.Error("no payment was made")
 	}
 }
 
@@ -37,14 +37,14 @@ func (x *table) keys() (keys []string) {
 	return keys
 }
 
-// The call comes behind the steps before it, and is made again with the same key after errors and takeovers,
-// until there is a result, which later steps get.
+// An external call runs after the preceding steps have committed. It is repeated with the same key
+// after errors and takeovers until it succeeds, and later steps receive its result.
 func TestExternalCall(t *testing.T) {
 	x := newTable(t)
 	failures := 3
 	x.provider.respond = func(c concern.Call) error {
 		if x.paths("alpha/k0", x.edge.txns[c.TxnID()]) != 1 || x.part("beta").locks.Slots() > 0 {
-			t.Error("the step before has not run, or something is held")
+			t.Error("the previous step has not committed, or a lock is held")
 		}
 		if failures--; failures >= 0 {
 			return fmt.Errorf("broken line")
@@ -53,11 +53,11 @@ func TestExternalCall(t *testing.T) {
 	}
 	s := x.submitAs(request{saga: true}, reservePayConfirm...)
 	x.work("alpha")
-	x.work("beta") // asks for the call
+	x.work("beta") // requests the call
 	if len(x.provider.calls) > 0 || len(x.engines["beta"].calls) != 1 {
-		t.Fatal("the call was made before the commit, or not asked for")
+		t.Fatal("the call was made before the commit, or was not requested")
 	}
-	x.takeOver("beta") // the next owner asks again
+	x.takeOver("beta") // the next owner requests it again
 	x.restAll()
 	wantSaga(t, s, 0, "")
 	if got := x.keys(); !slices.Equal(got, []string{".2", ".2", ".2", ".2"}) {
@@ -77,25 +77,26 @@ func TestExternalCall(t *testing.T) {
 	}
 }
 
-// What was refused right away need not be undone; whatever nobody knows is.
+// A call that is rejected on its first attempt needs no compensation. A call whose effect is
+// unknown is compensated.
 func TestExternalCallFails(t *testing.T) {
 	declined := txn.Errorf(errcode.FailedPrecondition, "declined")
 	for name, c := range map[string]struct {
-		answer func(x *table, s *simTxn, call concern.Call) error // after the payment
-		during func(x *table, s *simTxn)                          // a call
+		answer func(x *table, s *simTxn, call concern.Call) error // runs after the payment is made
+		during func(x *table, s *simTxn)                          // runs while the call is pending
 		code   errcode.Code
 		keys   []string
 	}{
-		"refused": {func(*table, *simTxn, concern.Call) error { return declined }, nil, errcode.FailedPrecondition, []string{".2"}},
-		"refused after an error": {func(_ *table, _ *simTxn, call concern.Call) error {
+		"rejected": {func(*table, *simTxn, concern.Call) error { return declined }, nil, errcode.FailedPrecondition, []string{".2"}},
+		"rejected after an error": {func(_ *table, _ *simTxn, call concern.Call) error {
 			if call.Attempt() == 1 {
 				return fmt.Errorf("time-out")
 			}
 			return declined
 		}, nil, errcode.FailedPrecondition, []string{".2", ".2", ".2.undo"}},
-		"refused after a takeover": {func(*table, *simTxn, concern.Call) error { return declined }, func(x *table, _ *simTxn) { x.takeOver("beta") },
+		"rejected after a takeover": {func(*table, *simTxn, concern.Call) error { return declined }, func(x *table, _ *simTxn) { x.takeOver("beta") },
 			errcode.FailedPrecondition, []string{".2", ".2.undo"}},
-		"no answer": {func(*table, *simTxn, concern.Call) error { return fmt.Errorf("time-out") }, nil, errcode.Unavailable, nil},
+		"no response": {func(*table, *simTxn, concern.Call) error { return fmt.Errorf("time-out") }, nil, errcode.Unavailable, nil},
 		"cancelled during the call": {nil, func(x *table, s *simTxn) {
 			calls := x.engines["beta"].calls
 			x.engines["beta"].calls = nil
@@ -145,7 +146,7 @@ func TestExternalCallFails(t *testing.T) {
 	}
 }
 
-// An answer that no record can take is given back.
+// A call whose result does not fit in a record is compensated.
 func TestExternalResultIsTooLarge(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "beta/k0 Pay", "alpha/k0 Append <0")
@@ -167,8 +168,8 @@ func TestExternalResultIsTooLarge(t *testing.T) {
 	x.wantFree()
 }
 
-// A refund is tried for as long as the provider is away. One that is refused again and again leaves the saga
-// stuck, until somebody asks for another try.
+// A refund is retried for as long as the provider is unavailable. Repeated rejections leave the
+// saga stuck until an operator retries it.
 func TestExternalCompensation(t *testing.T) {
 	x := newTable(t)
 	unavailable, reject := 50, 10
@@ -178,7 +179,7 @@ func TestExternalCompensation(t *testing.T) {
 			return nil
 		case unavailable > 0:
 			unavailable--
-			return txn.Errorf(errcode.Unavailable, "away")
+			return txn.Errorf(errcode.Unavailable, "unavailable")
 		case reject > 0:
 			reject--
 			return txn.Errorf(errcode.FailedPrecondition, "no")
@@ -189,7 +190,7 @@ func TestExternalCompensation(t *testing.T) {
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
 	if unavailable+reject > 0 {
-		t.Errorf("%d and %d answers are left", unavailable, reject)
+		t.Errorf("%d outages and %d rejections were not used", unavailable, reject)
 	}
 	x.wantPaid(s, true)
 	x.takeOver("beta")
@@ -201,7 +202,8 @@ func TestExternalCompensation(t *testing.T) {
 	x.wantFree()
 }
 
-// What can be seen without a call needs none.
+// No call is made if the step is skipped, its instance is missing, its precondition fails, or the
+// timers are full.
 func TestExternalCallIsNotMade(t *testing.T) {
 	x := newTable(t)
 	skipped := x.submitAs(request{saga: true}, "alpha/k0 Look", "beta/k0 Pay ~0")
@@ -226,7 +228,8 @@ func TestExternalCallIsNotMade(t *testing.T) {
 	x.wantFree()
 }
 
-// Transactions that others have put together may have such a step where it cannot be.
+// An external step is rejected unless it is alone in a saga's visit. Only a transaction that
+// bypassed the builder can violate that rule.
 func TestExternalCallIsMisplaced(t *testing.T) {
 	x := newTable(t)
 	for _, saga := range []bool{false, true} {

@@ -11,12 +11,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A cancel finds a transaction wherever it is. It ends once: cancelled without
-// effect, or committed where the commit came first in the log.
+// A cancel reaches a transaction at any stage. The transaction ends exactly once: cancelled without
+// effect, or committed if its commit point precedes the cancel in the log.
 func TestCancel(t *testing.T) {
 	two := []string{"alpha/k0 Append", "beta/k0 Append <0"}
 	for name, c := range map[string]struct {
-		// prepare brings the transaction where the cancel is to find it.
+		// prepare advances a transaction to the stage under test and cancels it.
 		prepare func(x *table) *simTxn
 		want    errcode.Code
 	}{
@@ -27,7 +27,7 @@ func TestCancel(t *testing.T) {
 			x.show(records)
 			return s
 		}, errcode.Cancelled},
-		"parked": {func(x *table) *simTxn {
+		"waiting for a lock": {func(x *table) *simTxn {
 			x.send(time.Hour, "alpha/k0 Append", "beta/k1 Append <0")
 			x.work("alpha")
 			hidden := x.hide("beta")
@@ -37,7 +37,7 @@ func TestCancel(t *testing.T) {
 			x.cancel(s)
 			return s
 		}, errcode.Cancelled},
-		"holding elsewhere, on its way": {func(x *table) *simTxn {
+		"with a lock, in transit": {func(x *table) *simTxn {
 			s := x.send(time.Hour, two...)
 			x.work("alpha")
 			next := x.hide("beta")
@@ -45,7 +45,7 @@ func TestCancel(t *testing.T) {
 			x.show(next)
 			return s
 		}, errcode.Cancelled},
-		"holding elsewhere, parked": {func(x *table) *simTxn {
+		"with a lock, waiting for another": {func(x *table) *simTxn {
 			s := x.send(time.Hour, two...) // the older one
 			x.work("alpha")
 			next := x.hide("beta")
@@ -53,12 +53,12 @@ func TestCancel(t *testing.T) {
 			x.work("beta")
 			x.show(next)
 			hidden := x.hide("alpha")
-			x.work("beta") // parks, as the older one may
+			x.work("beta") // the older transaction waits for the lock
 			x.cancel(s)
 			x.show(hidden)
 			return s
 		}, errcode.Cancelled},
-		"a ghost": {func(x *table) *simTxn {
+		"restart placeholder": {func(x *table) *simTxn {
 			x.send(time.Hour, "beta/k0 Append", "alpha/k1 Append <0")
 			x.work("beta")
 			hidden := x.hide("alpha")
@@ -66,7 +66,7 @@ func TestCancel(t *testing.T) {
 			x.work("alpha")
 			x.work("beta")
 			if x.engines["beta"].engine.env.stats.Restarts != 1 {
-				x.t.Fatal("it did not die")
+				x.t.Fatal("the younger transaction did not restart")
 			}
 			x.cancel(s)
 			x.show(hidden)
@@ -78,7 +78,7 @@ func TestCancel(t *testing.T) {
 			x.cancel(s)
 			return s
 		}, 0},
-		"committed, with a marker on its way": {func(x *table) *simTxn {
+		"committed, marker in transit": {func(x *table) *simTxn {
 			s := x.send(time.Hour, two...)
 			x.work("alpha")
 			x.work("beta")
@@ -87,20 +87,20 @@ func TestCancel(t *testing.T) {
 			x.show(markers)
 			return s
 		}, 0},
-		"refused before": {func(x *table) *simTxn {
+		"already rejected": {func(x *table) *simTxn {
 			s := x.send(time.Hour, "alpha/k0 Refuse")
 			x.work("alpha")
 			x.cancel(s)
 			return s
 		}, errcode.FailedPrecondition},
-		"a claim": {func(x *table) *simTxn {
+		"before its key check": {func(x *table) *simTxn {
 			s := x.submitAs(keyed, two...)
 			records := x.hide("alpha")
 			x.cancel(s)
 			x.show(records)
 			return s
 		}, errcode.Cancelled},
-		"a saga in its middle": {func(x *table) *simTxn {
+		"saga between visits": {func(x *table) *simTxn {
 			s := x.submitAs(request{saga: true}, two...)
 			x.work("alpha")
 			next := x.hide("beta")
@@ -108,7 +108,7 @@ func TestCancel(t *testing.T) {
 			x.show(next)
 			return s
 		}, errcode.Cancelled},
-		"a saga that goes back": {func(x *table) *simTxn {
+		"saga being undone": {func(x *table) *simTxn {
 			s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Refuse <0")
 			x.work("alpha")
 			x.work("beta")
@@ -117,7 +117,7 @@ func TestCancel(t *testing.T) {
 			x.show(undo)
 			return s
 		}, errcode.FailedPrecondition},
-		"a saga that tries its compensation again": {func(x *table) *simTxn {
+		"saga retrying a compensation": {func(x *table) *simTxn {
 			once := true
 			x.unwilling = func(txn.ID) error {
 				if once {
@@ -170,8 +170,7 @@ func TestCancel(t *testing.T) {
 	}
 }
 
-// A cancel that is told after the time in which its transaction can exist is
-// not remembered.
+// A cancel that arrives after its expiry is not stored.
 func TestCancelThatCameTooLate(t *testing.T) {
 	x := newTable(t)
 	x.sendToBoth(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
@@ -181,8 +180,7 @@ func TestCancelThatCameTooLate(t *testing.T) {
 	x.wantFree()
 }
 
-// A partition remembers so many cancels, the latest ones, also after a
-// takeover.
+// A partition keeps only the latest maxCancels cancels, including after a takeover.
 func TestCancelsAreBounded(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Append")

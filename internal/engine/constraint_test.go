@@ -27,7 +27,7 @@ func TestNormalize(t *testing.T) {
 		" ":          {" "},
 		"\u200b":     {"\u200b"},
 		"zoe1":       {"zoe1"},
-		"zo\u0435":   {"zo\u0435"}, // of another alphabet
+		"zo\u0435":   {"zo\u0435"}, // a Cyrillic letter is not folded to Latin
 		"\U0001f600": {"\U0001f600", "\U0001f600\ufe0f"},
 	} {
 		for _, v := range values {
@@ -52,20 +52,20 @@ func TestUniqueValues(t *testing.T) {
 		{"without a name", steps{name("p3", "")}, 0, "anna=p1"},
 		{"another without a name", steps{name("p4", "")}, 0, "anna=p1"},
 		{"another", steps{name("p2", "bert")}, 0, "anna=p1 bert=p2"},
-		{"rename to what is taken", steps{rename("parent", "p2", "anna")}, errcode.AlreadyExists, "anna=p1 bert=p2"},
+		{"rename to a taken name", steps{rename("parent", "p2", "anna")}, errcode.AlreadyExists, "anna=p1 bert=p2"},
 		{"to the same", steps{rename("parent", "p2", "bert")}, 0, "anna=p1 bert=p2"},
 		{"another field", steps{do("parent", "p2", "Touch", &person{Payload: []byte("x")})}, 0, "anna=p1 bert=p2"},
 		{"rename", steps{rename("parent", "p1", "carl")}, 0, "bert=p2 carl=p1"},
-		{"to what was freed", steps{rename("parent", "p2", "anna")}, 0, "anna=p2 carl=p1"},
+		{"rename to a freed name", steps{rename("parent", "p2", "anna")}, 0, "anna=p2 carl=p1"},
 		{"delete", steps{remove("parent", "p2")}, 0, "carl=p1"},
-		{"create with what was freed", steps{name("p2", "anna")}, 0, "anna=p2 carl=p1"},
-		{"there and back in one visit", steps{rename("parent", "p2", "dora"), rename("parent", "p2", "anna")}, 0, "anna=p2 carl=p1"},
-		{"made and gone in one visit", steps{name("p5", "anna"), remove("parent", "p5")}, 0, "anna=p2 carl=p1"},
-		{"name taken away", steps{rename("parent", "p2", "")}, 0, "carl=p1"},
+		{"create with a freed name", steps{name("p2", "anna")}, 0, "anna=p2 carl=p1"},
+		{"renamed and restored in one visit", steps{rename("parent", "p2", "dora"), rename("parent", "p2", "anna")}, 0, "anna=p2 carl=p1"},
+		{"created and deleted in one visit", steps{name("p5", "anna"), remove("parent", "p5")}, 0, "anna=p2 carl=p1"},
+		{"name cleared", steps{rename("parent", "p2", "")}, 0, "carl=p1"},
 		{"name given", steps{rename("parent", "p2", "bert")}, 0, "bert=p2 carl=p1"},
 		{"two of one name", steps{name("p6", "emil"), name("p7", "emil")}, errcode.AlreadyExists, "bert=p2 carl=p1"},
 		{"one hands over to another", steps{remove("parent", "p2"), name("p8", "bert")}, 0, "bert=p8 carl=p1"},
-		{"refused by another step", steps{name("p9", "fritz"), remove("child", "nobody")}, errcode.NotFound, "bert=p8 carl=p1"},
+		{"aborted by another step", steps{name("p9", "fritz"), remove("child", "nobody")}, errcode.NotFound, "bert=p8 carl=p1"},
 		{"longest", steps{name("pa", strings.Repeat("n", txnplan.MaxKeyBytes))}, 0, "bert=p8 carl=p1 " + strings.Repeat("n", txnplan.MaxKeyBytes) + "=pa"},
 		{"too long", steps{name("pb", strings.Repeat("n", txnplan.MaxKeyBytes+1))}, errcode.InvalidArgument, "bert=p8 carl=p1 " + strings.Repeat("n", txnplan.MaxKeyBytes) + "=pa"},
 	}
@@ -83,8 +83,8 @@ func TestUniqueValues(t *testing.T) {
 	})
 }
 
-// A refusal names the constraint, and nothing of what was refused is left: not
-// in memory, not in the database, not in the index.
+// The error for a duplicate value names the constraint, and the rejected instance leaves no trace
+// in memory, in the database or in the index.
 func TestUniqueValueIsTaken(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		k.run(0, create("parent", "p1", "anna", ""))
@@ -100,11 +100,11 @@ func TestUniqueValueIsTaken(t *testing.T) {
 			k.t.Errorf("the message is %q", m)
 		}
 		if rec := k.part("parent").instances.Peek("p2"); rec != nil && rec.GetVersion() != 0 {
-			k.t.Error("it is in memory")
+			k.t.Error("the rejected instance is in memory")
 		}
 		for _, r := range k.log[tpOfTopic("storage.parent")] {
 			if string(r.Key) == "p2" {
-				k.t.Error("it is in the storage topic")
+				k.t.Error("the rejected instance is in the storage topic")
 			}
 		}
 		k.taken("anna=p1")
@@ -113,8 +113,7 @@ func TestUniqueValueIsTaken(t *testing.T) {
 	})
 }
 
-// Whoever takes turns how: of those who want a name at the same time, one gets
-// it.
+// Exactly one of several concurrent transactions gets a unique value, in every interleaving.
 func TestUniqueValueWantedByMany(t *testing.T) {
 	for turn := range 27 {
 		inBothLayouts(t, func(k *kin) {
@@ -143,7 +142,7 @@ func TestUniqueValueWantedByMany(t *testing.T) {
 			case 2:
 				k.taken("anna=p9")
 			default:
-				k.t.Error("nobody has the name")
+				k.t.Error("no transaction got the name")
 			}
 			parents := 0
 			for at := range k.database {
@@ -159,31 +158,31 @@ func TestUniqueValueWantedByMany(t *testing.T) {
 	}
 }
 
-// A transaction that dies with steps that were added to it starts again without
-// them: the next attempt may see another value.
+// A transaction that wait-die aborts restarts without its constraint steps, because the next
+// attempt may see a different value.
 func TestAddedStepsDoNotOutliveTheirAttempt(t *testing.T) {
 	k := newKin(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	k.run(0, create("parent", "p2", "bert", ""))
-	// The older one holds the entry of the name that it gives up, and is on its
-	// way to the one that it wants.
+	// The older transaction locks the index entry of its old name. Its visit to the new name is
+	// still in the log.
 	older := k.submitSteps(rename("parent", "p1", "zoe"))
 	k.work("parent", false)
 	k.persist() // evicts the names, so that the transaction hops
 	k.work("parent_name", false)
 	if k.part("parent_name").locks.Holders() != 1 {
-		t.Fatal("the entry is not held")
+		t.Fatal("the index entry is not locked")
 	}
 	process := tpOfTopic("process.parent_name")
 	next := k.log[process][len(k.log[process])-1]
 	k.log[process] = k.log[process][:len(k.log[process])-1]
-	// The younger one holds p2 and wants that name: it dies.
+	// The younger transaction locks p2 and needs that index entry, so it dies.
 	younger := k.submitSteps(rename("parent", "p2", "anna"))
 	k.rest()
 	if got := k.engines["parent_name"].env.stats.Restarts; got != 1 {
-		t.Fatalf("%d deaths, want 1", got)
+		t.Fatalf("%d restarts, want 1", got)
 	}
-	// Meanwhile p2 gets another name, which the second attempt has to give back.
+	// Before it restarts, p2 gets another name, which the second attempt has to release.
 	k.run(0, rename("parent", "p2", "carl"))
 	k.takeOver("parent_name")
 	k.append(next)
@@ -197,7 +196,8 @@ func TestAddedStepsDoNotOutliveTheirAttempt(t *testing.T) {
 	k.free()
 }
 
-// extend keeps all that it does not say it changes.
+// extend preserves every field other than the steps, visits and results, and does not modify its
+// argument.
 func TestExtend(t *testing.T) {
 	full := &rkcyv1.Transaction{}
 	fill(full.ProtoReflect())
@@ -230,8 +230,7 @@ func TestExtend(t *testing.T) {
 	}
 }
 
-// A saga cannot change unique values, and a transaction cannot grow beyond what
-// any may have.
+// A saga cannot change unique values, and constraint steps cannot take a transaction over MaxSteps.
 func TestUniqueValuesHaveBounds(t *testing.T) {
 	k := newKin(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
@@ -240,7 +239,7 @@ func TestUniqueValuesHaveBounds(t *testing.T) {
 	})
 	k.rest()
 	if m := k.ended(id, errcode.FailedPrecondition).GetError().GetMessage(); !strings.Contains(m, "unique") {
-		t.Errorf("refused with %q", m)
+		t.Errorf("unexpected error message %q", m)
 	}
 	id = k.submitTo(txn.Saga(), func(b *txn.Builder) {
 		txn.Add(b, do("parent", "p1", "Touch", &person{Payload: []byte("x")}).WithoutCompensation())
@@ -255,13 +254,13 @@ func TestUniqueValuesHaveBounds(t *testing.T) {
 	})
 	k.rest()
 	if m := k.ended(id, errcode.InvalidArgument).GetError().GetMessage(); !strings.Contains(m, fmt.Sprint(txnplan.MaxSteps)) {
-		t.Errorf("refused with %q", m)
+		t.Errorf("unexpected error message %q", m)
 	}
 	k.taken("anna=p1")
 	k.free()
 }
 
-// fill sets every field, to what tells it from others.
+// fill sets every field of m, to a value derived from its name or number where the type allows.
 func fill(m protoreflect.Message) {
 	for i := range m.Descriptor().Fields().Len() {
 		fd := m.Descriptor().Fields().Get(i)
@@ -286,7 +285,7 @@ func fill(m protoreflect.Message) {
 			}
 		}
 		switch {
-		case fd.IsMap() && fd.MapValue().Message() != nil: // a google.protobuf.Struct, which may have others in it
+		case fd.IsMap() && fd.MapValue().Message() != nil: // a google.protobuf.Struct, which is recursive
 			v := m.Mutable(fd).Map().NewValue()
 			v.Message().Set(fd.MapValue().Message().Fields().ByName("string_value"), protoreflect.ValueOfString("v"))
 			m.Mutable(fd).Map().Set(protoreflect.ValueOfString("k").MapKey(), v)

@@ -13,7 +13,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// deadLetters returns what is in the error topic of a Concern.
+// deadLetters returns the records in the dead-letter topic of a Concern.
 func (x *table) deadLetters(concern string) (out []*rkcyv1.DeadLetter) {
 	x.t.Helper()
 	for _, r := range x.brokers.read(record.TopicPartition{Topic: x.served[processTopic(concern)].Topics.DeadLetter}, 0) {
@@ -34,13 +34,13 @@ func (x *table) wantDispositions(concern string, want ...rkcyv1.Disposition) []*
 		got = append(got, q.GetDisposition())
 	}
 	if !slices.Equal(got, want) {
-		x.t.Fatalf("the error topic of %s has fates %v, want %v", concern, got, want)
+		x.t.Fatalf("the dead letters of %s have dispositions %v, want %v", concern, got, want)
 	}
 	return all
 }
 
-// A panic in the middle of an isolated transaction keeps all of it, since
-// nothing took effect.
+// After a panic in an isolated transaction, the dead letter has the whole transaction. It is safe
+// to redrive because nothing took effect.
 func TestDeadLetterKeepsTransaction(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Panic", "alpha/k1 Append <0")
@@ -51,13 +51,14 @@ func TestDeadLetterKeepsTransaction(t *testing.T) {
 		t.Errorf("the record has %v", q.GetTxn())
 	}
 	if err := protocol.CheckVisit(&rkcyv1.Visit{Txn: q.GetTxn(), Attempt: 1}); err != nil {
-		t.Errorf("it could not start again: %v", err)
+		t.Errorf("the transaction cannot be redriven: %v", err)
 	}
 	x.wantPaths(s, 0, "alpha/k0", "alpha/k1")
 	x.wantFree()
 }
 
-// Of a saga that had done something nothing is kept that could do it twice.
+// The dead letter of a saga with effects omits the transaction, so that a redrive cannot repeat
+// them.
 func TestDeadLettersOfSagas(t *testing.T) {
 	x := newTable(t)
 	first := x.submitAs(request{saga: true}, "alpha/k0 Panic noundo")
@@ -68,14 +69,14 @@ func TestDeadLettersOfSagas(t *testing.T) {
 	x.submitAs(request{saga: true}, "alpha/k0 Append noundo", "beta/k0 Panic noundo")
 	x.restAll()
 	if q := x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]; q.GetTxn() == nil {
-		t.Error("a saga that had done nothing is not kept")
+		t.Error("the dead letter of a saga without effects lacks its transaction")
 	}
 	for _, q := range x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE) {
 		if q.GetTxn() != nil {
-			t.Errorf("%v is kept", q.GetTxn())
+			t.Errorf("the dead letter of a saga with effects includes %v", q.GetTxn())
 		}
 	}
-	// The compensation panics, again and again.
+	// The compensation panics on every try.
 	x.submitAs(request{saga: true}, "alpha/k1 Append undo=Panic", "beta/k0 Refuse")
 	x.restAll()
 	all := x.deadLetters("alpha")[1:]
@@ -103,7 +104,7 @@ func TestDeadLettersOfRecords(t *testing.T) {
 	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
 }
 
-// elsewhere is a router by which the instances of beta are at home where nobody is.
+// elsewhere is a router that maps the instances of beta to a partition without an owner.
 type elsewhere struct{ fixedRoute }
 
 func (e elsewhere) Route(concern, key string) (string, int32, error) {
@@ -114,7 +115,7 @@ func (e elsewhere) Route(concern, key string) (string, int32, error) {
 	return topic, partition, err
 }
 
-// A saga whose visit has come to a place where it cannot run is undone, not cut off.
+// A saga whose visit arrives at the wrong partition is undone, not abandoned.
 func TestMisplacedSagaIsUndone(t *testing.T) {
 	x := newTable(t)
 	coordinator := x.engines["beta"].engine.env.cfg.Router
@@ -127,7 +128,7 @@ func TestMisplacedSagaIsUndone(t *testing.T) {
 	x.wantFree()
 	x.engines["beta"].engine.env.cfg.Router = coordinator
 
-	// So is one whose compensation has come there: it is sent home.
+	// A compensation that arrives at the wrong partition is routed again.
 	s = x.submitAs(request{saga: true}, "beta/k0 Append", "alpha/k0 Refuse <0")
 	x.work("beta")
 	x.work("alpha")
@@ -135,10 +136,10 @@ func TestMisplacedSagaIsUndone(t *testing.T) {
 	x.work("beta")
 	x.engines["beta"].engine.env.cfg.Router = coordinator
 	if s.responses != 0 {
-		t.Fatalf("answered: %v", s.response)
+		t.Fatalf("unexpected response: %v", s.response)
 	}
 	x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
-	// Its home by the router of then.
+	// Move the compensation from the partition that the wrong router chose.
 	for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
 		r.Partition = 0
 		x.brokers.append([]record.Record{r})

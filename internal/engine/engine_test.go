@@ -19,9 +19,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// table is a log on which engines are driven by hand: one partition of each of
-// the Concerns alpha and beta, with an engine of its own each, so that visits
-// hop.
+// table is a test rig in which engines are driven by hand. The Concerns alpha and beta have one
+// partition each, on separate engines, so visits between them go through the log.
 type table struct {
 	*sim
 	engines map[string]*simWorker // by Concern
@@ -49,7 +48,7 @@ func newTable(t *testing.T) *table {
 	return x
 }
 
-// request is a transaction besides its steps.
+// request holds the options of a transaction.
 type request struct {
 	timeout   time.Duration // default: an hour
 	saga      bool
@@ -57,14 +56,19 @@ type request struct {
 	accepted  bool
 	// key is an idempotency key, print the fingerprint.
 	key, print string
-	// require is about the instance of step about.
+	// require is a precondition on the instance of the step with index about.
 	require *txn.Precondition
 	about   int
 }
 
-// send submits an isolated transaction. A step is one command: "alpha/k0
-// Append". <n binds the result of step n, !n skips the step if the result of
-// step n has paths, ~n if it has none, undo=Name names the compensation.
+// send submits an isolated transaction. Each step names an instance and a command, as in "alpha/k0
+// Append", followed by options:
+//
+//	<n         use the result of step n as the payload
+//	!n         skip the step if the result of step n has paths
+//	~n         skip the step if the result of step n has no paths
+//	undo=Name  compensate with the command Name
+//	noundo     do not compensate
 func (x *table) send(timeout time.Duration, steps ...string) *simTxn {
 	return x.submitAs(request{timeout: timeout}, steps...)
 }
@@ -172,8 +176,8 @@ func (x *table) retry(s *simTxn) {
 	x.sendToBoth(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: s.id[:]}}})
 }
 
-// again delivers the record at the end of the process log of a Concern once
-// more, if it is of a processor: edges send nothing twice.
+// again appends a duplicate of the last record in the process log of a Concern. It does nothing if
+// that record has no sequence number.
 func (x *table) again(concern string) {
 	x.t.Helper()
 	records := x.brokers.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
@@ -185,8 +189,7 @@ func (x *table) again(concern string) {
 	}
 }
 
-// restAll lets both engines work until nothing is left to do, with the clock
-// going on while something waits for its time.
+// restAll runs both engines until they are idle, advancing the clock to each scheduled timer.
 func (x *table) restAll() {
 	x.t.Helper()
 	for range 10_000 {
@@ -202,10 +205,10 @@ func (x *table) restAll() {
 		}
 		x.now = time.UnixMilli(max(next, x.now.UnixMilli()))
 	}
-	x.t.Fatal("does not come to rest")
+	x.t.Fatal("the engines do not become idle")
 }
 
-// paths returns how often a transaction is in the committed state of an
+// paths returns the number of times that a transaction appears in the committed state of an
 // instance.
 func (x *table) paths(at string, s *simTxn) (n int) {
 	states := x.checker.history[at]
@@ -267,23 +270,22 @@ func (x *table) wantFree() {
 	for _, c := range simConcerns {
 		p := x.part(c)
 		if p == nil {
-			continue // another worker has it
+			continue // another worker owns it
 		}
 		if p.locks.Slots() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
-			x.t.Errorf("%s: %d slots, %d holds, %d live state records are left", c, p.locks.Slots(), p.locks.Holders(), liveState(p))
+			x.t.Errorf("%s: %d slots, %d lock holders, %d live state records are left", c, p.locks.Slots(), p.locks.Holders(), liveState(p))
 		}
 	}
 }
 
-// forget lets the time pass in which cancels and idempotency keys are
-// remembered.
+// forget advances the clock until cancels and idempotency keys have expired.
 func (x *table) forget() {
 	x.flushKeys()
 	x.now = x.now.Add(48 * time.Hour)
 	x.restAll()
 }
 
-// batchOf lets an engine work on the next n records only.
+// batchOf makes an engine process only the next n records.
 func (x *table) batchOf(concern string, n int) {
 	w := x.engines[concern]
 	tp := record.TopicPartition{Topic: processTopic(concern)}
@@ -310,22 +312,21 @@ func (x *table) batchOf(concern string, n int) {
 func wantCode(t *testing.T, s *simTxn, code errcode.Code) {
 	t.Helper()
 	if s.responses != 1 || s.response.GetError().GetCode() != code {
-		t.Errorf("%d answers, %v; want %v", s.responses, s.response, code)
+		t.Errorf("%d responses, %v; want one with code %v", s.responses, s.response, code)
 	}
 }
 
-// A visit that cannot be worked on ends its transaction, which holds something
-// elsewhere.
+// An invalid visit aborts its transaction and releases its locks in other partitions.
 func TestInvalidVisitAbortsItsTransaction(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Minute, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
 	if x.part("alpha").locks.Holders() != 1 {
-		t.Fatal("nothing is held")
+		t.Fatal("no lock is held")
 	}
 	v := x.lastVisit("beta")
 	v.Txn.Mode = 99
-	v.Participants = append(v.Participants, &rkcyv1.Participant{}) // leads nowhere
+	v.Participants = append(v.Participants, &rkcyv1.Participant{}) // an invalid participant
 	tp := record.TopicPartition{Topic: processTopic("beta")}
 	x.brokers.log[tp] = nil
 	x.deliver(v)
@@ -333,12 +334,12 @@ func TestInvalidVisitAbortsItsTransaction(t *testing.T) {
 	wantCode(t, s, errcode.Internal)
 	x.wantFree()
 	if n := len(x.brokers.read(record.TopicPartition{Topic: "error.beta"}, 0)); n != 1 {
-		t.Errorf("%d records in the error topic", n)
+		t.Errorf("%d records in the dead-letter topic", n)
 	}
 }
 
-// A parked visit whose command the program that takes over does not have, or
-// that it cannot work on for another reason, is answered when its turn comes.
+// A restored waiter that the new owner's program cannot run, for example because it lacks the
+// command, gets an error when its turn comes.
 func TestWaiterOfAnotherProgram(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*rkcyv1.SuspendedVisit)
@@ -410,7 +411,7 @@ func TestStateRecordsAreCheckedOnReading(t *testing.T) {
 	}
 }
 
-// What is parked ends at its deadline, also after a takeover; others stay.
+// Each waiter expires at its own deadline, including after a takeover.
 func TestWaitersExpire(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
@@ -429,7 +430,7 @@ func TestWaitersExpire(t *testing.T) {
 			t.Error("ended too early")
 		}
 		if p := x.part("alpha"); p.locks.ExpiryMs() <= x.now.UnixMilli() || p.locks.ExpiryMs() > x.now.Add(time.Second).UnixMilli() {
-			t.Errorf("looks again at %d, now %d", p.locks.ExpiryMs(), x.now.UnixMilli())
+			t.Errorf("the next expiry check is at %d; now is %d", p.locks.ExpiryMs(), x.now.UnixMilli())
 		}
 		x.now = x.now.Add(time.Minute)
 		x.work("alpha")
@@ -444,8 +445,8 @@ func TestWaitersExpire(t *testing.T) {
 	}
 }
 
-// A transaction comes to one instance twice before its end. The second visit
-// is delivered again, to the next owner.
+// A transaction visits one instance twice. A duplicate of the second visit has no effect, even on
+// the next owner.
 func TestSecondVisitToAnInstanceIsRemembered(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0", "alpha/k0 Append <1", "beta/k1 Append <2")
@@ -480,14 +481,14 @@ func TestSecondVisitToAnInstanceIsRemembered(t *testing.T) {
 	x.wantFree()
 }
 
-// DeleteRecords overtakes a reader that has read the beginning of a hold and
-// then goes on behind the hold's end.
+// A reader that has seen a lock, and is then overtaken by a truncation that deletes the lock's
+// tombstone, must not restore the lock.
 func TestRestoreOvertakenByTruncation(t *testing.T) {
 	x := newTable(t)
 	stuck := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
 	state := record.TopicPartition{Topic: "state.alpha"}
-	seen := x.brokers.read(state, 0) // the reader is here
+	seen := x.brokers.read(state, 0) // the reader gets this far before the truncation
 	x.rest()
 	wantCode(t, stuck, 0)
 	for x.brokers.start[state] == 0 {
@@ -505,12 +506,12 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 		}
 	}
 	if liveState(r.p) != 0 {
-		t.Errorf("what has ended seems alive: %v", r.p.state.Keys())
+		t.Errorf("deleted state records were restored: %v", r.p.state.Keys())
 	}
 }
 
-// Owners that never write enough for two snapshots of their own still delete
-// what the snapshots before them have replaced.
+// The state partition is truncated even if no single owner lasts long enough to write two
+// snapshots.
 func TestTruncationGoesOnAfterTakeovers(t *testing.T) {
 	x := newTable(t)
 	state := record.TopicPartition{Topic: "state.alpha"}
@@ -527,14 +528,14 @@ func TestTruncationGoesOnAfterTakeovers(t *testing.T) {
 	}
 }
 
-// Reads of one instance leave nothing in the log but their answer.
+// A read of a single instance writes a response but no state records.
 func TestLoneReadsLeaveNothing(t *testing.T) {
 	x := newTable(t)
 	for _, step := range []string{"alpha/k0 Look", "alpha/k9 Look", "alpha/k0 read"} {
 		s := x.send(time.Hour, step)
 		x.rest()
 		if s.responses != 1 {
-			t.Errorf("%s: %d answers", step, s.responses)
+			t.Errorf("%s: %d responses, want 1", step, s.responses)
 		}
 	}
 	for _, r := range x.brokers.read(record.TopicPartition{Topic: "state.alpha"}, 0) {
@@ -544,8 +545,7 @@ func TestLoneReadsLeaveNothing(t *testing.T) {
 	}
 }
 
-// A record that was fetched before the partition was restored does not move it
-// back.
+// A record that was fetched before the partition was restored does not move its offset back.
 func TestStaleRecordIsIgnored(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Look")
@@ -561,7 +561,7 @@ func TestStaleRecordIsIgnored(t *testing.T) {
 	wantCode(t, s, 0)
 }
 
-// Errors of handlers always fit into a record.
+// A handler's error always fits in a record, even if it is huge or not valid UTF-8.
 func TestHandlerErrorsCanBeWritten(t *testing.T) {
 	def := enginetest.ListDefinition("alpha")
 	for i := range def.Commands {
@@ -581,12 +581,12 @@ func TestHandlerErrorsCanBeWritten(t *testing.T) {
 	x.rest()
 	wantCode(t, s, errcode.FailedPrecondition)
 	if n := proto.Size(s.response); n > 64<<10 {
-		t.Errorf("an answer of %d bytes", n)
+		t.Errorf("the response has %d bytes", n)
 	}
 }
 
-// FuzzEngine feeds an engine any record: it never panics, and what is not
-// understood goes to the error topic.
+// FuzzEngine checks that no input record makes the engine panic, and that invalid records are
+// dead-lettered.
 func FuzzEngine(f *testing.F) {
 	id := txn.NewID()
 	good := &rkcyv1.Transaction{
@@ -632,7 +632,7 @@ func FuzzEngine(f *testing.F) {
 			e.tick()
 			b := e.finish(true)
 			if in.err != nil && !slices.ContainsFunc(b.Messages, func(r record.Record) bool { return r.Topic == "error" }) {
-				t.Fatalf("%v is not in the error topic", in.err)
+				t.Fatalf("%v is not in the dead-letter topic", in.err)
 			}
 			e.commit()
 			e.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
@@ -648,8 +648,8 @@ func (fixedRoute) Route(concern, _ string) (string, int32, error) {
 
 func (fixedRoute) IdempotencyCoordinator() string { return "alpha" }
 
-// hide takes what an engine has not read yet out of its log, and nobody waits for it before
-// later records count. show puts records at the log's end.
+// hide removes the unread records from the process log of a Concern and returns them. Their absence
+// causes no sequence gap. show appends them again.
 func (x *table) hide(concern string) (hidden []record.Record) {
 	tp := record.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next
@@ -659,7 +659,8 @@ func (x *table) hide(concern string) (hidden []record.Record) {
 	return hidden
 }
 
-// unnumber makes records count wherever they stand in the log, and later ones without them.
+// unnumber marks the sequence numbers of records as received and then clears them, so that the
+// records can be reordered without causing gaps or duplicates.
 func (x *table) unnumber(concern string, records []record.Record) {
 	w := x.engines[concern]
 	for i := range records {

@@ -14,8 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// version is a program with one version of the messages of a Concern, whose
-// children are of the same kind.
+// version is a program with one version of a message type, which both parents and children use.
 type version struct {
 	t    *testing.T
 	desc protoreflect.MessageDescriptor
@@ -55,7 +54,8 @@ func (v version) hero(fields ...string) proto.Message {
 	return m
 }
 
-// definition has the command Set, which sets every field that its payload does.
+// definition returns a Concern whose command Set copies the populated fields of its payload to the
+// instance.
 func (v version) definition(name string) concern.Definition {
 	copied := []protoreflect.Name{"id", "name", "rank"}
 	return concern.Definition{
@@ -95,7 +95,7 @@ func (v version) definition(name string) concern.Definition {
 	}
 }
 
-// rollOut replaces the program of every processor, in the middle of its work.
+// rollOut replaces the program of every processor while transactions may be in flight.
 func (k *kin) rollOut(v version) {
 	k.t.Helper()
 	for _, name := range []string{"parent", "child"} {
@@ -121,9 +121,8 @@ func (k *kin) submitHeroes(steps ...txn.TypedStep[*dynamicpb.Message]) txn.ID {
 	})
 }
 
-// A Concern gets fields while transactions are in flight. What a program of
-// before has written is understood by the one of after, and the other way
-// round: who rolls back loses nothing of what has been written meanwhile.
+// Fields are added to a Concern while transactions are in flight. The old and new programs read
+// each other's data, and a rollback preserves the values of the new fields.
 func TestFieldsAreAdded(t *testing.T) {
 	before := newVersion(t, "string id = 1; string name = 2; string boss = 3;")
 	after := newVersion(t, "string id = 1; string name = 2; string boss = 3; string rank = 4; repeated string medals = 5;")
@@ -147,10 +146,10 @@ func TestFieldsAreAdded(t *testing.T) {
 			got := v.message()
 			k.must(proto.Unmarshal(k.ended(id, 0).GetResults()[0].GetValue(), got))
 			if have := v.get(got, "name"); have != want {
-				k.t.Errorf("the parent knows %q, want %q", have, want)
+				k.t.Errorf("the parent has children %q, want %q", have, want)
 			}
 		}
-		// slow stops in the middle, with the child held and more to do.
+		// slow starts a transaction and stops while it has the child locked.
 		slow := func(v version, parent, child []string) txn.ID {
 			id := k.submitHeroes(v.step("parent", "p1", "Set", v.hero(parent...)), v.step("child", "c1", "Set", v.hero(child...)))
 			if !k.together {
@@ -180,7 +179,7 @@ func TestFieldsAreAdded(t *testing.T) {
 		knows(after, "c1:y:major ")
 		second := slow(after, []string{"name", "bea"}, []string{"name", "yy"})
 
-		k.rollOut(before) // rolled back, in the middle again
+		k.rollOut(before) // roll back with a transaction in flight
 		k.rest()
 		k.ended(second, 0)
 		is(before, "parent", "p1", "name", "bea")
@@ -194,8 +193,8 @@ func TestFieldsAreAdded(t *testing.T) {
 		k.rollOut(after)
 		is(after, "parent", "p1", "name", "carla", "rank", "general")
 		is(after, "child", "c1", "name", "z", "rank", "major")
-		// The one from before did not copy what it does not know; the next change
-		// of the child tells.
+		// The old program did not copy the unknown field to the parent. The next change of the
+		// child does.
 		id = k.submitHeroes(after.step("child", "c1", "Set", after.hero("name", "zz")))
 		k.rest()
 		k.ended(id, 0)

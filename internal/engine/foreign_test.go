@@ -10,8 +10,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Another program owns the name of a child. What it writes reaches instances in memory, whatever the
-// database does not have of them yet, and transactions do not undo it.
+// Another program owns the name column of a child. Its writes reach cached instances, even ones
+// with unflushed changes, and transactions do not overwrite them.
 func TestColumnsOfOtherPrograms(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		k.served["process.child"].Commands.Definition.Keep = func(after, before proto.Message) error {
@@ -24,7 +24,8 @@ func TestColumnsOfOtherPrograms(t *testing.T) {
 		touch := func(with string) txn.TypedStep[*person] {
 			return do("child", "c", "Touch", &person{Payload: []byte(with)})
 		}
-		// name is what the other program does, payload what the database has of the platform.
+		// name changes the column as the other program would, and optionally invalidates the cached
+		// instance.
 		name := func(name string, told bool) {
 			t.Helper()
 			row := &person{}
@@ -58,7 +59,7 @@ func TestColumnsOfOtherPrograms(t *testing.T) {
 		name("bert", true)
 		want("bert", "1")
 
-		// A transaction that has read the old name is on its way to the parent.
+		// The name changes while a transaction that read the old one is in flight.
 		id := k.submitSteps(touch("2"), do("parent", "p", "Touch", &person{}))
 		k.work("child", false)
 		name("carl", true)
@@ -66,12 +67,12 @@ func TestColumnsOfOtherPrograms(t *testing.T) {
 		k.ended(id, 0)
 		want("carl", "2")
 
-		// Whoever takes over has what was committed with the old name.
+		// The next owner restores a change that has the old name, and must reload the row.
 		name("dora", false)
 		k.takeOver("child")
 		want("dora", "2")
 
-		// While the database is away, the last known name counts.
+		// While the database is unavailable, reads return the last known name.
 		name("emil", true)
 		k.unavailable = true
 		want("dora", "2")

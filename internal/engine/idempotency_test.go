@@ -20,17 +20,17 @@ import (
 // keyed is a request with an idempotency key.
 var keyed = request{key: "order-1", print: "a"}
 
-// wantRepeat checks that s was answered once, with the outcome of first.
+// wantRepeat checks that s got exactly one response, with the outcome of first.
 func wantRepeat(t *testing.T, s, first *simTxn) {
 	t.Helper()
 	if s.responses != 1 || first.response == nil {
-		t.Errorf("%d answers; the first: %v", s.responses, first.response)
+		t.Errorf("%d responses, want 1; original response: %v", s.responses, first.response)
 		return
 	}
 	want := proto.CloneOf(first.response)
 	want.TxnId, want.OriginalTxnId = s.id[:], first.id[:]
 	if !proto.Equal(s.response, want) {
-		t.Errorf("answered %v, not %v", s.response, want)
+		t.Errorf("response = %v, want %v", s.response, want)
 	}
 }
 
@@ -42,7 +42,7 @@ func (x *table) wantIdempotencyRecords(n int) {
 	}
 }
 
-// After an outcome that had no effect and may pass, a repeat runs.
+// A retry runs again if the original failed for a transient reason and had no effect.
 func TestRepeatsThatRunAgain(t *testing.T) {
 	for name, c := range map[string]struct {
 		end  func(x *table, s *simTxn)
@@ -63,7 +63,7 @@ func TestRepeatsThatRunAgain(t *testing.T) {
 					x.work("alpha")
 					repeat := x.submitAs(r, steps...)
 					x.work("alpha")
-					// What follows has to come before the visit to beta.
+					// The cancel or the deadline has to precede the visit to beta.
 					tp := x.hide("beta")
 					c.end(x, first)
 					x.show(tp)
@@ -88,8 +88,8 @@ func TestRepeatsThatRunAgain(t *testing.T) {
 	}
 }
 
-// What a saga has done that needs no compensation stays when it fails. A repeat does not
-// do it a second time, though the reason may have passed.
+// Steps without a compensation keep their effects when a saga fails. A retry must not repeat them,
+// even if the failure was transient.
 func TestRepeatsOfASagaThatLeftSomething(t *testing.T) {
 	for _, steps := range [][]string{
 		{"alpha/k0 Append noundo", "beta/k0 Append <0"},
@@ -116,8 +116,8 @@ func TestRepeatsOfASagaThatLeftSomething(t *testing.T) {
 	}
 }
 
-// A stuck saga had an effect: repeats get the outcome, and that of the retry
-// once it has one.
+// A stuck saga has had effects, so retries of its request get its response. After an operator
+// resumes it, they get the final response.
 func TestRepeatsOfAStuckSaga(t *testing.T) {
 	x := newTable(t)
 	x.unwilling = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
@@ -142,15 +142,16 @@ func TestRepeatsOfAStuckSaga(t *testing.T) {
 	x.wantFree()
 }
 
-// A claimed transaction that has to start again ends once for its home.
+// A transaction with an idempotency key reports one outcome to its coordinator, even if it
+// restarts.
 func TestKeyedTransactionRestarts(t *testing.T) {
 	x := newTable(t)
 	steps := []string{"alpha/k0 Append", "beta/k0 Append <0"}
 	older := x.send(time.Hour, "alpha/k1 Append", "beta/k0 Append <0")
 	tp := x.hide("alpha")
 	first := x.submitAs(keyed, steps...)
-	x.work("alpha") // the claim
-	x.work("alpha") // holds k0
+	x.work("alpha") // checks the key
+	x.work("alpha") // locks k0
 	x.show(tp)
 	x.work("alpha")
 	held := x.hide("beta")
@@ -184,8 +185,8 @@ func TestIdempotencyRecordsAreBounded(t *testing.T) {
 	wantCode(t, third, 0)
 }
 
-// An answer that is too large to be kept is not lost on who waits for it, and
-// a repeat is told that the request took effect.
+// A response that is too large to store still reaches the original request. A later retry gets an
+// error that names the original transaction.
 func TestOutcomeTooLargeToKeep(t *testing.T) {
 	def := enginetest.ListDefinition("alpha")
 	for i := range def.Commands {
@@ -209,10 +210,10 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 	x.restAll()
 	wantCode(t, late, errcode.FailedPrecondition)
 	if late.response.GetOriginalTxnId() == nil {
-		t.Error("the first is not named")
+		t.Error("the response does not name the original transaction")
 	}
 	if repeat.responses != 1 {
-		t.Errorf("%d answers", repeat.responses)
+		t.Errorf("%d responses, want 1", repeat.responses)
 	}
 	x.wantPaths(first, 1, "alpha/k0")
 	if n := x.part("alpha").keys.completed.Bytes(); n > maxOutcomeBytes {
@@ -220,7 +221,7 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 	}
 }
 
-// A claim whose deadline has passed leaves no entry.
+// A request that reaches its coordinator after its deadline leaves no idempotency record.
 func TestKeyCheckAfterDeadline(t *testing.T) {
 	x := newTable(t)
 	r := keyed
@@ -235,7 +236,7 @@ func TestKeyCheckAfterDeadline(t *testing.T) {
 	wantCode(t, s, 0)
 }
 
-// The first visit of a claimed transaction leads nowhere, or is delayed.
+// The coordinator learns the outcome of a transaction that is unroutable or delayed.
 func TestKeyedTransactionEndsElsewhere(t *testing.T) {
 	x := newTable(t)
 	x.noRoute = "gamma"
@@ -259,9 +260,8 @@ func TestKeyedTransactionEndsElsewhere(t *testing.T) {
 	wantRepeat(t, repeat, first)
 }
 
-// A repeat that comes while the first one runs waits for it, one that comes
-// later is answered from what is remembered, one with another request is
-// refused; and nothing runs twice.
+// A retry waits for the original if that is running, and otherwise gets the stored response. A
+// different request with the same key is rejected. Nothing runs twice.
 func TestRepeats(t *testing.T) {
 	for _, kind := range []string{"single", "isolated", "saga", "refused", "undone"} {
 		for _, takeOver := range []bool{false, true} {
@@ -295,7 +295,7 @@ func TestRepeats(t *testing.T) {
 					}
 					first := x.submitAs(r, steps...)
 					disturb()
-					x.work("alpha") // the claim
+					x.work("alpha") // checks the key
 					disturb()
 					repeat := x.submitAs(r, steps...)
 					disturb()
@@ -336,8 +336,7 @@ func TestRepeats(t *testing.T) {
 	}
 }
 
-// A read that is delivered twice is answered twice, but what repeats get does
-// not change.
+// A read that is delivered twice gets two responses, but retries always get the first.
 func TestOutcomeStays(t *testing.T) {
 	x := newTable(t)
 	first := x.submitAs(keyed, "alpha/k0 Look")
@@ -352,7 +351,7 @@ func TestOutcomeStays(t *testing.T) {
 	wantRepeat(t, repeat, first)
 }
 
-// keyedTransaction returns the transaction of the last claim in the log of alpha.
+// keyedTransaction returns the transaction of s from its key check in the log of alpha.
 func (x *table) keyedTransaction(s *simTxn) *rkcyv1.Transaction {
 	x.t.Helper()
 	for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0) {
@@ -362,12 +361,12 @@ func (x *table) keyedTransaction(s *simTxn) *rkcyv1.Transaction {
 			return p.GetVisit().GetTxn()
 		}
 	}
-	x.t.Fatal("there is no claim")
+	x.t.Fatal("no key check in the log")
 	return nil
 }
 
-// An entry of what still runs outlives its window: those who wait for it would
-// never be answered, and a repeat would run beside the first.
+// The record of a running transaction outlives the idempotency window. Otherwise waiting retries
+// would get no response, and a new retry would run alongside the original.
 func TestRunningIdempotencyRecordOutlivesWindow(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
@@ -397,7 +396,7 @@ func TestRunningIdempotencyRecordOutlivesWindow(t *testing.T) {
 	}
 }
 
-// Entries that came and went leave nothing behind one that stays.
+// The records of cancelled transactions are freed even if an older record is still in memory.
 func TestDroppedIdempotencyRecordsTakeNoMemory(t *testing.T) {
 	x := newTable(t)
 	first := x.submitAs(keyed, "alpha/k0 Append")
@@ -420,8 +419,7 @@ func TestDroppedIdempotencyRecordsTakeNoMemory(t *testing.T) {
 	x.wantFree()
 }
 
-// Only so many can wait for one outcome; each of them makes the entry's record
-// longer.
+// The number of waiting retries is limited, because each one enlarges the idempotency record.
 func TestWaitingRetriesAreBounded(t *testing.T) {
 	x := newTable(t)
 	r := keyed
@@ -439,9 +437,8 @@ func TestWaitingRetriesAreBounded(t *testing.T) {
 	wantCode(t, all[maxWaitingRetries], errcode.ResourceExhausted)
 }
 
-// A read with an idempotency key goes from the home of the key to the instance
-// without a hop only if it overtakes no marker: it would not see what its
-// client has seen.
+// A read with an idempotency key must not overtake a marker when it passes in memory from the
+// coordinator to its instance. It would miss a write that its client has already seen.
 func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		x := newTable(t)
@@ -451,12 +448,12 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 		w.owns = append(w.owns, coordinator)
 		x.takeOver("beta")
 		x.send(time.Hour, "beta/k0 Look")
-		x.work("beta") // at hand now
+		x.work("beta") // cache the instance
 		before := x.send(time.Hour, "beta/k0 Append", "alpha/k0 Append <0")
 		x.work("beta")
 		x.work("alpha")
 		wantCode(t, before, 0)
-		r := keyed // its home is partition 1
+		r := keyed // its coordinator is partition 1
 		r.saga = saga
 		read := x.submitAs(r, "beta/k0 Look")
 		e := w.engine
@@ -469,14 +466,14 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 		x.restAll()
 		wantCode(t, read, 0)
 		if got := string(read.response.GetResults()[0].GetValue()); !strings.Contains(got, before.id.String()) {
-			t.Errorf("reads %q, without what was committed before", got)
+			t.Errorf("read %q, which lacks an earlier commit", got)
 		}
 		x.wantPaths(before, 1, "beta/k0")
 	}
 }
 
-// A key has one home, whichever Concern a request begins in: it cannot be used
-// for two requests, and a claim that comes elsewhere is not taken.
+// A key has one coordinator, whichever Concern a request begins in. It cannot be used for two
+// different requests, and a key check at any other partition is rejected.
 func TestOneKeyInTwoConcerns(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)

@@ -126,7 +126,7 @@ func TestGapClosesOrIsLostWithTheNextEpoch(t *testing.T) {
 	}
 }
 
-// A gap is a stall while it is open, and a dead letter once it cannot close.
+// A gap is reported as a stall while it is open, and as a dead letter once it can no longer close.
 func TestOpenGapIsReported(t *testing.T) {
 	s := newSim(t, 1)
 	s.table, s.cluster.workers = true, s.cluster.workers[:1]

@@ -26,7 +26,8 @@ func TestCheckpointAfterATail(t *testing.T) {
 	}
 }
 
-// A record of another program may have any bytes as the key of a header. The next owner must still be able to read the commit.
+// A record from another program may have any bytes as a header key. The next owner must still be
+// able to read the commit.
 func TestCommitWithOddHeaderIsReadable(t *testing.T) {
 	b := &Batch{Effects: Effects{Messages: []record.Record{{Topic: "t", Value: []byte("v"), Headers: []record.Header{{Key: "\xff"}}}}}}
 	left := NewTail(0)
@@ -35,8 +36,8 @@ func TestCommitWithOddHeaderIsReadable(t *testing.T) {
 	}
 }
 
-// The client can append a commit again after later ones. If a checkpoint covers it, a replay would bring
-// back locks that have ended.
+// The Kafka client can append a commit again after later ones. If a checkpoint covers it, replaying
+// it would restore locks that were released.
 func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
 	left := NewTail(8)
 	for _, offset := range []int64{7, 8} {
@@ -46,6 +47,6 @@ func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
 		}
 	}
 	if len(left.State) != 1 || string(left.State[0].Key) != "8" {
-		t.Errorf("got the state records %v, want only that of commit 8", left.State)
+		t.Errorf("got the state records %v, want only the record of commit 8", left.State)
 	}
 }

@@ -19,7 +19,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// kin is a log on which parents and children are driven by hand. Every Concern
+// kin is a test rig for parents and children, in which engines are driven by hand. Every Concern
 // has one partition.
 type kin struct {
 	t         *testing.T
@@ -32,21 +32,21 @@ type kin struct {
 	responses map[txn.ID][]*rkcyv1.Response
 	now       time.Time
 	clock     int
-	// away: the database cannot be asked.
+	// unavailable makes loads from the database fail.
 	unavailable bool
-	// together: one engine has all Concerns, so that visits do not hop.
+	// together puts all Concerns on one engine, so that visits stay in memory.
 	together bool
-	// config is what handlers see.
+	// config is the config set that handlers see.
 	config *concern.ConfigSet
 }
 
-// person is the instance of both Concerns. Step happens to have the fields we
-// need: a key, two texts, and bytes.
+// person is the instance type of both Concerns. Step happens to have the necessary fields: a key,
+// two strings, and bytes.
 type person = rkcyv1.Step
 
 func newPerson() proto.Message { return &person{} }
 
-// Texts of a person: the name of both, the parent of a child.
+// nameOf and parentOf return the two strings of a person: its name, and a child's parent key.
 func nameOf(m proto.Message) string   { return m.(*person).GetCommand() }
 func parentOf(m proto.Message) string { return m.(*person).GetConcern() }
 
@@ -106,8 +106,8 @@ func kinDefinitions() []concern.Definition {
 	}, unique.Definition()}
 }
 
-// inBothLayouts runs a test with an engine for each Concern, so that every visit
-// hops, and with one for all.
+// inBothLayouts runs a test twice: with an engine for each Concern, so that visits go through the
+// log, and with one engine for all.
 func inBothLayouts(t *testing.T, test func(k *kin)) {
 	for _, together := range []bool{false, true} {
 		name := "apart"
@@ -151,7 +151,7 @@ func (k *kin) IdempotencyCoordinator() string { return kinConcerns[0] }
 
 func tpOfTopic(topic string) record.TopicPartition { return record.TopicPartition{Topic: topic} }
 
-// takeOver throws engines away and makes them anew from the log.
+// takeOver discards the engines of the Concerns and restores new ones from the log.
 func (k *kin) takeOver(concerns ...string) {
 	k.t.Helper()
 	if k.together {
@@ -164,7 +164,7 @@ func (k *kin) takeOver(concerns ...string) {
 			shared = "all"
 		}
 		if fresh[shared] == nil {
-			// Nothing stays in a cache of no size, but what must.
+			// With CacheBytes 0, only pinned instances stay in memory.
 			fresh[shared] = New(Config{
 				Concerns: k.served, ResponseTopic: "response", Router: k, UnflushedBytes: 1 << 30, StateRecords: 1 << 30,
 				Logger: slog.New(slog.DiscardHandler),
@@ -177,7 +177,7 @@ func (k *kin) takeOver(concerns ...string) {
 			k.must(r.AddState(rec))
 		}
 		storage := k.log[tpOfTopic(s.Topics.Storage)]
-		for _, rec := range storage[r.p.instances.Applied():] { // no further, so that the database is asked
+		for _, rec := range storage[r.p.instances.Applied():] { // applied changes must come from the database
 			k.must(r.AddChange(rec))
 		}
 		for _, rec := range k.log[tpOfTopic(s.Topics.State)] {
@@ -199,8 +199,8 @@ func (k *kin) part(concern string) *partition {
 	return k.engines[concern].env.partitions[tpOfTopic("process."+concern)]
 }
 
-// work lets the engine of a Concern work on one batch, and reports whether there
-// was anything to do. Where crash, the batch does not commit.
+// work makes the engine of a Concern process one batch, and reports whether there was anything to
+// do. If crash is set, the engine crashes before the commit.
 func (k *kin) work(concern string, crash bool) bool {
 	k.t.Helper()
 	e := k.engines[concern]
@@ -212,7 +212,7 @@ func (k *kin) work(concern string, crash bool) bool {
 	}
 	load := func(p *partition, key string) {
 		if k.unavailable {
-			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is away"))
+			e.loader.fail(p, key, txn.Errorf(errcode.Unavailable, "the database is unavailable"))
 			return
 		}
 		e.loader.put(p, key, k.database[p.concern.Commands.Definition.Name+"/"+key])
@@ -233,7 +233,7 @@ func (k *kin) work(concern string, crash bool) bool {
 	b := e.finish(true)
 	if b.IsEmpty() && len(inputs) == 0 {
 		e.commit()
-		return len(e.executor.unloaded) > 0 // somebody goes on once an instance is loaded
+		return len(e.executor.unloaded) > 0 // a waiter resumes once its instance is loaded
 	}
 	if crash {
 		k.takeOver(concern)
@@ -244,7 +244,7 @@ func (k *kin) work(concern string, crash bool) bool {
 		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		for _, one := range r.Split() {
 			out := record.Record{Topic: one.Topic, Partition: one.Partition, Key: one.Key, Value: one.Value, Headers: one.Headers}
-			if r.Writer == 0 { // messages do not come twice here
+			if r.Writer == 0 { // messages need no sequence numbers, since this rig has no duplicates
 				out.Sequence = r.Sequence
 			}
 			k.append(out)
@@ -280,13 +280,12 @@ func (k *kin) rest() {
 			busy = k.work(c, false) || busy
 		}
 		if n > 1000 {
-			k.t.Fatal("it does not come to rest")
+			k.t.Fatal("the engines do not become idle")
 		}
 	}
 }
 
-// persist brings all changes into the database. Caches of no size are empty
-// after that and a batch.
+// persist applies all changes to the database, and evicts every instance that is not locked.
 func (k *kin) persist() {
 	k.t.Helper()
 	for topic, s := range k.served {
@@ -306,7 +305,7 @@ func (k *kin) persist() {
 	}
 }
 
-// do is one command.
+// do returns a step that runs one command.
 func do(concern, key, command string, payload *person) txn.TypedStep[*person] {
 	access := rkcyv1.Access_ACCESS_WRITE
 	if command == "Show" || command == txn.CommandRead {
@@ -327,8 +326,7 @@ func rename(concern, key, name string) txn.TypedStep[*person] {
 	return do(concern, key, "Rename", &person{Command: name})
 }
 
-// addTo is the transaction that makes a child of a parent, which is visited
-// first.
+// addTo returns a transaction that visits a parent and then creates its child.
 func addTo(parent, key, name string) func(b *txn.Builder) {
 	return func(b *txn.Builder) {
 		p := txn.Add(b, do("parent", parent, "Add", &person{}))
@@ -350,7 +348,7 @@ func tied(steps ...txn.TypedStep[*person]) func(b *txn.Builder) {
 	}
 }
 
-// submit puts a transaction into the log. Later ones are younger.
+// submit appends a transaction to the log. Later transactions are younger.
 func (k *kin) submit(fill func(b *txn.Builder)) txn.ID {
 	k.t.Helper()
 	return k.submitTo(txn.New(), fill)
@@ -376,16 +374,16 @@ func (k *kin) submitSteps(steps ...txn.TypedStep[*person]) txn.ID {
 	return k.submit(tied(steps...))
 }
 
-// response returns the answer to a transaction, which has one.
+// response returns the response to a transaction, and fails unless there is exactly one.
 func (k *kin) response(id txn.ID) *rkcyv1.Response {
 	k.t.Helper()
 	if n := len(k.responses[id]); n != 1 {
-		k.t.Fatalf("transaction %v has %d answers", id, n)
+		k.t.Fatalf("transaction %v has %d responses, want 1", id, n)
 	}
 	return k.responses[id][0]
 }
 
-// run runs steps to their end, and checks how they ended: 0 is well.
+// run runs steps as one transaction and checks its error code. 0 means success.
 func (k *kin) run(code errcode.Code, steps ...txn.TypedStep[*person]) *rkcyv1.Response {
 	k.t.Helper()
 	id := k.submitSteps(steps...)
@@ -402,19 +400,18 @@ func (k *kin) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 	return a
 }
 
-// knows checks what a parent knows of its children, in memory and, after all is
-// persisted, in the database.
+// knows checks the copies that a parent has of its children.
 func (k *kin) knows(parent, want string) {
 	k.t.Helper()
 	a := k.run(0, do("parent", parent, "Show", &person{}))
 	got := &person{}
 	k.must(proto.Unmarshal(a.GetResults()[0].GetValue(), got))
 	if got.GetCommand() != want {
-		k.t.Errorf("parent %s knows %q, want %q", parent, got.GetCommand(), want)
+		k.t.Errorf("parent %s has children %q, want %q", parent, got.GetCommand(), want)
 	}
 }
 
-// taken checks which names are taken: "anna=p1 bert=p2".
+// taken checks the contents of the unique index, given as "anna=p1 bert=p2".
 func (k *kin) taken(want string) {
 	k.t.Helper()
 	k.rest()
@@ -425,18 +422,18 @@ func (k *kin) taken(want string) {
 			e := &rkcyv1.UniqueEntry{}
 			k.must(proto.Unmarshal(i.GetValue(), e))
 			if e.GetValue() != value {
-				k.t.Errorf("the entry of %q says %v", value, e)
+				k.t.Errorf("the index entry for %q is %v", value, e)
 			}
 			got = append(got, value+"="+e.GetOwner())
 		}
 	}
 	slices.Sort(got)
 	if text := strings.Join(got, " "); text != want {
-		k.t.Errorf("taken are %q, want %q", text, want)
+		k.t.Errorf("the unique index has %q, want %q", text, want)
 	}
 }
 
-// free checks that nothing is held or waits.
+// free checks that no locks, waiters or undelivered updates remain.
 func (k *kin) free() {
 	k.t.Helper()
 	for _, c := range kinConcerns {
@@ -456,8 +453,8 @@ func (k *kin) free() {
 	}
 }
 
-// consistent checks that every parent that is persisted knows exactly the
-// persisted children that refer to it.
+// consistent checks that every parent in the database has copies of exactly the children that refer
+// to it.
 func (k *kin) consistent() {
 	k.t.Helper()
 	k.rest()
@@ -484,7 +481,7 @@ func (k *kin) consistent() {
 		if !slices.EqualFunc(have, should, func(a, b *rkcyv1.RelatedInstance) bool {
 			return a.GetKey() == b.GetKey() && bytes.Equal(a.GetValue(), b.GetValue())
 		}) {
-			k.t.Errorf("parent %s knows %v, but its children are %v", key, have, should)
+			k.t.Errorf("parent %s has copies %v, but its children are %v", key, have, should)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// What waits behind a hold is bounded, and what leaves makes room.
+// The size of lock waiters is bounded, and a waiter that finishes frees its share.
 func TestLockWaitersAreBounded(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
@@ -29,7 +29,7 @@ func TestLockWaitersAreBounded(t *testing.T) {
 	x.work("alpha")
 	wantCode(t, second, errcode.ResourceExhausted)
 	if first.responses != 0 || x.part("alpha").locks.WaiterBytes() == 0 {
-		t.Fatalf("the first did not park: %v", first.response)
+		t.Fatalf("the first transaction did not wait: %v", first.response)
 	}
 	x.rest()
 	wantCode(t, holder, 0)
@@ -39,7 +39,7 @@ func TestLockWaitersAreBounded(t *testing.T) {
 	}
 }
 
-// One instance that everybody wants leaves room for those who wait for others.
+// The waiters for one hot instance leave room for waiters on other instances.
 func TestWaitersOfOneInstanceAreBounded(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.waitingBytes = 8000
@@ -52,7 +52,7 @@ func TestWaitersOfOneInstanceAreBounded(t *testing.T) {
 		x.work("alpha")
 	}
 	if p := x.part("alpha"); !strings.Contains(last.errorMessage(), `waiting for alpha "k0", which is the limit for one instance`) || p.locks.WaiterBytes() > 4000 || p.locks.WaiterBytes() != p.locks.WaiterBytesOn("k0") {
-		t.Errorf("%d parked, %d bytes, then %q", n, p.locks.WaiterBytes(), last.errorMessage())
+		t.Errorf("%d waiters, %d bytes, then %q", n, p.locks.WaiterBytes(), last.errorMessage())
 	}
 	other := x.send(time.Hour, "alpha/k1 Append")
 	x.rest()
@@ -99,8 +99,8 @@ func TestLimitsAreNamed(t *testing.T) {
 	}
 }
 
-// A visit that comes to a partition which is not its instance's would give the
-// instance a second owner.
+// A visit at the wrong partition is rejected, because running it would give the instance a second
+// owner.
 func TestMisroutedVisitIsRejected(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k1 Append")
@@ -108,18 +108,17 @@ func TestMisroutedVisitIsRejected(t *testing.T) {
 	x.partitions = 2 // k1 now belongs to partition 1
 	p := x.part("alpha")
 	if x.engines["alpha"].engine.decoder.checkPartition(p, v) == nil {
-		t.Fatal("accepted")
+		t.Fatal("the misrouted visit was accepted")
 	}
 	x.work("alpha")
 	wantCode(t, s, errcode.Internal)
 	if n := len(x.brokers.read(record.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
-		t.Errorf("%d records in the error topic", n)
+		t.Errorf("%d records in the dead-letter topic", n)
 	}
 }
 
-// A transaction with thousands of instances goes through the log once for each partition,
-// with all its steps, and not once for each instance: neither for those that have to be
-// read first, nor for parents.
+// A transaction with thousands of instances goes through the log once per partition, not once per
+// instance, even if the instances are uncached or are parents.
 func TestLargeTransactionHopsSeldom(t *testing.T) {
 	for _, parents := range []bool{false, true} {
 		x := newTable(t)
@@ -148,7 +147,7 @@ func TestLargeTransactionHopsSeldom(t *testing.T) {
 	}
 }
 
-// An instance as large as is allowed is kept, one byte more is refused.
+// An instance of exactly the maximum size is accepted, and one byte more is rejected.
 func TestInstanceLimitIsExact(t *testing.T) {
 	set, err := NewCommandSet(enginetest.ListDefinition("alpha"))
 	if err != nil {
@@ -169,8 +168,8 @@ func TestInstanceLimitIsExact(t *testing.T) {
 	}
 }
 
-// What a transaction changes in one partition is committed at once, so it is bounded. Up to there
-// nothing that is committed is larger than a record of a journal may be.
+// The write intents of a transaction in one partition are bounded. Up to that limit, no commit
+// exceeds the maximum size of a journal record.
 func TestLockBytesAreBounded(t *testing.T) {
 	def := enginetest.ListDefinition("alpha")
 	for i := range def.Commands {

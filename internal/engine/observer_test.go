@@ -14,7 +14,7 @@ import (
 
 const testTraceparent = "00-01000000000000000000000000000000-0200000000000000-01"
 
-// sendTraced submits a transaction that appends to two instances, which hop.
+// sendTraced submits a transaction that appends to two instances on different engines.
 func (x *table) sendTraced(headers map[string]string) {
 	x.t.Helper()
 	b := txn.New()
@@ -39,7 +39,7 @@ func (x *table) sendTraced(headers map[string]string) {
 	x.brokers.append([]record.Record{r})
 }
 
-// carried counts the records with and without a trace, by kind of their topic.
+// carried counts the records with and without a trace, by kind of topic.
 func (x *table) carried() (with, without map[string]int) {
 	with, without = map[string]int{}, map[string]int{}
 	for tp, records := range x.brokers.log {
@@ -62,7 +62,7 @@ func TestTracesTravelInTheLog(t *testing.T) {
 	x.sendTraced(map[string]string{txnctx.HeaderTraceparent: testTraceparent})
 	x.rest()
 	with, without := x.carried()
-	// Two visits and a marker; a change each; the answer.
+	// Expect two visits and a marker, one change per instance, and the response.
 	if with["process"] != 3 || with["storage"] != 2 || with["response"] != 1 {
 		t.Errorf("with the trace: %v", with)
 	}
@@ -77,18 +77,18 @@ func TestTracesTravelInTheLog(t *testing.T) {
 	x.wantFree()
 }
 
-// A parked visit goes on in its own trace, not in that of who lets it.
+// A waiter resumes in its own trace, not in the trace of the transaction that released the lock.
 func TestWaitersKeepTheirTrace(t *testing.T) {
 	x := newTable(t)
 	x.sendTraced(nil)
-	x.work(simConcerns[0]) // it holds the first instance
+	x.work(simConcerns[0]) // locks the first instance
 	x.sendTraced(map[string]string{txnctx.HeaderTraceparent: testTraceparent})
 	x.rest()
 	if with, _ := x.carried(); with["process"] != 3 || with["storage"] != 2 || with["response"] != 1 {
 		t.Errorf("with the trace: %v", with)
 	}
 	if e := x.engines[simConcerns[0]].engine; e.env.stats.LockWaits == 0 {
-		t.Error("nothing was parked; the test shows nothing")
+		t.Error("no visit waited for a lock, so the test proves nothing")
 	}
 }
 

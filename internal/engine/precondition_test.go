@@ -20,7 +20,7 @@ func wantUnmet(t *testing.T, s *simTxn, has string) {
 	}
 }
 
-// Of two that saw the same version only the first changes it, in one batch.
+// If two transactions in one batch require the same version, only the first succeeds.
 func TestPreconditionFirstWins(t *testing.T) {
 	x := newTable(t)
 	one := x.submitAs(request{require: atVersion(1)}, "alpha/k0 Append")
@@ -36,8 +36,7 @@ func TestPreconditionFirstWins(t *testing.T) {
 	x.wantFree()
 }
 
-// A transaction of several visits is refused as a whole, wherever the instance
-// comes.
+// An unmet precondition aborts the whole transaction, whichever visit it applies to.
 func TestPreconditionOfOneOfSeveralInstances(t *testing.T) {
 	for about, at := range []string{"alpha/k0", "beta/k0"} {
 		x := newTable(t)
@@ -56,8 +55,8 @@ func TestPreconditionOfOneOfSeveralInstances(t *testing.T) {
 	}
 }
 
-// One that waits for a hold is compared with what the holder leaves, not with
-// what was there when it came.
+// A waiter's precondition is checked against the version that the lock holder commits, not the
+// version at its arrival.
 func TestPreconditionAfterLockWait(t *testing.T) {
 	x := newTable(t)
 	holder := x.send(0, "alpha/k0 Append", "beta/k0 Append")
@@ -66,7 +65,7 @@ func TestPreconditionAfterLockWait(t *testing.T) {
 	next := x.submitAs(request{require: atVersion(2)}, "alpha/k0 Append")
 	x.work("alpha")
 	if old.responses+next.responses != 0 {
-		t.Fatal("they do not wait")
+		t.Fatal("the transactions did not wait for the lock")
 	}
 	x.rest()
 	wantCode(t, holder, 0)
@@ -75,7 +74,7 @@ func TestPreconditionAfterLockWait(t *testing.T) {
 	x.wantFree()
 }
 
-// Also after a takeover, which reads the precondition from the log.
+// A waiter's precondition is restored from the state log after a takeover.
 func TestPreconditionAfterTakeover(t *testing.T) {
 	x := newTable(t)
 	x.send(0, "alpha/k0 Append", "beta/k0 Append")
@@ -87,8 +86,8 @@ func TestPreconditionAfterTakeover(t *testing.T) {
 	wantUnmet(t, old, "2")
 }
 
-// It is about the beginning of the transaction: what it changes itself does not
-// count.
+// A precondition applies to the version before the transaction, and ignores the transaction's own
+// changes.
 func TestPreconditionAndOwnChanges(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{require: atVersion(1)}, "alpha/k0 Append", "beta/k0 Append <0", "alpha/k0 Append <1")
@@ -102,20 +101,20 @@ func TestPreconditionOfWhatIsNotThere(t *testing.T) {
 	for name, c := range map[string]struct {
 		require *txn.Precondition
 		step    string
-		has     string // "": it is met
+		has     string // version reported in the error, or "" if the precondition holds
 	}{
-		"version of nothing":         {atVersion(1), "alpha/new update", "0"},
-		"nothing is there":           {exists, "alpha/new update", "0"},
-		"something is there":         {exists, "alpha/k0 Append", ""},
-		"must not be there, and is":  {absent, "alpha/k0 Append", "1"},
-		"must not be there, and not": {absent, "alpha/new create", ""},
-		"another version":            {&rkcyv1.Precondition{OtherThan: []uint64{7}}, "alpha/k0 Append", ""},
-		"not that version":           {&rkcyv1.Precondition{OtherThan: []uint64{1}}, "alpha/k0 Append", "1"},
-		"of nothing, not that":       {&rkcyv1.Precondition{OtherThan: []uint64{1}}, "alpha/new create", ""},
-		"one of several":             {&rkcyv1.Precondition{Versions: []uint64{3, 1}}, "alpha/k0 Append", ""},
-		"a read":                     {atVersion(1), "alpha/k0 read", ""},
-		"a read of an old version":   {atVersion(9), "alpha/k0 read", "1"},
-		"a read of nothing":          {exists, "alpha/new read", "0"},
+		"version, missing instance":    {atVersion(1), "alpha/new update", "0"},
+		"exists, missing instance":     {exists, "alpha/new update", "0"},
+		"exists, existing instance":    {exists, "alpha/k0 Append", ""},
+		"absent, existing instance":    {absent, "alpha/k0 Append", "1"},
+		"absent, missing instance":     {absent, "alpha/new create", ""},
+		"another version":              {&rkcyv1.Precondition{OtherThan: []uint64{7}}, "alpha/k0 Append", ""},
+		"not that version":             {&rkcyv1.Precondition{OtherThan: []uint64{1}}, "alpha/k0 Append", "1"},
+		"other than, missing instance": {&rkcyv1.Precondition{OtherThan: []uint64{1}}, "alpha/new create", ""},
+		"one of several":               {&rkcyv1.Precondition{Versions: []uint64{3, 1}}, "alpha/k0 Append", ""},
+		"a read":                       {atVersion(1), "alpha/k0 read", ""},
+		"a read of an old version":     {atVersion(9), "alpha/k0 read", "1"},
+		"a read of a missing instance": {exists, "alpha/new read", "0"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)
@@ -131,8 +130,7 @@ func TestPreconditionOfWhatIsNotThere(t *testing.T) {
 	}
 }
 
-// A saga that finds the version changed undoes what it did; its compensations
-// have no precondition.
+// A saga with an unmet precondition undoes its earlier visits. Compensations have no precondition.
 func TestPreconditionOfASaga(t *testing.T) {
 	x := newTable(t)
 	x.send(0, "beta/k0 Append")
@@ -150,7 +148,7 @@ func TestPreconditionOfASaga(t *testing.T) {
 	x.wantFree()
 }
 
-// A repeat is answered as the first was, though the version is another by then.
+// A retry gets the original response although the version has changed since.
 func TestPreconditionWithIdempotencyKey(t *testing.T) {
 	x := newTable(t)
 	first := x.submitAs(request{key: "one", print: "p", require: atVersion(1)}, "alpha/k0 Append")

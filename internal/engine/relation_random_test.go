@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// Parents know their children in the end, whatever was done in whichever order, with
-// caches that forget, batches that are lost, partitions that move and a database that is
-// away at times.
+// Parents eventually have correct copies of their children after any sequence of transactions,
+// evictions, lost batches, takeovers and database outages.
 func TestRelationsAtRandom(t *testing.T) {
 	seeds := uint64(400)
 	if testing.Short() {

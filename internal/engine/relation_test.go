@@ -32,19 +32,19 @@ func TestParentKnowsChildren(t *testing.T) {
 		for _, c := range []struct {
 			what     string
 			do       func()
-			one, two string // what the parents know then
-			changes  int    // of parents
+			one, two string // expected children of p1 and p2
+			changes  int    // expected number of writes for parents
 		}{
 			{"create", func() { k.run(0, create("child", "c2", "x", "p1")) }, "c2:x", "", 1},
 			{"in order of key", func() { k.run(0, create("child", "c1", "y", "p1")) }, "c1:y c2:x", "", 1},
 			{"a copied field", func() { k.run(0, rename("child", "c2", "z")) }, "c1:y c2:z", "", 1},
 			{"another field", func() { k.run(0, do("child", "c2", "Touch", &person{Payload: []byte("secret")})) }, "c1:y c2:z", "", 0},
 			{"move", func() { k.run(0, do("child", "c1", "Move", &person{Concern: "p2"})) }, "c2:z", "c1:y", 2},
-			{"move to nobody", func() { k.run(0, do("child", "c1", "Move", &person{Concern: "p9"})) }, "c2:z", "", 1},
-			{"move away from all", func() { k.run(0, do("child", "c1", "Move", &person{})) }, "c2:z", "", 0},
+			{"move to a missing parent", func() { k.run(0, do("child", "c1", "Move", &person{Concern: "p9"})) }, "c2:z", "", 1},
+			{"clear the parent", func() { k.run(0, do("child", "c1", "Move", &person{})) }, "c2:z", "", 0},
 			{"delete", func() { k.run(0, remove("child", "c2")) }, "", "", 1},
 			{"parent deleted", func() { k.run(0, remove("parent", "p2")) }, "", "", 1},
-			{"to one that was deleted", func() { k.run(0, do("child", "c1", "Move", &person{Concern: "p2"})) }, "", "", 0},
+			{"move to a deleted parent", func() { k.run(0, do("child", "c1", "Move", &person{Concern: "p2"})) }, "", "", 0},
 			{"before there was a parent", func() { k.run(0, create("parent", "p9", "carl", "")) }, "", "", 1},
 		} {
 			before := updates()
@@ -67,8 +67,8 @@ func TestParentKnowsChildren(t *testing.T) {
 	})
 }
 
-// What is written when one of many children changes does not grow with their number. The
-// parent knows it all the same: in memory, from the database, and after a takeover.
+// The bytes written for a change of one child do not grow with the number of children. The parent
+// still sees the change: in memory, after an eviction, and after a takeover.
 func TestOneOfManyChildrenChanges(t *testing.T) {
 	k := newKin(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
@@ -111,11 +111,10 @@ func TestOneOfManyChildrenChanges(t *testing.T) {
 	k.free()
 }
 
-// A parent with its own change in flight learns of children all the same, in
-// the value that is committed and in the one that is prepared.
+// Updates from children reach a locked parent, both in its committed value and in the write intent.
 func TestParentIsLockedWhileChildrenChange(t *testing.T) {
 	for name, c := range map[string]struct {
-		ends     string // name of the child that the transaction makes; "x" exists
+		ends     string // key of the child that the transaction creates; c1 exists
 		code     errcode.Code
 		takeOver bool
 	}{
@@ -132,11 +131,11 @@ func TestParentIsLockedWhileChildrenChange(t *testing.T) {
 			slow := k.submitSteps(do("parent", "p1", "Touch", &person{Payload: []byte("!")}), create("child", c.ends, "new", "p2"))
 			k.work("parent", false)
 			if k.part("parent").locks.Holders() != 1 {
-				t.Fatal("the parent is not held")
+				t.Fatal("the parent is not locked")
 			}
 			visit := k.log[tpOfTopic("process.child")]
 			late := visit[len(visit)-1]
-			k.log[tpOfTopic("process.child")] = visit[:len(visit)-1] // the next visit is on its way for long
+			k.log[tpOfTopic("process.child")] = visit[:len(visit)-1] // delay the next visit
 			k.run(0, rename("child", "c1", "y"))
 			k.run(0, create("child", "c2", "z", "p1"))
 			if c.takeOver {
@@ -146,7 +145,7 @@ func TestParentIsLockedWhileChildrenChange(t *testing.T) {
 			read := k.submitSteps(do("parent", "p1", "Show", &person{}))
 			k.rest()
 			if len(k.responses[read]) > 0 {
-				t.Error("a read does not wait for who changes the parent")
+				t.Error("the read did not wait for the parent's lock")
 			}
 			late.Offset = 0
 			k.append(late)
@@ -164,7 +163,7 @@ func TestParentIsLockedWhileChildrenChange(t *testing.T) {
 	}
 }
 
-// A transaction may make a parent and its child.
+// One transaction can create a parent and its child.
 func TestParentAndChildInOneTransaction(t *testing.T) {
 	parent, child := create("parent", "p1", "anna", ""), create("child", "c1", "x", "p1")
 	for name, steps := range map[string][]txn.TypedStep[*person]{
@@ -183,8 +182,8 @@ func TestParentAndChildInOneTransaction(t *testing.T) {
 	}
 }
 
-// A child that comes while its parent is in the making is known to it, also if
-// the transaction that makes the parent visits it again.
+// A parent whose creation is not yet committed receives updates from children, even if the creating
+// transaction visits it again.
 func TestChildOfParentInTheMaking(t *testing.T) {
 	k := newKin(t, false)
 	maker := k.submitSteps(create("parent", "p1", "anna", ""), create("child", "c9", "x", ""), rename("parent", "p1", "bert"))
@@ -201,8 +200,7 @@ func TestChildOfParentInTheMaking(t *testing.T) {
 	k.free()
 }
 
-// Of children that are made at the same time, no more come to be than the
-// parent allows, however the engines take turns.
+// Concurrent transactions cannot create more children than the parent allows, in any interleaving.
 func TestLimitOfChildren(t *testing.T) {
 	for turn := range 8 {
 		inBothLayouts(t, func(k *kin) {
@@ -234,7 +232,8 @@ func TestLimitOfChildren(t *testing.T) {
 	}
 }
 
-// A parent that is deleted while a child is made: one of the two is refused.
+// If a parent is deleted while a child is being added, exactly one of the two transactions is
+// rejected.
 func TestParentDeletedWhileChildIsMade(t *testing.T) {
 	for turn := range 16 {
 		inBothLayouts(t, func(k *kin) {
@@ -266,7 +265,7 @@ func TestParentDeletedWhileChildIsMade(t *testing.T) {
 	}
 }
 
-// What a parent has to be told while the database is away is not lost.
+// Updates for a parent are not lost while the database is unavailable.
 func TestParentOutOfReach(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		k := newKin(t, false)
@@ -277,7 +276,7 @@ func TestParentOutOfReach(t *testing.T) {
 		if k.part("parent").instances.Len() != 0 {
 			t.Fatal("the parents are in memory")
 		}
-		// The children are at hand, since they are not persisted yet.
+		// The children are still in memory, because their changes are unflushed.
 		k.unavailable = true
 		for _, step := range []txn.TypedStep[*person]{
 			do("child", "c1", "Move", &person{Concern: "p1"}), rename("child", "c1", "y"), rename("child", "c1", "z"),
@@ -290,7 +289,7 @@ func TestParentOutOfReach(t *testing.T) {
 			}
 		}
 		if n := len(k.part("parent").relations.Undelivered("p1")); n != 3 {
-			t.Fatalf("%d children are untold, want 3", n)
+			t.Fatalf("%d undelivered updates, want 3", n)
 		}
 		k.run(errcode.Unavailable, do("parent", "p1", "Show", &person{}))
 		k.unavailable = false
@@ -304,8 +303,8 @@ func TestParentOutOfReach(t *testing.T) {
 	}
 }
 
-// A parent that knows too many children to be written is told nothing more, and
-// goes on.
+// An update that would make a parent too large is dead-lettered. The parent keeps accepting updates
+// that fit.
 func TestTooManyChildren(t *testing.T) {
 	k := newKin(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
@@ -314,26 +313,26 @@ func TestTooManyChildren(t *testing.T) {
 		k.run(0, create("child", fmt.Sprint("c", i), name, "p1"))
 	}
 	if n := len(k.log[tpOfTopic("error.parent")]); n != 2 {
-		t.Errorf("%d records in the error topic, want 2", n)
+		t.Errorf("%d records in the dead-letter topic, want 2", n)
 	}
 	if got := len(k.part("parent").instances.Peek("p1").GetRelated()); got != 4 {
-		t.Errorf("the parent knows %d children", got)
+		t.Errorf("the parent has %d children, want 4", got)
 	}
 	k.run(0, rename("child", "c0", "small"))
 	k.run(0, remove("child", "c1"))
-	k.run(0, rename("child", "c5", "small, too"))
+	k.run(0, rename("child", "c5", "also small"))
 	if got := len(k.part("parent").instances.Peek("p1").GetRelated()); got != 4 { // c0 c2 c3 c5
-		t.Errorf("the parent knows %d children", got)
+		t.Errorf("the parent has %d children, want 4", got)
 	}
 	k.free()
 }
 
-// Whatever batch is lost, and whoever takes over when: it comes out the same.
+// The result is the same after a crash or a takeover at any batch.
 func TestRelationsSurviveFaults(t *testing.T) {
 	scenarios := map[string]struct {
 		run  func(k *kin) []txn.ID
-		want string // parents know
-		name string // names taken
+		want string // children of p1 and p2, separated by "|"
+		name string // contents of the unique index
 	}{
 		"add a child": {func(k *kin) []txn.ID { return []txn.ID{k.submit(addTo("p1", "c2", "new"))} }, "c1:x c2:new|", "anna=p1 bert=p2"},
 		"move a child": {func(k *kin) []txn.ID {
@@ -400,7 +399,7 @@ func TestRelationsSurviveFaults(t *testing.T) {
 	}
 }
 
-// What a parent is told in a record that cannot be is quarantined.
+// An invalid update for a parent is dead-lettered.
 func TestRelatedRecordOfElsewhere(t *testing.T) {
 	k := newKin(t, false)
 	for _, r := range []*rkcyv1.Related{{Concern: "child", Parent: "p1"}, {Concern: "parent"}, {}} {
@@ -410,13 +409,13 @@ func TestRelatedRecordOfElsewhere(t *testing.T) {
 	}
 	k.rest()
 	if n := len(k.log[tpOfTopic("error.parent")]); n != 3 {
-		t.Errorf("%d records in the error topic", n)
+		t.Errorf("%d records in the dead-letter topic", n)
 	}
 	k.free()
 }
 
-// What a parent is told of a child reaches it in the order in which it came to be, also
-// where the parent was not in memory at first and is later.
+// The updates of a child reach its parent in order, even if the parent is not in memory for the
+// first one.
 func TestParentIsUpdatedInOrder(t *testing.T) {
 	for what, c := range map[string]struct {
 		next txn.TypedStep[*person]
@@ -443,9 +442,8 @@ func TestParentIsUpdatedInOrder(t *testing.T) {
 	}
 }
 
-// An instance may refer to one of its own Concern, in the same partition. What a
-// transaction has made of it last is not lost if the partition is taken over before the
-// marker is read.
+// An instance may refer to another of the same Concern, in the same partition. The transaction's
+// last write survives a takeover before the marker is read.
 func TestRelationWithinAConcern(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		child := kinDefinitions()[1]
@@ -475,14 +473,14 @@ func TestRelationWithinAConcern(t *testing.T) {
 		}
 		k.consistent()
 		if known := k.part("child").relations.WithUnwritten("c1", k.database["child/c1"]).GetRelated(); len(known) != 1 || known[0].GetKey() != "c2" {
-			t.Errorf("c1 knows %v", known)
+			t.Errorf("c1 has children %v", known)
 		}
 		k.free()
 	})
 }
 
-// A saga that comes back to a parent finds what it has done to its children, wherever it
-// was in between.
+// A saga that visits a parent sees its own earlier changes of the children, whatever it visited in
+// between.
 func TestSagaComesBackToAParent(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		k.run(0, create("parent", "p1", "anna", ""))
@@ -499,7 +497,7 @@ func TestSagaComesBackToAParent(t *testing.T) {
 		got := &person{}
 		k.must(proto.Unmarshal(k.ended(id, 0).GetResults()[2].GetValue(), got))
 		if got.GetCommand() != "c1:x" {
-			t.Errorf("the parent knows %q", got.GetCommand())
+			t.Errorf("the parent has children %q", got.GetCommand())
 		}
 	})
 }

@@ -16,8 +16,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// FuzzRestore lets a partition be taken over from any records of its state and
-// storage topics: it is refused, or it works.
+// FuzzRestore restores a partition from arbitrary state and storage records. The restorer must
+// either reject them or produce a partition that runs without a panic.
 func FuzzRestore(f *testing.F) {
 	files, err := filepath.Glob(filepath.Join(wireDir, "state.*.pb"))
 	if err != nil || len(files) == 0 {

@@ -12,7 +12,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// changesOf makes storage records, one per instance, the first at an offset.
+// changesOf returns one storage record per key, starting at offset at.
 func changesOf(tb testing.TB, at int64, keys ...string) []record.Record {
 	tb.Helper()
 	records := make([]record.Record, len(keys))
@@ -52,7 +52,7 @@ func (x *table) restorer(concern string, partition int32, applied uint64) *Resto
 	return newRestorer(newPartition(tp, x.served[tp.Topic]), applied)
 }
 
-// Many changes of few instances take the memory of few.
+// The memory for a restore depends on the number of instances, not the number of changes.
 func TestRestoreOfHotInstances(t *testing.T) {
 	x := newTable(t)
 	r := x.restorer("alpha", 0, 0)
@@ -60,22 +60,22 @@ func TestRestoreOfHotInstances(t *testing.T) {
 		feed(t, r, changesOf(t, int64(i)*10, numbered("k", 10)...))
 	}
 	if n := r.p.instances.Unflushed(); n > 2000 {
-		t.Errorf("%d overlay items for 10 instances", n)
+		t.Errorf("%d unflushed changes for 10 instances", n)
 	}
 	e := x.cluster.newEngine()
 	r.finish(e, 0)
 	e.advance(r.p.tp, 10_000)
 	if e.env.cache.PinnedBytes() != 0 || r.p.instances.Unflushed() != 0 {
-		t.Errorf("%d bytes are pinned, %d overlay items are left", e.env.cache.PinnedBytes(), r.p.instances.Unflushed())
+		t.Errorf("%d bytes are pinned, %d unflushed changes are left", e.env.cache.PinnedBytes(), r.p.instances.Unflushed())
 	}
 }
 
-// What finish does on the worker's goroutine does not grow with the instances:
-// other partitions wait for it.
+// The cost of finish must not grow with the number of instances, because it runs on the worker's
+// goroutine and blocks other partitions.
 func TestFinishDoesNotGrow(t *testing.T) {
 	x := newTable(t)
 	allocations := func(instances int) float64 {
-		const runs = 5 // and one that does not count
+		const runs = 5 // AllocsPerRun adds a warm-up run
 		var restorers []*Restorer
 		for range runs + 1 {
 			r := x.restorer("alpha", 0, 0)
@@ -92,7 +92,7 @@ func TestFinishDoesNotGrow(t *testing.T) {
 	}
 }
 
-// BenchmarkRestore is what a takeover costs for each change that the database does not have.
+// BenchmarkRestore measures the restore of changes that the database lacks.
 func BenchmarkRestore(b *testing.B) {
 	records := changesOf(b, 0, numbered("00000000-0000-7000-8000-", 100_000)...)
 	b.ReportAllocs()

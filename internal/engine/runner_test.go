@@ -25,13 +25,13 @@ func wantSkipped(t *testing.T, s *simTxn, want ...bool) {
 	}
 	for i, r := range s.response.GetResults() {
 		if r.GetSkipped() != want[i] || want[i] && len(r.GetValue()) > 0 {
-			t.Errorf("step %d: %v, skipped is to be %v", i, r, want[i])
+			t.Errorf("step %d: %v, want skipped = %v", i, r, want[i])
 		}
 	}
 }
 
-// A step runs or not as its condition says, in the same visit or in one after
-// a hop; nothing of one that is skipped takes effect, and its result is empty.
+// A condition can skip a step in the same visit or a later one. A skipped step has no effect and an
+// empty result.
 func TestConditions(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		for name, c := range map[string]struct {
@@ -63,12 +63,12 @@ func TestConditions(t *testing.T) {
 				map[string]int{"alpha/k0": 1, "beta/k0": 0, "beta/k1": 0}, 0,
 			},
 			"the last visit": {[]string{"alpha/k0 Append", "beta/k0 Append !0"}, []bool{false, true}, map[string]int{"alpha/k0": 1, "beta/k0": 0}, 0},
-			"a refusal is skipped": {
+			"a failing step is skipped": {
 				[]string{"alpha/k0 Append", "beta/k0 Refuse !0", "beta/k0 Append <0"},
 				[]bool{false, true, false},
 				map[string]int{"alpha/k0": 1, "beta/k0": 1}, 0,
 			},
-			"then refused": {
+			"then rejected": {
 				[]string{"alpha/k0 Append", "beta/k0 Append !0", "alpha/k1 Append <1", "beta/k1 Refuse <2"}, nil,
 				map[string]int{"alpha/k0": 0, "beta/k0": 0, "alpha/k1": 0}, errcode.FailedPrecondition,
 			},
@@ -88,7 +88,7 @@ func TestConditions(t *testing.T) {
 					x.wantPaths(s, n, at)
 				}
 				x.wantFree()
-				x.database.persist(true) // versions are without a gap
+				x.database.persist(true) // also checks that versions have no gaps
 				for _, concern := range simConcerns {
 					x.takeOver(concern)
 					if x.brokers.end(record.TopicPartition{Topic: processTopic(concern)}) > 0 {
@@ -103,8 +103,7 @@ func TestConditions(t *testing.T) {
 	}
 }
 
-// A visit all of whose steps are skipped shares its instance with others that
-// only read, and changes nothing.
+// A visit whose steps are all skipped takes a shared lock and changes nothing.
 func TestSkippedVisitTakesSharedLock(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
@@ -117,7 +116,7 @@ func TestSkippedVisitTakesSharedLock(t *testing.T) {
 		}
 		h := x.part("alpha").locks.Find(s.id, "k1")
 		if h == nil || h.Write || h.Intent() != nil {
-			t.Fatalf("the hold is %+v", h)
+			t.Fatalf("got lock %+v, want a shared one", h)
 		}
 		reader := x.send(time.Hour, "alpha/k1 Look", "beta/k1 Append <0")
 		writer := x.send(time.Hour, "alpha/k1 Append")
@@ -126,7 +125,7 @@ func TestSkippedVisitTakesSharedLock(t *testing.T) {
 		x.work("alpha")
 		wantCode(t, reader, 0)
 		if writer.responses > 0 {
-			t.Error("a shared hold keeps nobody out")
+			t.Error("the shared lock did not block the writer")
 		}
 		x.show(next)
 		x.restAll()
@@ -162,8 +161,7 @@ func TestConditionOfAnotherProgram(t *testing.T) {
 	}
 }
 
-// A transaction that changes nothing, since all of it was skipped, is answered
-// once.
+// A transaction whose writes are all skipped gets exactly one response.
 func TestSkippedTransactionIsRemembered(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Look", "alpha/k0 Append ~0")
@@ -174,8 +172,8 @@ func TestSkippedTransactionIsRemembered(t *testing.T) {
 	wantCode(t, s, 0)
 }
 
-// A field that nobody here knows cannot come into an instance, by whatever a client has sent.
-// One that is there already is of a newer program, and stays.
+// A client cannot introduce an unknown field into an instance. An unknown field that is already
+// stored was written by a newer program, and is preserved.
 func TestUnknownFieldsOfClients(t *testing.T) {
 	k := newKin(t, false)
 	unknown := protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), 1)
@@ -197,13 +195,13 @@ func TestUnknownFieldsOfClients(t *testing.T) {
 	k.run(0, rename("child", "c1", "z"))
 	k.persist()
 	if !bytes.Contains(k.database["child/c1"].GetValue(), unknown) {
-		t.Error("what a newer program wrote is lost")
+		t.Error("the field of a newer program was lost")
 	}
 }
 
-// While the database is away, what gets a new key is created, at once, hopping, delayed or
-// after a takeover. Under another key somebody has to know that there is none, and in a unique
-// field that nobody has the value; who is refused is told so.
+// While the database is unavailable, instances with newly generated keys can still be created,
+// including across a hop, a delay or a takeover. Other keys and unique values need a lookup, so
+// they are rejected with an error that explains this.
 func TestCreateWhileDatabaseIsUnavailable(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		k.run(0, create("child", "taken", "", ""))
@@ -238,10 +236,10 @@ func TestCreateWhileDatabaseIsUnavailable(t *testing.T) {
 			{rename("parent", keys[0], "anna"), `cannot check whether parent_name "anna" already exists`},
 		} {
 			if m := k.run(errcode.Unavailable, c.step).GetError().GetMessage(); !strings.Contains(m, c.want) {
-				t.Errorf("refused with %q", m)
+				t.Errorf("unexpected error message %q", m)
 			}
 		}
-		// The key is there now, like any other.
+		// The generated keys now exist like any others.
 		k.unavailable = false
 		k.persist()
 		k.run(errcode.AlreadyExists, create("child", keys[0], "", ""))

@@ -22,7 +22,7 @@ import (
 
 var sagaOf3 = []string{"alpha/k0 Append", "beta/k0 Append <0", "alpha/k1 Append <1"}
 
-// sagaThatFails is undone at three visits, the latest first.
+// sagaThatFails fails at its fourth visit, so the first three are undone.
 var sagaThatFails = []string{"alpha/k0 Append", "beta/k0 Append <0", "alpha/k1 Append <1", "beta/k1 Refuse <2"}
 
 func wantSaga(t *testing.T, s *simTxn, code errcode.Code, detail string) {
@@ -33,20 +33,20 @@ func wantSaga(t *testing.T, s *simTxn, code errcode.Code, detail string) {
 	}
 }
 
-// What a visit of a saga did is seen by others before the next one runs.
+// Other transactions see the effects of a saga's visit before the next visit runs.
 func TestSagaCommitsVisitByVisit(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, sagaOf3...)
 	x.work("alpha")
 	x.wantPaths(s, 1, "alpha/k0")
 	if p := x.part("alpha"); p.locks.Holders() != 0 || p.locks.Slots() != 0 {
-		t.Error("a saga holds something")
+		t.Error("the saga holds a lock")
 	}
 	other := x.send(time.Hour, "alpha/k0 Look")
 	x.work("alpha")
 	wantCode(t, other, 0)
 	if got := string(other.response.GetResults()[0].GetValue()); !strings.Contains(got, s.id.String()) {
-		t.Errorf("another sees %q", got)
+		t.Errorf("another transaction read %q, without the saga's write", got)
 	}
 	x.rest()
 	wantSaga(t, s, 0, "")
@@ -54,8 +54,8 @@ func TestSagaCommitsVisitByVisit(t *testing.T) {
 	x.wantFree()
 }
 
-// The compensations run in reverse order, each once, also when the partitions
-// move and records come twice at any point.
+// Compensations run in reverse order and exactly once, despite a takeover or a duplicate record at
+// any point.
 func TestSagaIsUndone(t *testing.T) {
 	for _, fault := range []string{"none", "takeover", "again", "takeover and again", "again and takeover"} {
 		for at := range 12 {
@@ -87,7 +87,7 @@ func TestSagaIsUndone(t *testing.T) {
 					}
 				}
 				if len(x.checker.history["beta/k1"]) > 1 {
-					t.Error("the step that failed left something")
+					t.Error("the failed step changed its instance")
 				}
 				x.wantFree()
 				for _, c := range simConcerns {
@@ -100,7 +100,7 @@ func TestSagaIsUndone(t *testing.T) {
 	}
 }
 
-// Undo goes back in the order of the log.
+// Undo visits appear in the log in the reverse order of the original visits.
 func TestUndoIsInReverse(t *testing.T) {
 	x := newTable(t)
 	var order []string
@@ -132,23 +132,23 @@ func TestFailingVisitOfASagaLeavesNothing(t *testing.T) {
 	if len(x.undos) != 1 || len(x.checker.history["beta/k0"]) != 1 {
 		t.Errorf("%d compensations, %d states", len(x.undos), len(x.checker.history["beta/k0"]))
 	}
-	// Where the first visit fails, nothing has to be undone.
+	// If the first visit fails, nothing has to be undone.
 	s = x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Refuse", "beta/k0 Append <0")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, "")
 	x.wantFree()
 }
 
-// A saga waits for an isolated transaction, as does its undo, however young it
-// is, and never starts again.
+// A saga and its compensations wait for the locks of an isolated transaction regardless of age, and
+// never restart.
 func TestSagaWaitsAndNeverDies(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
 		saga := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Refuse <0")
 		x.work("alpha")
 		holder := x.send(time.Hour, "alpha/k0 Append", "beta/k1 Append <0")
-		x.work("alpha") // holds what is to be undone
-		x.work("beta")  // fails; the holder commits
+		x.work("alpha") // locks the instance that the saga has to undo
+		x.work("beta")  // the saga fails; the holder commits
 		second := x.send(time.Hour, "alpha/k0 Append", "beta/k1 Append <0")
 		if takeOver {
 			x.takeOver("alpha")
@@ -159,8 +159,8 @@ func TestSagaWaitsAndNeverDies(t *testing.T) {
 		wantCode(t, holder, 0)
 		wantCode(t, second, 0)
 
-		// Now forwards: two sagas behind one holder, the second of them in the
-		// middle.
+		// The same for forward visits: two sagas wait for one holder, one at its first visit and
+		// one at its second.
 		holder = x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
 		x.work("alpha")
 		first := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k1 Append <0")
@@ -178,15 +178,15 @@ func TestSagaWaitsAndNeverDies(t *testing.T) {
 		}
 		for _, w := range x.engines {
 			if w.engine.env.stats.Restarts > 0 {
-				t.Error("a saga died")
+				t.Error("a saga restarted")
 			}
 		}
 		x.wantFree()
 	}
 }
 
-// A parked visit of a saga goes back when its deadline passes or it is
-// cancelled; a parked undo knows neither.
+// A saga that waits for a lock is undone when its deadline passes or it is cancelled. A waiting
+// compensation ignores both.
 func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 	for name, code := range map[string]errcode.Code{"deadline": errcode.DeadlineExceeded, "cancel": errcode.Cancelled} {
 		for _, undoing := range []bool{false, true} {
@@ -194,7 +194,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 				x := newTable(t)
 				saga := x.submitAs(request{saga: true, timeout: time.Minute}, "alpha/k0 Append", "beta/k0 Append <0", "alpha/k1 Refuse <1")
 				x.work("alpha")
-				// The holder waits itself, for a long time.
+				// The lock holder itself has to wait for a long time.
 				front := x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append <0")
 				x.work("alpha")
 				var holder *simTxn
@@ -205,8 +205,8 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 					x.work("alpha")
 				} else {
 					holder = x.send(time.Hour, "beta/k0 Append", "alpha/k0 Append <0")
-					// The order of the log puts the holder behind the saga: give
-					// the hold first.
+					// The holder follows the saga in the log. Swap them so that it gets the lock
+					// first.
 					tp := record.TopicPartition{Topic: processTopic("beta")}
 					var records []record.Record
 					records = append(records, x.brokers.log[tp]...)
@@ -229,7 +229,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 				}
 				wantSaga(t, saga, code, errdetail.SagaCompensated)
 				if m := saga.last.GetError().GetMessage(); strings.Contains(m, "nothing took effect") || !undoing && !strings.Contains(m, "its earlier steps were undone") {
-					t.Errorf("the answer is %q", m)
+					t.Errorf("unexpected error message %q", m)
 				}
 				wantCode(t, front, 0)
 				wantCode(t, holder, 0)
@@ -241,13 +241,13 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 	}
 }
 
-// A database that is away does not count as a refusal.
+// An unavailable database does not use up the tries of a compensation.
 func TestUnavailableIsNoTry(t *testing.T) {
 	x := newTable(t)
 	unavailable := 3 * compensationTries
 	x.unwilling = func(txn.ID) error {
 		if unavailable--; unavailable >= 0 {
-			return txn.Errorf(errcode.Unavailable, "away")
+			return txn.Errorf(errcode.Unavailable, "unavailable")
 		}
 		return nil
 	}
@@ -257,25 +257,25 @@ func TestUnavailableIsNoTry(t *testing.T) {
 	x.wantFree()
 }
 
-// A compensation that the program does not have is refused like any other.
+// An unknown compensation command is treated like a rejected compensation.
 func TestUnknownCompensation(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append undo=Gone", "beta/k0 Refuse <0")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
 	if why := s.response.GetError().GetDetails()[errdetail.CompensationError]; !strings.Contains(why, "Gone") {
-		t.Errorf("refused since %q", why)
+		t.Errorf("unexpected compensation error %q", why)
 	}
 }
 
-// Steps that need no compensation, and reads, are passed over.
+// Undo skips reads and steps that have no compensation.
 func TestUndoSkipsWhatNeedsNone(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append noundo <0", "alpha/k1 Look", "beta/k1 Refuse <1")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
 	if details := s.response.GetError().GetDetails(); details[errdetail.Kept] != "2" || details[errdetail.Step] != "4" {
-		t.Errorf("it tells %v", details)
+		t.Errorf("unexpected error details %v", details)
 	}
 	x.wantPaths(s, 0, "alpha/k0")
 	x.wantPaths(s, 1, "beta/k0")
@@ -284,12 +284,12 @@ func TestUndoSkipsWhatNeedsNone(t *testing.T) {
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, "")
 	if details := s.response.GetError().GetDetails(); details[errdetail.Kept] != "1" || details[errdetail.Step] != "2" {
-		t.Errorf("it tells %v", details)
+		t.Errorf("unexpected error details %v", details)
 	}
 }
 
-// A saga that changes a unique field would leave a value taken while others
-// see it.
+// A saga cannot change a unique field, because other transactions would see the new value before it
+// is reserved.
 func TestSagaCannotChangeAUniqueField(t *testing.T) {
 	def := enginetest.ListDefinition("alpha")
 	def.Unique = []concern.Unique{{Field: "paths", Index: "alpha_paths", Value: func(m proto.Message) string { return strings.Join(m.(*list).GetPaths(), "") }}}
@@ -306,9 +306,9 @@ func TestSagaCannotChangeAUniqueField(t *testing.T) {
 	x.wantFree()
 }
 
-// A refused compensation is tried again after 100 ms, doubling, at most 10 s,
-// ten times. Then the saga is stuck and says so once; takeovers and snapshots
-// keep it, and a retry goes on.
+// A rejected compensation is tried ten times, with a backoff that doubles from 100 ms to 10 s. The
+// saga is then stuck, and reports that once. It stays stuck across takeovers and snapshots until an
+// operator retries it.
 func TestSagaIsStuck(t *testing.T) {
 	x := newTable(t)
 	willing := false
@@ -323,7 +323,7 @@ func TestSagaIsStuck(t *testing.T) {
 	var pauses []int64
 	for x.part("alpha").timers.Next() != nil {
 		if s.responses > 0 {
-			t.Fatal("answered while it is tried")
+			t.Fatal("got a response before the last try")
 		}
 		due := x.part("alpha").timers.Next().DueMs
 		pauses = append(pauses, due-x.now.UnixMilli())
@@ -345,7 +345,7 @@ func TestSagaIsStuck(t *testing.T) {
 	}
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
 	if why := s.response.GetError().GetDetails()[errdetail.CompensationError]; !strings.Contains(why, "not now") {
-		t.Errorf("refused since %q", why)
+		t.Errorf("unexpected compensation error %q", why)
 	}
 	for x.brokers.start[record.TopicPartition{Topic: "state.alpha"}] == 0 {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
@@ -353,26 +353,26 @@ func TestSagaIsStuck(t *testing.T) {
 	}
 	x.now = x.now.Add(time.Hour)
 	x.takeOver("alpha")
-	x.cancel(s) // is not for what is stuck
+	x.cancel(s) // has no effect on a stuck saga
 	x.restAll()
 	if s.responses != 1 || len(x.part("alpha").timers.Of(s.id)) != 1 {
-		t.Fatalf("%d answers, %d stuck", s.responses, len(x.part("alpha").timers.Of(s.id)))
+		t.Fatalf("%d responses, %d stuck", s.responses, len(x.part("alpha").timers.Of(s.id)))
 	}
 
-	// A retry that does not help: stuck again, after ten tries more.
+	// If the compensation still fails, the saga is stuck again after ten more tries.
 	x.undos = nil
 	x.retry(s)
 	x.restAll()
 	if len(x.undos) != compensationTries || s.responses != 2 {
-		t.Errorf("%d tries, %d answers", len(x.undos), s.responses)
+		t.Errorf("%d tries, %d responses", len(x.undos), s.responses)
 	}
 	willing = true
 	x.takeOver("alpha")
 	x.retry(s)
-	x.retry(s) // twice is as good
+	x.retry(s) // a second request is harmless
 	x.restAll()
 	if s.responses != 3 || s.last.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaCompensated {
-		t.Errorf("%d answers, %v", s.responses, s.last)
+		t.Errorf("%d responses, %v", s.responses, s.last)
 	}
 	x.wantPaths(s, 0, "alpha/k0")
 	x.forget()
@@ -380,12 +380,12 @@ func TestSagaIsStuck(t *testing.T) {
 	x.retry(s)
 	x.restAll()
 	if s.responses != 3 {
-		t.Error("a retry of what has ended was answered")
+		t.Error("the retry of a finished saga got a response")
 	}
 }
 
-// The retry of a saga is in the log once its record is done with, also where
-// the worker dies before it could try.
+// An operator's retry is durable once its record is consumed, even if the worker crashes before the
+// compensation runs.
 func TestRetrySurvivesATakeover(t *testing.T) {
 	x := newTable(t)
 	x.unwilling = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
@@ -399,15 +399,14 @@ func TestRetrySurvivesATakeover(t *testing.T) {
 		t.Fatal("the instance is in memory")
 	}
 	x.retry(s)
-	x.work("alpha") // takes the record, wants the instance
+	x.work("alpha") // consumes the record and requests the instance
 	x.takeOver("alpha")
 	x.restAll()
 	x.wantPaths(s, 0, "alpha/k0")
 	x.wantFree()
 }
 
-// A step later on names a Concern that does not exist: what has been done is
-// undone.
+// If a later step names an unknown Concern, the earlier steps are undone.
 func TestSagaThatLeadsNowhere(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		x := newTable(t)
@@ -424,8 +423,7 @@ func TestSagaThatLeadsNowhere(t *testing.T) {
 	}
 }
 
-// The last visit of a saga only reads. When it comes again, to another owner,
-// nothing is answered twice.
+// A duplicate of a saga's read-only last visit causes no second response, even on the next owner.
 func TestReadingVisitsOfASagaAreRemembered(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Look", "beta/k0 read")
@@ -438,8 +436,7 @@ func TestReadingVisitsOfASagaAreRemembered(t *testing.T) {
 	x.wantFree()
 }
 
-// An error of a handler with more details than fit does not hide that the saga
-// is stuck.
+// The saga's status survives in the error details even if the handler's error has too many.
 func TestStuckShowsBesideManyDetails(t *testing.T) {
 	def := enginetest.ListDefinition("beta")
 	for i := range def.Commands {
@@ -471,7 +468,7 @@ func TestStuckShowsBesideManyDetails(t *testing.T) {
 	}
 }
 
-// The undo of a saga that has become as large as a record may be.
+// A saga close to the maximum record size can still be undone.
 func TestLargeSagaIsUndone(t *testing.T) {
 	def := enginetest.ListDefinition("alpha")
 	def.Commands = append(def.Commands, concern.Command{
@@ -503,7 +500,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 	x.wantFree()
 }
 
-// What a saga has begun is gone on with, and undone, however much waits here.
+// A saga that has had effects is not shed, however many visits are waiting.
 func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
@@ -513,10 +510,10 @@ func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 	x.work("alpha")
 	tp := record.TopicPartition{Topic: processTopic("beta")}
 	held := x.brokers.log[tp]
-	x.brokers.log[tp] = nil // front does not go on yet
+	x.brokers.log[tp] = nil // delay the next visit of front
 	saga := x.submitAs(request{saga: true}, "beta/k1 Append", "alpha/k1 Append <0")
 	x.work("beta")
-	x.work("alpha") // parks, although more than the limit is parked
+	x.work("alpha") // waits although the limit is exceeded
 	if saga.responses > 0 {
 		t.Fatalf("the saga was shed: %v", saga.response)
 	}

@@ -9,9 +9,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// While the database has none of it, what was changed stays in memory up to the
-// bound, and then new writes are shed; reads, and what has begun, go on. Without
-// the bound, memory grows with what is written.
+// While the database lags, unflushed changes stay in memory up to the limit, and then new writes
+// are shed. Reads and transactions that have already started continue. Without the limit, memory
+// grows with every write.
 func TestUnflushedChangesAreBounded(t *testing.T) {
 	const bound = 4096
 	for _, off := range []bool{false, true} {
@@ -48,7 +48,7 @@ func TestUnflushedChangesAreBounded(t *testing.T) {
 			wantCode(t, read, 0)
 			x.rest()
 			wantCode(t, started, 0)
-			// Once the database has it, there is room.
+			// Once the database catches up, writes are accepted again.
 			x.database.persist(true)
 			if got := e.Conditions(); len(got) > 0 {
 				t.Errorf("conditions after the database caught up: %v", got)
@@ -60,8 +60,7 @@ func TestUnflushedChangesAreBounded(t *testing.T) {
 	}
 }
 
-// A few instances that change again and again take no more memory for it, however long the
-// database is away.
+// Repeated changes of one instance use bounded memory, however long the database is unavailable.
 func TestHotInstancesWhileDatabaseIsUnavailable(t *testing.T) {
 	k := newKin(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))

@@ -203,7 +203,7 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 	}
 	for i := range bulkKeys {
 		if x.wantPaths(s, 1, "alpha/"+bulkKey(i)); children[bulkKey(i)] != 1 {
-			t.Errorf("%s knows %d children, want 1", bulkKey(i), children[bulkKey(i)])
+			t.Errorf("%s has %d children, want 1", bulkKey(i), children[bulkKey(i)])
 		}
 	}
 }
@@ -218,8 +218,8 @@ func TestDeadLetterOmitsLargeValue(t *testing.T) {
 	}
 }
 
-// A full batch sends even its own markers through the log. The hold that the next owner finds must have
-// what the last visit wrote, not only the one before.
+// A full batch sends even its own markers through the log. The lock that the next owner restores
+// must have the write intent of the last visit, not only the earlier one.
 func TestFullBatchKeepsSecondVisit(t *testing.T) {
 	for first, want := range map[string]int{"Append": 2, "Look": 1} {
 		x := newTable(t)

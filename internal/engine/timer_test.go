@@ -10,8 +10,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A delayed transaction runs when its time has come and not before, also after
-// takeovers, and by an engine that has to read the instance first.
+// A delayed transaction runs at its start time and not before, even after takeovers or if its
+// instance has to be loaded.
 func TestDelayedStart(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		for _, saga := range []bool{false, true} {
@@ -70,8 +70,8 @@ func TestDelayedIsCancelled(t *testing.T) {
 	}
 }
 
-// A cancel that is faster than the transaction ends it, and not only for as long as
-// cancels are remembered.
+// A cancel that arrives before a delayed transaction ends it at once, even if the start time is
+// after the cancel's expiry.
 func TestCancelOvertakesADelayed(t *testing.T) {
 	x := newTable(t)
 	next := txn.ID{15: byte(x.clock + 1)}
@@ -90,7 +90,7 @@ func TestCancelOvertakesADelayed(t *testing.T) {
 	x.wantFree()
 }
 
-// What waits for its time is in memory, so it is bounded; what leaves makes room.
+// The size of delayed transactions in memory is bounded, and one that finishes frees its share.
 func TestDelayedIsBounded(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
@@ -113,7 +113,7 @@ func TestDelayedIsBounded(t *testing.T) {
 	x.wantFree()
 }
 
-// What is due finds a hold, and waits behind it like any other.
+// A delayed transaction that finds its instance locked waits like any other.
 func TestDelayedTransactionWaitsForLock(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{notBefore: x.now.Add(time.Second)}, "alpha/k0 Append", "beta/k0 Append <0")
@@ -123,7 +123,7 @@ func TestDelayedTransactionWaitsForLock(t *testing.T) {
 	x.now = x.now.Add(time.Minute)
 	x.work("alpha")
 	if s.responses > 0 || x.engines["alpha"].engine.env.stats.LockWaits != 1 {
-		t.Fatal("it did not park")
+		t.Fatal("the transaction did not wait for the lock")
 	}
 	x.restAll()
 	wantCode(t, holder, 0)
@@ -134,7 +134,7 @@ func TestDelayedTransactionWaitsForLock(t *testing.T) {
 // If no processor runs when a transaction is due, it starts late and has its full timeout from then on.
 // If that is not enough, it starts again.
 func TestDelayedStartsLate(t *testing.T) {
-	for _, read := range []bool{false, true} { // before the processor went away
+	for _, read := range []bool{false, true} { // whether the processor read it before stopping
 		for took, attempts := range map[time.Duration]uint32{30 * time.Second: 1, 31 * time.Second: 2} {
 			x := newTable(t)
 			due := x.now.Add(time.Minute)
@@ -161,11 +161,11 @@ func TestDelayedStartsLate(t *testing.T) {
 	}
 }
 
-// What was cancelled while no processor ran does not start when one comes back.
+// A transaction that was cancelled while no processor ran does not start when a processor returns.
 func TestLateStartWaitsForCancels(t *testing.T) {
-	for _, read := range []bool{false, true} { // before the processor went away
+	for _, read := range []bool{false, true} { // whether the processor read it before stopping
 		x := newTable(t)
-		x.send(time.Hour, "alpha/k0 Append") // so the next owner has the instance
+		x.send(time.Hour, "alpha/k0 Append") // so that the next owner has the instance in memory
 		s := x.submitAs(request{notBefore: x.now.Add(time.Minute)}, "alpha/k0 Append")
 		if read {
 			x.work("alpha")
@@ -186,7 +186,7 @@ func TestDelayedTransactionOutlastsLock(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{notBefore: x.now.Add(time.Second), timeout: time.Second}, "alpha/k0 Append")
 	x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
-	for range 5 { // nobody serves beta
+	for range 5 { // beta does not run, so the lock stays
 		x.work("alpha")
 		x.now = x.now.Add(time.Minute)
 	}
@@ -210,7 +210,7 @@ func TestDelayedCallOutlastsTheDatabase(t *testing.T) {
 	x.wantPaid(s, true)
 }
 
-// Nobody would repeat a delayed transaction, so it waits for the database, and holds nothing meanwhile.
+// No client would retry a delayed transaction, so it waits for the database, without holding locks.
 func TestDelayedOutlastsTheDatabase(t *testing.T) {
 	for name, c := range map[string]struct {
 		unreadable         string
@@ -232,9 +232,9 @@ func TestDelayedOutlastsTheDatabase(t *testing.T) {
 					x.engines["alpha"].engine.env.cfg.UnflushedBytes = -1
 				}
 				x.rest()
-				x.rest() // with what timers have asked for
+				x.rest() // load the instances that the timers requested
 				if s.responses > 0 || x.part("alpha").locks.Holders() > 0 {
-					t.Fatalf("answer %v, holds %v", s.response, x.part("alpha").locks.Holders())
+					t.Fatalf("response %v and %v lock holders, want none", s.response, x.part("alpha").locks.Holders())
 				}
 				x.now = x.now.Add(time.Hour)
 				x.takeOver("alpha")
@@ -254,8 +254,8 @@ func TestDelayedOutlastsTheDatabase(t *testing.T) {
 	}
 }
 
-// What is due at one time is read together, and what is at hand does not wait
-// for what has to be read.
+// The instances of timers that are due together are loaded together, and a timer whose instance is
+// cached does not wait for that load.
 func TestAllThatIsDueIsLoadedTogether(t *testing.T) {
 	x := newTable(t)
 	due := x.now.Add(time.Second)

@@ -15,8 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// rewrite lets the last record of a process log, a visit, be one of a transaction
-// that needs some version of the protocol.
+// rewrite sets the required protocol version of the visit at the end of a process log.
 func (x *table) rewrite(concern string, wire uint32) {
 	x.t.Helper()
 	v := proto.CloneOf(x.lastVisit(concern))
@@ -26,8 +25,8 @@ func (x *table) rewrite(concern string, wire uint32) {
 	x.show(hidden)
 }
 
-// A transaction of the next version of the protocol is refused where it begins, with
-// the code that says what to do; its record is kept to be redriven.
+// A transaction that needs a newer protocol version is rejected at its first visit, with an error
+// that names the remedy. Its record is dead-lettered so that it can be redriven.
 func TestNewerTransactionIsRejected(t *testing.T) {
 	x := newTable(t)
 	for _, r := range []request{{}, {saga: true}, {key: "k"}} {
@@ -47,15 +46,15 @@ func TestNewerTransactionIsRejected(t *testing.T) {
 			t.Errorf("%v %v", r, err)
 		}
 	}
-	// What this version knows goes on.
+	// A transaction of the current version runs.
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.rewrite("alpha", protocol.WireVersion)
 	x.restAll()
 	wantCode(t, s, 0)
 }
 
-// One that has done something already is not ended by who does not understand it: its
-// hold stays, until the record goes back to a program that does.
+// An older program does not abort a newer transaction that has already started. The locks stay
+// until the record is redriven after an upgrade.
 func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
@@ -63,14 +62,14 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	x.rewrite("beta", protocol.WireVersion+1)
 	x.restAll()
 	if s.responses != 0 {
-		t.Fatalf("answered: %v", s.response)
+		t.Fatalf("unexpected response: %v", s.response)
 	}
 	q := x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNREADABLE)[0]
 	waits := x.send(time.Hour, "alpha/k0 Append")
 	x.takeOver("alpha")
 	x.restAll()
 	if waits.responses != 0 || x.part("alpha").locks.Holders() != 1 {
-		t.Fatal("the hold has gone")
+		t.Fatal("the lock was released")
 	}
 	failpoint.Disable(failpoint.WireCheck) // the upgrade
 	t.Cleanup(failpoint.Reset)
@@ -82,8 +81,8 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	x.wantFree()
 }
 
-// A partition in whose state a transaction of the next version waits is not taken
-// over by a program of this one, which would end it when its turn comes.
+// An older program refuses to restore a partition in which a newer transaction waits, because it
+// would abort that transaction when its turn came.
 func TestNewerTransactionInTheState(t *testing.T) {
 	x := newTable(t)
 	v := func(wire uint32) *rkcyv1.StateRecord {
@@ -101,8 +100,7 @@ func TestNewerTransactionInTheState(t *testing.T) {
 	}
 }
 
-// A marker that nobody could read leaves the hold that it would end, over a takeover,
-// until it goes back in a form that can be read.
+// An unreadable marker leaves its lock in place, across a takeover, until a readable copy arrives.
 func TestUnreadableMarkerLeavesLock(t *testing.T) {
 	for _, commit := range []bool{true, false} {
 		x := newTable(t)
@@ -126,9 +124,9 @@ func TestUnreadableMarkerLeavesLock(t *testing.T) {
 		x.restAll()
 		x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE)
 		if waits.responses != 0 || x.part("alpha").locks.Holders() != 1 {
-			t.Fatal("the hold has gone")
+			t.Fatal("the lock was released")
 		}
-		for range 2 { // a second time it does nothing
+		for range 2 { // the duplicate has no effect
 			x.show(marker)
 			x.restAll()
 			wantCode(t, waits, 0)

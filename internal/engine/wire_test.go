@@ -19,14 +19,14 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Recordings are what released versions have left in logs. What is new is recorded;
-// what a release has is never changed.
-var recordNew = flag.Bool("record", false, "record what testdata/wire does not have yet")
+// The recordings in testdata/wire are records that released versions have written to logs. Add
+// recordings for new formats, but never change one that was released.
+var recordNew = flag.Bool("record", false, "add missing recordings to testdata/wire")
 
 const wireDir = "testdata/wire"
 
-// wireMessages returns every message that is written to a topic, by the name
-// of its recording. A record of several kinds is there once for each.
+// wireMessages returns every message type that is written to a topic, by the name of its recording.
+// A message with a kind oneof appears once for each kind.
 func wireMessages() map[string]proto.Message {
 	out := map[string]proto.Message{
 		"change": &rkcyv1.Change{}, "response": &rkcyv1.Response{}, "dead_letter": &rkcyv1.DeadLetter{},
@@ -46,8 +46,7 @@ func wireMessages() map[string]proto.Message {
 	return out
 }
 
-// Every envelope that was ever recorded is understood: its fields have the
-// meaning that they had. It is recorded with every field set.
+// Every recorded envelope still decodes to the same field values. Recordings have every field set.
 func TestRecordedEnvelopes(t *testing.T) {
 	seen := map[string]bool{}
 	for name, empty := range wireMessages() {
@@ -75,7 +74,7 @@ func TestRecordedEnvelopes(t *testing.T) {
 				continue
 			}
 			if err := prototext.Unmarshal(text, want); err != nil {
-				t.Errorf("%s: a field that it has is not known any more: %v", f, err)
+				t.Errorf("%s: a recorded field no longer exists: %v", f, err)
 				continue
 			}
 			if !proto.Equal(got, want) {
@@ -89,13 +88,12 @@ func TestRecordedEnvelopes(t *testing.T) {
 	}
 	for _, f := range have {
 		if !seen[f] {
-			t.Errorf("nobody reads %s any more", f)
+			t.Errorf("%s matches no message type", f)
 		}
 	}
 }
 
-// recordEnvelope records a message with every field set, unless a recording has
-// them all.
+// recordEnvelope records a message with every field set, unless an identical recording exists.
 func recordEnvelope(t *testing.T, file string, empty proto.Message) {
 	t.Helper()
 	full := proto.Clone(empty)
@@ -132,7 +130,8 @@ func recordEnvelope(t *testing.T, file string, empty proto.Message) {
 	}
 }
 
-// fillKind sets every field; of a oneof that is set, the member that is.
+// fillKind sets every field of m. If m has a kind oneof, it fills only the member that is already
+// set.
 func fillKind(m protoreflect.Message) {
 	kind := m.Descriptor().Oneofs().ByName("kind")
 	if kind == nil {
@@ -149,9 +148,8 @@ type logLine struct {
 	Number     uint64
 }
 
-// recordedLog is the log of processors that stopped in the middle of their work: a
-// rename that holds a parent and a name, one that waits for it, a child on its way to
-// its parent.
+// recordedLog is the log of processors that stopped with three transactions in flight: a rename
+// that has locked a parent, a second rename that waits for it, and the addition of a child.
 const recordedLog = wireDir + "/log.json"
 
 func recordLog(t *testing.T) {
@@ -185,7 +183,7 @@ func recordLog(t *testing.T) {
 	}
 }
 
-// What processors of released versions left unfinished is finished.
+// The current program finishes the transactions that released versions left in flight.
 func TestRecordedLog(t *testing.T) {
 	if _, err := os.Stat(recordedLog); err != nil && *recordNew {
 		recordLog(t)
@@ -215,7 +213,7 @@ func TestRecordedLog(t *testing.T) {
 			k.append(record.Record{Topic: l.Topic, Key: l.Key, Value: l.Value, Sequence: l.Number})
 		}
 		if held < 2 {
-			t.Fatalf("the log has %d state records; it shows nothing", held)
+			t.Fatalf("the log has %d state records; the test needs at least 2", held)
 		}
 		k.takeOver(kinConcerns...)
 		k.rest()
