@@ -171,7 +171,7 @@ func TestCancel(t *testing.T) {
 }
 
 // A cancel that arrives after its expiry is not stored.
-func TestCancelThatCameTooLate(t *testing.T) {
+func TestExpiredCancelIsNotStored(t *testing.T) {
 	x := newTable(t)
 	x.sendToBoth(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
 		Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: x.now.UnixMilli() - 1},

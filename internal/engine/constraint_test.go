@@ -114,7 +114,7 @@ func TestUniqueValueIsTaken(t *testing.T) {
 }
 
 // Exactly one of several concurrent transactions gets a unique value, in every interleaving.
-func TestUniqueValueWantedByMany(t *testing.T) {
+func TestConcurrentUniqueValueHasOneWinner(t *testing.T) {
 	for turn := range 27 {
 		inBothLayouts(t, func(k *kin) {
 			k.run(0, create("parent", "p9", "zoe", ""))

@@ -340,7 +340,7 @@ func TestInvalidVisitAbortsItsTransaction(t *testing.T) {
 
 // A restored waiter that the new owner's program cannot run, for example because it lacks the
 // command, gets an error when its turn comes.
-func TestWaiterOfAnotherProgram(t *testing.T) {
+func TestInvalidRestoredWaiterIsRejected(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*rkcyv1.SuspendedVisit)
 		want   errcode.Code
@@ -447,7 +447,7 @@ func TestWaitersExpire(t *testing.T) {
 
 // A transaction visits one instance twice. A duplicate of the second visit has no effect, even on
 // the next owner.
-func TestSecondVisitToAnInstanceIsRemembered(t *testing.T) {
+func TestDuplicateSecondVisitIsDropped(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0", "alpha/k0 Append <1", "beta/k1 Append <2")
 	x.work("alpha")
@@ -512,7 +512,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 
 // The state partition is truncated even if no single owner lasts long enough to write two
 // snapshots.
-func TestTruncationGoesOnAfterTakeovers(t *testing.T) {
+func TestTruncationContinuesAcrossTakeovers(t *testing.T) {
 	x := newTable(t)
 	state := record.TopicPartition{Topic: "state.alpha"}
 	for range 4 * x.cluster.stateRecords {
@@ -529,7 +529,7 @@ func TestTruncationGoesOnAfterTakeovers(t *testing.T) {
 }
 
 // A read of a single instance writes a response but no state records.
-func TestLoneReadsLeaveNothing(t *testing.T) {
+func TestSingleReadsWriteNoState(t *testing.T) {
 	x := newTable(t)
 	for _, step := range []string{"alpha/k0 Look", "alpha/k9 Look", "alpha/k0 read"} {
 		s := x.send(time.Hour, step)

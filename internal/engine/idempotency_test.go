@@ -43,7 +43,7 @@ func (x *table) wantIdempotencyRecords(n int) {
 }
 
 // A retry runs again if the original failed for a transient reason and had no effect.
-func TestRepeatsThatRunAgain(t *testing.T) {
+func TestRetryRunsAfterTransientFailure(t *testing.T) {
 	for name, c := range map[string]struct {
 		end  func(x *table, s *simTxn)
 		want errcode.Code
@@ -90,7 +90,7 @@ func TestRepeatsThatRunAgain(t *testing.T) {
 
 // Steps without a compensation keep their effects when a saga fails. A retry must not repeat them,
 // even if the failure was transient.
-func TestRepeatsOfASagaThatLeftSomething(t *testing.T) {
+func TestRetryOfSagaWithKeptEffectsDoesNotRun(t *testing.T) {
 	for _, steps := range [][]string{
 		{"alpha/k0 Append noundo", "beta/k0 Append <0"},
 		{"alpha/k0 Append noundo", "alpha/k1 Append <0", "beta/k0 Append <1"},
@@ -237,7 +237,7 @@ func TestKeyCheckAfterDeadline(t *testing.T) {
 }
 
 // The coordinator learns the outcome of a transaction that is unroutable or delayed.
-func TestKeyedTransactionEndsElsewhere(t *testing.T) {
+func TestKeyedTransactionUnroutableOrDelayed(t *testing.T) {
 	x := newTable(t)
 	x.noRoute = "gamma"
 	first := x.submitAs(keyed, "alpha/k0 Append", "gamma/k0 Append <0")
@@ -337,7 +337,7 @@ func TestRepeats(t *testing.T) {
 }
 
 // A read that is delivered twice gets two responses, but retries always get the first.
-func TestOutcomeStays(t *testing.T) {
+func TestFirstOutcomeIsKept(t *testing.T) {
 	x := newTable(t)
 	first := x.submitAs(keyed, "alpha/k0 Look")
 	x.restAll()

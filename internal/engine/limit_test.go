@@ -119,7 +119,7 @@ func TestMisroutedVisitIsRejected(t *testing.T) {
 
 // A transaction with thousands of instances goes through the log once per partition, not once per
 // instance, even if the instances are uncached or are parents.
-func TestLargeTransactionHopsSeldom(t *testing.T) {
+func TestLargeTransactionHopsOncePerPartition(t *testing.T) {
 	for _, parents := range []bool{false, true} {
 		x := newTable(t)
 		var steps []string

@@ -96,7 +96,7 @@ func TestPreconditionAndOwnChanges(t *testing.T) {
 	x.wantFree()
 }
 
-func TestPreconditionOfWhatIsNotThere(t *testing.T) {
+func TestPreconditionOnExistenceAndVersion(t *testing.T) {
 	exists, absent := &rkcyv1.Precondition{Exists: true}, &rkcyv1.Precondition{Absent: true}
 	for name, c := range map[string]struct {
 		require *txn.Precondition

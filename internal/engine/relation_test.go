@@ -184,7 +184,7 @@ func TestParentAndChildInOneTransaction(t *testing.T) {
 
 // A parent whose creation is not yet committed receives updates from children, even if the creating
 // transaction visits it again.
-func TestChildOfParentInTheMaking(t *testing.T) {
+func TestChildOfUncommittedParent(t *testing.T) {
 	k := newKin(t, false)
 	maker := k.submitSteps(create("parent", "p1", "anna", ""), create("child", "c9", "x", ""), rename("parent", "p1", "bert"))
 	k.work("parent", false)
@@ -266,7 +266,7 @@ func TestParentDeletedWhileChildIsMade(t *testing.T) {
 }
 
 // Updates for a parent are not lost while the database is unavailable.
-func TestParentOutOfReach(t *testing.T) {
+func TestParentUpdatesSurviveDatabaseOutage(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		k := newKin(t, false)
 		k.run(0, create("parent", "p1", "anna", ""))
@@ -400,7 +400,7 @@ func TestRelationsSurviveFaults(t *testing.T) {
 }
 
 // An invalid update for a parent is dead-lettered.
-func TestRelatedRecordOfElsewhere(t *testing.T) {
+func TestInvalidParentUpdateIsDeadLettered(t *testing.T) {
 	k := newKin(t, false)
 	for _, r := range []*rkcyv1.Related{{Concern: "child", Parent: "p1"}, {Concern: "parent"}, {}} {
 		raw, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}})
@@ -481,7 +481,7 @@ func TestRelationWithinAConcern(t *testing.T) {
 
 // A saga that visits a parent sees its own earlier changes of the children, whatever it visited in
 // between.
-func TestSagaComesBackToAParent(t *testing.T) {
+func TestSagaSeesItsChildrenInParent(t *testing.T) {
 	inBothLayouts(t, func(k *kin) {
 		k.run(0, create("parent", "p1", "anna", ""))
 		k.run(0, create("child", "c2", "y", ""))

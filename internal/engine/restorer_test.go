@@ -72,7 +72,7 @@ func TestRestoreOfHotInstances(t *testing.T) {
 
 // The cost of finish must not grow with the number of instances, because it runs on the worker's
 // goroutine and blocks other partitions.
-func TestFinishDoesNotGrow(t *testing.T) {
+func TestFinishCostIsIndependentOfInstances(t *testing.T) {
 	x := newTable(t)
 	allocations := func(instances int) float64 {
 		const runs = 5 // AllocsPerRun adds a warm-up run

@@ -137,7 +137,7 @@ func TestSkippedVisitTakesSharedLock(t *testing.T) {
 }
 
 // A condition that the processor cannot evaluate ends the transaction.
-func TestConditionOfAnotherProgram(t *testing.T) {
+func TestInvalidConditionAbortsTransaction(t *testing.T) {
 	for name, change := range map[string]func(*rkcyv1.Condition){
 		"type":     func(c *rkcyv1.Condition) { c.FromType = "rpg.Gone" },
 		"path":     func(c *rkcyv1.Condition) { c.FromPath = "gone" },
@@ -162,7 +162,7 @@ func TestConditionOfAnotherProgram(t *testing.T) {
 }
 
 // A transaction whose writes are all skipped gets exactly one response.
-func TestSkippedTransactionIsRemembered(t *testing.T) {
+func TestSkippedTransactionRespondsOnce(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Look", "alpha/k0 Append ~0")
 	x.rest()

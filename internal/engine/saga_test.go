@@ -242,7 +242,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 }
 
 // An unavailable database does not use up the tries of a compensation.
-func TestUnavailableIsNoTry(t *testing.T) {
+func TestOutageDoesNotUseCompensationTries(t *testing.T) {
 	x := newTable(t)
 	unavailable := 3 * compensationTries
 	x.unwilling = func(txn.ID) error {
@@ -269,7 +269,7 @@ func TestUnknownCompensation(t *testing.T) {
 }
 
 // Undo skips reads and steps that have no compensation.
-func TestUndoSkipsWhatNeedsNone(t *testing.T) {
+func TestUndoSkipsStepsWithoutCompensation(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append noundo <0", "alpha/k1 Look", "beta/k1 Refuse <1")
 	x.restAll()
@@ -407,7 +407,7 @@ func TestRetrySurvivesATakeover(t *testing.T) {
 }
 
 // If a later step names an unknown Concern, the earlier steps are undone.
-func TestSagaThatLeadsNowhere(t *testing.T) {
+func TestUnroutableStepUndoesEarlierSteps(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		x := newTable(t)
 		x.noRoute = "gamma"
@@ -424,7 +424,7 @@ func TestSagaThatLeadsNowhere(t *testing.T) {
 }
 
 // A duplicate of a saga's read-only last visit causes no second response, even on the next owner.
-func TestReadingVisitsOfASagaAreRemembered(t *testing.T) {
+func TestDuplicateReadVisitOfSagaRespondsOnce(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Look", "beta/k0 read")
 	x.rest()
@@ -437,7 +437,7 @@ func TestReadingVisitsOfASagaAreRemembered(t *testing.T) {
 }
 
 // The saga's status survives in the error details even if the handler's error has too many.
-func TestStuckShowsBesideManyDetails(t *testing.T) {
+func TestSagaStatusSurvivesManyErrorDetails(t *testing.T) {
 	def := enginetest.ListDefinition("beta")
 	for i := range def.Commands {
 		if def.Commands[i].Name == "Refuse" {
@@ -501,7 +501,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 }
 
 // A saga that has had effects is not shed, however many visits are waiting.
-func TestSagaInTheMiddleIsNotShed(t *testing.T) {
+func TestStartedSagaIsNotShed(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
 	front := x.send(time.Hour, "alpha/k0 Append", "alpha/k1 Append <0", "beta/k0 Append <1")

@@ -72,7 +72,7 @@ func TestDelayedIsCancelled(t *testing.T) {
 
 // A cancel that arrives before a delayed transaction ends it at once, even if the start time is
 // after the cancel's expiry.
-func TestCancelOvertakesADelayed(t *testing.T) {
+func TestCancelOvertakesDelayedTransaction(t *testing.T) {
 	x := newTable(t)
 	next := txn.ID{15: byte(x.clock + 1)}
 	x.cancel(&simTxn{id: next})
@@ -256,7 +256,7 @@ func TestDelayedOutlastsTheDatabase(t *testing.T) {
 
 // The instances of timers that are due together are loaded together, and a timer whose instance is
 // cached does not wait for that load.
-func TestAllThatIsDueIsLoadedTogether(t *testing.T) {
+func TestDueTimersAreLoadedTogether(t *testing.T) {
 	x := newTable(t)
 	due := x.now.Add(time.Second)
 	var all []*simTxn

@@ -83,7 +83,7 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 
 // An older program refuses to restore a partition in which a newer transaction waits, because it
 // would abort that transaction when its turn came.
-func TestNewerTransactionInTheState(t *testing.T) {
+func TestNewerWaiterPreventsRestore(t *testing.T) {
 	x := newTable(t)
 	v := func(wire uint32) *rkcyv1.StateRecord {
 		x.send(time.Hour, "alpha/k0 Append")
