@@ -29,8 +29,8 @@ func (f *fileFlags) useLocalRun(app node.Application, cfg *platformfile.Config) 
 	}
 }
 
-// stoppedRunDir returns the data directory of a stopped embedded run in the working directory. It reports
-// false if there is none, or if environment variables specify servers.
+// stoppedRunDir returns the data directory of a stopped embedded run in the working directory. It
+// reports false if there is none, or if environment variables specify servers.
 func stoppedRunDir(app string) (dir string, ok bool) {
 	if os.Getenv(platformfile.EnvKafkaBootstrap)+os.Getenv(platformfile.EnvPostgresDSN) != "" {
 		return "", false

@@ -229,8 +229,8 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 	}
 }
 
-// callAllPages calls a method and merges its pages until it has the number of results that the request's
-// page_size specifies. more reports whether further results exist.
+// callAllPages calls a method and merges its pages until it has the number of results that the
+// request's page_size specifies. more reports whether further results exist.
 func callAllPages(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in proto.Message) (out proto.Message, more bool, err error) {
 	size, token := m.Input().Fields().ByName("page_size"), m.Input().Fields().ByName("page_token")
 	next := m.Output().Fields().ByName("next_page_token")

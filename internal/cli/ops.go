@@ -117,7 +117,8 @@ func (f *opsFlags) withPlatform(cmd *cobra.Command, app node.Application, do fun
 	return do(ctx, l)
 }
 
-// withLiveRouter calls do, and keeps the router up to date with newly published versions until do returns.
+// withLiveRouter calls do, and keeps the router up to date with newly published versions until do
+// returns.
 func (l *platformAccess) withLiveRouter(ctx context.Context, do func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var following sync.WaitGroup

@@ -262,8 +262,8 @@ func (c *child) end(ctx context.Context, p *os.Process, gone <-chan struct{}) {
 	}
 }
 
-// watchForReady watches the output for the ready line. It pins the addresses in the first one, so that a
-// restarted process listens on the same ports.
+// watchForReady watches the output for the ready line. It pins the addresses in the first one, so
+// that a restarted process listens on the same ports.
 func (c *child) watchForReady(line string) {
 	words := strings.Fields(line)
 	if len(words) == 0 || words[0] != "ready" {

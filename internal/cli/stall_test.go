@@ -36,7 +36,8 @@ func healthyPlatform(t *testing.T) (servers, rpgv1.RpgServiceClient, topology.Na
 	return s, c, cfg.Names()
 }
 
-// awaitStatus waits until status has the exit code and prints all words, and then requires the same of doctor.
+// awaitStatus waits until status has the exit code and prints all words, and then requires the same
+// of doctor.
 func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("status exits with %d and prints %q", code, words), func() error {

@@ -145,10 +145,10 @@ const (
 // maintenanceRoles lists the roles that can do maintenance, in order of preference.
 var maintenanceRoles = [][]string{{RoleAdmin}, {RoleProcess, "storage"}}
 
-// MaintenanceLeader returns the member that does the platform's maintenance: the longest-running live admin
-// or, if there is none, the longest-running live processor or storage process. It returns nil if
-// there is no candidate. Two processes can briefly disagree, so every maintenance task must be safe
-// to run twice.
+// MaintenanceLeader returns the member that does the platform's maintenance: the longest-running
+// live admin or, if there is none, the longest-running live processor or storage process. It
+// returns nil if there is no candidate. Two processes can briefly disagree, so every maintenance
+// task must be safe to run twice.
 func (s *State) MaintenanceLeader(alive map[string]bool) *rkcyv1.Member {
 	members := s.Members()
 	for _, roles := range maintenanceRoles {

@@ -132,8 +132,8 @@ func (s *State) call(schedule string) *platformv1.Schedule {
 	return nil
 }
 
-// applyRun applies the start, takeover or end of a run. It returns false if the record lost a race or is
-// stale.
+// applyRun applies the start, takeover or end of a run. It returns false if the record lost a race
+// or is stale.
 func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
 	s.updateSchedule(r.GetSchedule(), func(x *rkcyv1.ScheduleState) {
 		open := OpenRun(x)

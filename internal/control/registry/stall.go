@@ -12,7 +12,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// StallNoProgress is the reason of a stall that was only seen in the offsets, so its cause is unknown.
+// StallNoProgress is the reason of a stall that was only seen in the offsets, so its cause is
+// unknown.
 const StallNoProgress = "no_progress"
 
 const (

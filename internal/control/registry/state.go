@@ -140,8 +140,8 @@ func (s *State) clone() *State {
 	return &c
 }
 
-// stateBuilder folds the records of the platform topic into a State. Versions are numbered without gaps;
-// if several records have the same number, the first wins.
+// stateBuilder folds the records of the platform topic into a State. Versions are numbered without
+// gaps; if several records have the same number, the first wins.
 type stateBuilder struct {
 	logger *slog.Logger
 	state  *State

@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// FuzzStateBuilder applies two arbitrary records. Invalid records must be ignored, and a snapshot of the
-// result must be applicable as well.
+// FuzzStateBuilder applies two arbitrary records. Invalid records must be ignored, and a snapshot
+// of the result must be applicable as well.
 func FuzzStateBuilder(f *testing.F) {
 	files, err := filepath.Glob("../../../internal/engine/testdata/wire/*.pb")
 	if err != nil || len(files) == 0 {

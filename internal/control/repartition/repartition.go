@@ -162,8 +162,8 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	return done, r.awaitResume(ctx, done)
 }
 
-// checkSuperseded returns an error if another repartitioning was announced after this one and is still
-// open. The earlier of two concurrent changes gives up.
+// checkSuperseded returns an error if another repartitioning was announced after this one and is
+// still open. The earlier of two concurrent changes gives up.
 func (r *Change) checkSuperseded(ctx context.Context) error {
 	state, err := registry.Read(ctx, r.log, r.old)
 	if err != nil {
@@ -380,7 +380,8 @@ const abortTimeout = 10 * time.Second
 
 var errOutcomeUnknown = errors.New(`the new version may or may not be published; processors follow the log either way, and "status" shows the version`)
 
-// publish publishes the version. After any error other than errOutcomeUnknown, the version can never take effect.
+// publish publishes the version. After any error other than errOutcomeUnknown, the version can
+// never take effect.
 func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) error {
 	publishErr := registry.Publish(ctx, r.log, version)
 	if publishErr == nil || txn.CodeOf(publishErr) == errcode.Aborted {

@@ -96,8 +96,8 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	return append(actions, alter...), nil
 }
 
-// changedSettings returns the settings of want whose values differ in have. Settings that have lacks, such
-// as all of an unpublished topic, are ignored.
+// changedSettings returns the settings of want whose values differ in have. Settings that have
+// lacks, such as all of an unpublished topic, are ignored.
 func changedSettings(have, want map[string]string) map[string]string {
 	out := map[string]string{}
 	for name, value := range want {
