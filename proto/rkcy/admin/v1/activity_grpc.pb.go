@@ -36,17 +36,17 @@ const (
 // of the log. The log is read while there are requests, and for a few minutes after the last one.
 // Timestamps are in Unix ms.
 type ActivityServiceClient interface {
-	// Describes the platform and the caller.
+	// Describe the platform and the caller.
 	GetPortal(ctx context.Context, in *GetPortalRequest, opts ...grpc.CallOption) (*Portal, error)
-	// Lists recent transactions, newest first.
+	// List recent transactions, newest first.
 	ListActivity(ctx context.Context, in *ListActivityRequest, opts ...grpc.CallOption) (*ListActivityResponse, error)
-	// Follows transactions as they end, start to wait or get stuck.
+	// Follow transactions as they end, start to wait or get stuck.
 	WatchActivity(ctx context.Context, in *WatchActivityRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Activity], error)
-	// Shows a transaction's steps, changes and log records.
+	// Show a transaction's steps, changes and log records.
 	//
 	// Parts that have been deleted from the log are omitted.
 	TraceTransaction(ctx context.Context, in *TraceTransactionRequest, opts ...grpc.CallOption) (*TransactionTrace, error)
-	// Shows the recent throughput of each partition.
+	// Show the recent throughput of each partition.
 	GetThroughput(ctx context.Context, in *GetThroughputRequest, opts ...grpc.CallOption) (*Throughput, error)
 }
 
@@ -125,17 +125,17 @@ func (c *activityServiceClient) GetThroughput(ctx context.Context, in *GetThroug
 // of the log. The log is read while there are requests, and for a few minutes after the last one.
 // Timestamps are in Unix ms.
 type ActivityServiceServer interface {
-	// Describes the platform and the caller.
+	// Describe the platform and the caller.
 	GetPortal(context.Context, *GetPortalRequest) (*Portal, error)
-	// Lists recent transactions, newest first.
+	// List recent transactions, newest first.
 	ListActivity(context.Context, *ListActivityRequest) (*ListActivityResponse, error)
-	// Follows transactions as they end, start to wait or get stuck.
+	// Follow transactions as they end, start to wait or get stuck.
 	WatchActivity(*WatchActivityRequest, grpc.ServerStreamingServer[Activity]) error
-	// Shows a transaction's steps, changes and log records.
+	// Show a transaction's steps, changes and log records.
 	//
 	// Parts that have been deleted from the log are omitted.
 	TraceTransaction(context.Context, *TraceTransactionRequest) (*TransactionTrace, error)
-	// Shows the recent throughput of each partition.
+	// Show the recent throughput of each partition.
 	GetThroughput(context.Context, *GetThroughputRequest) (*Throughput, error)
 	mustEmbedUnimplementedActivityServiceServer()
 }

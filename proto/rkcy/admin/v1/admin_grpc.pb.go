@@ -33,19 +33,19 @@ const (
 //
 // TransactionService looks up, waits for, cancels and retries single transactions.
 type TransactionServiceClient interface {
-	// Shows a transaction's outcome or progress.
+	// Show a transaction's outcome or progress.
 	//
 	// Outcomes are available for an hour, and after that from the history, if it is enabled.
 	GetTransaction(ctx context.Context, in *GetTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
-	// Waits for a transaction to end, and shows its outcome.
+	// Wait for a transaction to end, and show its outcome.
 	//
 	// If the request's deadline is about to pass first, the result is the current status.
 	WaitTransaction(ctx context.Context, in *WaitTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
-	// Cancels a transaction, and shows its outcome.
+	// Cancel a transaction, and show its outcome.
 	//
 	// A transaction that commits before the cancellation reaches it stays committed.
 	CancelTransaction(ctx context.Context, in *CancelTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
-	// Retries the failed compensation of a stuck saga.
+	// Retry the failed compensation of a stuck saga.
 	RetryTransaction(ctx context.Context, in *RetryTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
 }
 
@@ -103,19 +103,19 @@ func (c *transactionServiceClient) RetryTransaction(ctx context.Context, in *Ret
 //
 // TransactionService looks up, waits for, cancels and retries single transactions.
 type TransactionServiceServer interface {
-	// Shows a transaction's outcome or progress.
+	// Show a transaction's outcome or progress.
 	//
 	// Outcomes are available for an hour, and after that from the history, if it is enabled.
 	GetTransaction(context.Context, *GetTransactionRequest) (*TransactionStatus, error)
-	// Waits for a transaction to end, and shows its outcome.
+	// Wait for a transaction to end, and show its outcome.
 	//
 	// If the request's deadline is about to pass first, the result is the current status.
 	WaitTransaction(context.Context, *WaitTransactionRequest) (*TransactionStatus, error)
-	// Cancels a transaction, and shows its outcome.
+	// Cancel a transaction, and show its outcome.
 	//
 	// A transaction that commits before the cancellation reaches it stays committed.
 	CancelTransaction(context.Context, *CancelTransactionRequest) (*TransactionStatus, error)
-	// Retries the failed compensation of a stuck saga.
+	// Retry the failed compensation of a stuck saga.
 	RetryTransaction(context.Context, *RetryTransactionRequest) (*TransactionStatus, error)
 	mustEmbedUnimplementedTransactionServiceServer()
 }

@@ -33,11 +33,11 @@ const (
 // ClusterService reports the responding node's view of the cluster. The view is eventually
 // consistent: it may be stale, and nodes may disagree.
 type ClusterServiceClient interface {
-	// Lists the live nodes, including the one that responds.
+	// List the live nodes, including the one that responds.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
-	// Shows which node owns each partition of a Concern.
+	// Show which node owns each partition of a Concern.
 	ListOwners(ctx context.Context, in *ListOwnersRequest, opts ...grpc.CallOption) (*ListOwnersResponse, error)
-	// Lists the busiest callers of each edge and their rejected requests.
+	// List the busiest callers of each edge and their rejected requests.
 	//
 	// Set limits with edge.callers in the platform file.
 	ListCallers(ctx context.Context, in *ListCallersRequest, opts ...grpc.CallOption) (*ListCallersResponse, error)
@@ -88,11 +88,11 @@ func (c *clusterServiceClient) ListCallers(ctx context.Context, in *ListCallersR
 // ClusterService reports the responding node's view of the cluster. The view is eventually
 // consistent: it may be stale, and nodes may disagree.
 type ClusterServiceServer interface {
-	// Lists the live nodes, including the one that responds.
+	// List the live nodes, including the one that responds.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
-	// Shows which node owns each partition of a Concern.
+	// Show which node owns each partition of a Concern.
 	ListOwners(context.Context, *ListOwnersRequest) (*ListOwnersResponse, error)
-	// Lists the busiest callers of each edge and their rejected requests.
+	// List the busiest callers of each edge and their rejected requests.
 	//
 	// Set limits with edge.callers in the platform file.
 	ListCallers(context.Context, *ListCallersRequest) (*ListCallersResponse, error)

@@ -59,31 +59,31 @@ const (
 // recorded in the audit log before it runs. The recorded author is the authenticated principal,
 // never a field of the request.
 type PlatformServiceClient interface {
-	// Shows the published configuration.
+	// Show the published configuration.
 	GetPlatform(ctx context.Context, in *GetPlatformRequest, opts ...grpc.CallOption) (*v1.PlatformVersion, error)
-	// Lists the published versions and their changes, newest first.
+	// List the published versions and their changes, newest first.
 	ListVersions(ctx context.Context, in *ListVersionsRequest, opts ...grpc.CallOption) (*ListVersionsResponse, error)
-	// Compares two versions, or a platform file with the published version.
+	// Compare two versions, or a platform file with the published version.
 	DiffVersions(ctx context.Context, in *DiffVersionsRequest, opts ...grpc.CallOption) (*DiffVersionsResponse, error)
-	// Creates missing topics and publishes a platform file as the next version.
+	// Create missing topics and publish a platform file as the next version.
 	//
 	// If any part of the change is not allowed, nothing is changed. Repeating an update has
 	// no effect. If two updates run concurrently, one succeeds and the other fails with
 	// ABORTED.
 	UpdatePlatform(ctx context.Context, in *UpdatePlatformRequest, opts ...grpc.CallOption) (*UpdatePlatformResponse, error)
-	// Publishes an earlier configuration as a new version.
+	// Publish an earlier configuration as a new version.
 	//
 	// A rollback is rejected if it would undo an irreversible change, such as the addition
 	// of a Concern.
 	RollbackPlatform(ctx context.Context, in *RollbackPlatformRequest, opts ...grpc.CallOption) (*UpdatePlatformResponse, error)
-	// Shows partition owners, lag and problems.
+	// Show partition owners, lag and problems.
 	//
 	// The status includes the owner and the number of unprocessed records of each partition,
 	// and the number of unapplied changes and the database state of each storage target.
 	// Processes are named PROGRAM@HOST:PID. Topics that differ from the published version
 	// are reported as problems.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*PlatformStatus, error)
-	// Lists transactions that hold locks or are waiting, newest first.
+	// List transactions that hold locks or are waiting, newest first.
 	//
 	// The states are:
 	//
@@ -97,18 +97,18 @@ type PlatformServiceClient interface {
 	// If a key is given, the results are in lock queue order. Transactions that are in
 	// transit, or that visit a single instance without waiting, are not listed.
 	ListTransactions(ctx context.Context, in *ListTransactionsRequest, opts ...grpc.CallOption) (*ListTransactionsResponse, error)
-	// Searches the history of ended transactions, newest first.
+	// Search the history of ended transactions, newest first.
 	//
 	// Transactions appear in the primary database a few seconds after they end, and are kept
 	// for 30 days unless storage.history in the platform file sets another period.
 	SearchTransactions(ctx context.Context, in *SearchTransactionsRequest, opts ...grpc.CallOption) (*SearchTransactionsResponse, error)
-	// Cancels all transactions that match a filter.
+	// Cancel all transactions that match a filter.
 	//
 	// Sagas that are being undone or are stuck cannot be cancelled, and are skipped.
 	CancelTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
-	// Retries all stuck sagas that match a filter.
+	// Retry all stuck sagas that match a filter.
 	RetryTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
-	// Releases the locks of a transaction whose marker or visit was lost.
+	// Release the locks of a transaction whose marker or visit was lost.
 	//
 	// The result shows the locks and the evidence. If the response topic or the history has
 	// an outcome, that outcome is applied. Otherwise, choose commit or abort. A choice
@@ -116,7 +116,7 @@ type PlatformServiceClient interface {
 	// rejected if the evidence contradicts it. An idempotency key that still waits for the
 	// outcome is also released.
 	ResolveTransaction(ctx context.Context, in *ResolveTransactionRequest, opts ...grpc.CallOption) (*ResolveTransactionResponse, error)
-	// Lists dead letters, newest first.
+	// List dead letters, newest first.
 	//
 	// A dead letter is a record that a processor or a source could not handle and has
 	// skipped. Its disposition determines whether it can be redriven after the cause is
@@ -131,9 +131,9 @@ type PlatformServiceClient interface {
 	//
 	// Only aborted and unreadable dead letters can be redriven.
 	ListDeadLetters(ctx context.Context, in *ListDeadLettersRequest, opts ...grpc.CallOption) (*ListDeadLettersResponse, error)
-	// Shows a dead letter, decoded as far as possible.
+	// Show a dead letter, decoded as far as possible.
 	GetDeadLetter(ctx context.Context, in *GetDeadLetterRequest, opts ...grpc.CallOption) (*DeadLetter, error)
-	// Processes dead letters again.
+	// Process dead letters again.
 	//
 	// An aborted transaction runs from its first step as a new transaction, without an
 	// idempotency key. Its caller has received an error, so first check that the request was
@@ -146,12 +146,12 @@ type PlatformServiceClient interface {
 	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
 	// repeat it.
 	Redrive(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
-	// Marks dead letters as not to be redriven.
+	// Mark dead letters as not to be redriven.
 	//
 	// Newer dead letters for the same instance no longer wait for them. The records remain
 	// until their retention expires. This cannot be undone.
 	Discard(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
-	// Lists the schedules and their latest runs.
+	// List the schedules and their latest runs.
 	//
 	// The states are:
 	//
@@ -161,9 +161,9 @@ type PlatformServiceClient interface {
 	// - failed: the latest run failed.
 	// - paused: runs are skipped until the schedule is resumed.
 	ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
-	// Starts an extra run of a schedule now, even if the schedule is paused.
+	// Start an extra run of a schedule now, even if the schedule is paused.
 	RunSchedule(ctx context.Context, in *RunScheduleRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
-	// Pauses a Concern, partition, storage target, change handler, schedule or source.
+	// Pause a Concern, partition, storage target, change handler, schedule or source.
 	//
 	// A paused partition keeps its locks, and its transactions wait until their deadline.
 	// Edges accept requests for it until half of their in-flight limit is used, and then
@@ -175,40 +175,40 @@ type PlatformServiceClient interface {
 	//
 	// A pause survives restarts.
 	Pause(ctx context.Context, in *PauseRequest, opts ...grpc.CallOption) (*PauseResponse, error)
-	// Resumes a Concern, partition, storage target, change handler, schedule or source.
+	// Resume a Concern, partition, storage target, change handler, schedule or source.
 	Resume(ctx context.Context, in *PauseRequest, opts ...grpc.CallOption) (*PauseResponse, error)
-	// Skips a change on which a change handler keeps failing.
+	// Skip a change on which a change handler keeps failing.
 	//
 	// The platform status shows the ID of the change. The handler is not called with it
 	// again, and continues with the instance's next change within a minute.
 	Skip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
-	// Deletes expired records now.
+	// Delete expired records now.
 	//
 	// Dead letters can also be deleted before they expire. Unprocessed records are never
 	// deleted, regardless of their age. State and storage topics cannot be purged; the
 	// platform trims them automatically.
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
-	// Lists the audit log, newest first.
+	// List the audit log, newest first.
 	//
 	// The log keeps the latest 5,000 entries for up to 90 days. An entry is written before
 	// its action runs, so an entry without an outcome is an action that is still running or
 	// was interrupted.
 	ListAudit(ctx context.Context, in *ListAuditRequest, opts ...grpc.CallOption) (*ListAuditResponse, error)
-	// Lists the instances of a Concern in the primary database.
+	// List the instances of a Concern in the primary database.
 	//
 	// The database typically lags by about 200 ms. Sensitive fields are redacted and cannot
 	// be used in a filter.
 	ListInstances(ctx context.Context, in *ListInstancesRequest, opts ...grpc.CallOption) (*ListInstancesResponse, error)
-	// Shows an instance with its locks, waiters and database rows.
+	// Show an instance with its locks, waiters and database rows.
 	//
 	// The committed state is read from the change feed or, if the feed has no change past
 	// the applied offset, from the primary database.
 	ShowInstance(ctx context.Context, in *ShowInstanceRequest, opts ...grpc.CallOption) (*InstanceView, error)
-	// Lists the changes of an instance in the change feed, newest first.
+	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(ctx context.Context, in *InstanceHistoryRequest, opts ...grpc.CallOption) (*InstanceHistoryResponse, error)
-	// Decodes the records at an offset, including payloads and instances.
+	// Decode the records at an offset, including payloads and instances.
 	ReadRecords(ctx context.Context, in *ReadRecordsRequest, opts ...grpc.CallOption) (*ReadRecordsResponse, error)
-	// Follows the log and shows each record as it is written.
+	// Follow the log and show each record as it is written.
 	//
 	// A Concern or key filter selects the transactions that touch it. Their later records
 	// are also shown, in whichever topic they appear.
@@ -510,31 +510,31 @@ type PlatformService_WatchRecordsClient = grpc.ServerStreamingClient[WatchedReco
 // recorded in the audit log before it runs. The recorded author is the authenticated principal,
 // never a field of the request.
 type PlatformServiceServer interface {
-	// Shows the published configuration.
+	// Show the published configuration.
 	GetPlatform(context.Context, *GetPlatformRequest) (*v1.PlatformVersion, error)
-	// Lists the published versions and their changes, newest first.
+	// List the published versions and their changes, newest first.
 	ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error)
-	// Compares two versions, or a platform file with the published version.
+	// Compare two versions, or a platform file with the published version.
 	DiffVersions(context.Context, *DiffVersionsRequest) (*DiffVersionsResponse, error)
-	// Creates missing topics and publishes a platform file as the next version.
+	// Create missing topics and publish a platform file as the next version.
 	//
 	// If any part of the change is not allowed, nothing is changed. Repeating an update has
 	// no effect. If two updates run concurrently, one succeeds and the other fails with
 	// ABORTED.
 	UpdatePlatform(context.Context, *UpdatePlatformRequest) (*UpdatePlatformResponse, error)
-	// Publishes an earlier configuration as a new version.
+	// Publish an earlier configuration as a new version.
 	//
 	// A rollback is rejected if it would undo an irreversible change, such as the addition
 	// of a Concern.
 	RollbackPlatform(context.Context, *RollbackPlatformRequest) (*UpdatePlatformResponse, error)
-	// Shows partition owners, lag and problems.
+	// Show partition owners, lag and problems.
 	//
 	// The status includes the owner and the number of unprocessed records of each partition,
 	// and the number of unapplied changes and the database state of each storage target.
 	// Processes are named PROGRAM@HOST:PID. Topics that differ from the published version
 	// are reported as problems.
 	GetStatus(context.Context, *GetStatusRequest) (*PlatformStatus, error)
-	// Lists transactions that hold locks or are waiting, newest first.
+	// List transactions that hold locks or are waiting, newest first.
 	//
 	// The states are:
 	//
@@ -548,18 +548,18 @@ type PlatformServiceServer interface {
 	// If a key is given, the results are in lock queue order. Transactions that are in
 	// transit, or that visit a single instance without waiting, are not listed.
 	ListTransactions(context.Context, *ListTransactionsRequest) (*ListTransactionsResponse, error)
-	// Searches the history of ended transactions, newest first.
+	// Search the history of ended transactions, newest first.
 	//
 	// Transactions appear in the primary database a few seconds after they end, and are kept
 	// for 30 days unless storage.history in the platform file sets another period.
 	SearchTransactions(context.Context, *SearchTransactionsRequest) (*SearchTransactionsResponse, error)
-	// Cancels all transactions that match a filter.
+	// Cancel all transactions that match a filter.
 	//
 	// Sagas that are being undone or are stuck cannot be cancelled, and are skipped.
 	CancelTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
-	// Retries all stuck sagas that match a filter.
+	// Retry all stuck sagas that match a filter.
 	RetryTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
-	// Releases the locks of a transaction whose marker or visit was lost.
+	// Release the locks of a transaction whose marker or visit was lost.
 	//
 	// The result shows the locks and the evidence. If the response topic or the history has
 	// an outcome, that outcome is applied. Otherwise, choose commit or abort. A choice
@@ -567,7 +567,7 @@ type PlatformServiceServer interface {
 	// rejected if the evidence contradicts it. An idempotency key that still waits for the
 	// outcome is also released.
 	ResolveTransaction(context.Context, *ResolveTransactionRequest) (*ResolveTransactionResponse, error)
-	// Lists dead letters, newest first.
+	// List dead letters, newest first.
 	//
 	// A dead letter is a record that a processor or a source could not handle and has
 	// skipped. Its disposition determines whether it can be redriven after the cause is
@@ -582,9 +582,9 @@ type PlatformServiceServer interface {
 	//
 	// Only aborted and unreadable dead letters can be redriven.
 	ListDeadLetters(context.Context, *ListDeadLettersRequest) (*ListDeadLettersResponse, error)
-	// Shows a dead letter, decoded as far as possible.
+	// Show a dead letter, decoded as far as possible.
 	GetDeadLetter(context.Context, *GetDeadLetterRequest) (*DeadLetter, error)
-	// Processes dead letters again.
+	// Process dead letters again.
 	//
 	// An aborted transaction runs from its first step as a new transaction, without an
 	// idempotency key. Its caller has received an error, so first check that the request was
@@ -597,12 +597,12 @@ type PlatformServiceServer interface {
 	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
 	// repeat it.
 	Redrive(context.Context, *RedriveRequest) (*RedriveResponse, error)
-	// Marks dead letters as not to be redriven.
+	// Mark dead letters as not to be redriven.
 	//
 	// Newer dead letters for the same instance no longer wait for them. The records remain
 	// until their retention expires. This cannot be undone.
 	Discard(context.Context, *RedriveRequest) (*RedriveResponse, error)
-	// Lists the schedules and their latest runs.
+	// List the schedules and their latest runs.
 	//
 	// The states are:
 	//
@@ -612,9 +612,9 @@ type PlatformServiceServer interface {
 	// - failed: the latest run failed.
 	// - paused: runs are skipped until the schedule is resumed.
 	ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error)
-	// Starts an extra run of a schedule now, even if the schedule is paused.
+	// Start an extra run of a schedule now, even if the schedule is paused.
 	RunSchedule(context.Context, *RunScheduleRequest) (*ListSchedulesResponse, error)
-	// Pauses a Concern, partition, storage target, change handler, schedule or source.
+	// Pause a Concern, partition, storage target, change handler, schedule or source.
 	//
 	// A paused partition keeps its locks, and its transactions wait until their deadline.
 	// Edges accept requests for it until half of their in-flight limit is used, and then
@@ -626,40 +626,40 @@ type PlatformServiceServer interface {
 	//
 	// A pause survives restarts.
 	Pause(context.Context, *PauseRequest) (*PauseResponse, error)
-	// Resumes a Concern, partition, storage target, change handler, schedule or source.
+	// Resume a Concern, partition, storage target, change handler, schedule or source.
 	Resume(context.Context, *PauseRequest) (*PauseResponse, error)
-	// Skips a change on which a change handler keeps failing.
+	// Skip a change on which a change handler keeps failing.
 	//
 	// The platform status shows the ID of the change. The handler is not called with it
 	// again, and continues with the instance's next change within a minute.
 	Skip(context.Context, *SkipRequest) (*SkipResponse, error)
-	// Deletes expired records now.
+	// Delete expired records now.
 	//
 	// Dead letters can also be deleted before they expire. Unprocessed records are never
 	// deleted, regardless of their age. State and storage topics cannot be purged; the
 	// platform trims them automatically.
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
-	// Lists the audit log, newest first.
+	// List the audit log, newest first.
 	//
 	// The log keeps the latest 5,000 entries for up to 90 days. An entry is written before
 	// its action runs, so an entry without an outcome is an action that is still running or
 	// was interrupted.
 	ListAudit(context.Context, *ListAuditRequest) (*ListAuditResponse, error)
-	// Lists the instances of a Concern in the primary database.
+	// List the instances of a Concern in the primary database.
 	//
 	// The database typically lags by about 200 ms. Sensitive fields are redacted and cannot
 	// be used in a filter.
 	ListInstances(context.Context, *ListInstancesRequest) (*ListInstancesResponse, error)
-	// Shows an instance with its locks, waiters and database rows.
+	// Show an instance with its locks, waiters and database rows.
 	//
 	// The committed state is read from the change feed or, if the feed has no change past
 	// the applied offset, from the primary database.
 	ShowInstance(context.Context, *ShowInstanceRequest) (*InstanceView, error)
-	// Lists the changes of an instance in the change feed, newest first.
+	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error)
-	// Decodes the records at an offset, including payloads and instances.
+	// Decode the records at an offset, including payloads and instances.
 	ReadRecords(context.Context, *ReadRecordsRequest) (*ReadRecordsResponse, error)
-	// Follows the log and shows each record as it is written.
+	// Follow the log and show each record as it is written.
 	//
 	// A Concern or key filter selects the transactions that touch it. Their later records
 	// are also shown, in whichever topic they appear.
