@@ -1,5 +1,5 @@
-// Package depstest checks the structure of the root module: the direction of imports and the
-// public API.
+// Package depstest checks the structure of the root module: the direction of imports, the public
+// API, and the size of types.
 //
 // testdata/api.txt lists the public API. After a deliberate change to it, run
 //
