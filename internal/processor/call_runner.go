@@ -115,7 +115,7 @@ func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
 	return scope
 }
 
-// callGracePeriod is how long a call may run after its timeout. The call is then reported as
+// callGracePeriod is the time that a call may run past its timeout. The call is then reported as
 // failed, but counts against the concurrency limit until its handler returns.
 const callGracePeriod = time.Second
 

@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// checkpointInterval is how often a busy worker writes checkpoints. It determines how much of the
-// journal the next owner has to replay after a crash.
+// checkpointInterval is the time between the checkpoints of a busy worker. It determines how much
+// of the journal the next owner has to replay after a crash.
 const checkpointInterval = 500 * time.Millisecond
 
 // checkpointTimeout bounds the wait for checkpoints, which can delay a rebalance. If they arrive late, the
@@ -119,7 +119,7 @@ func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Check
 }
 
 // wait waits for the write in progress and reports its outcome to e. A worker must call it before
-// it releases a partition, so that its group offsets cannot overwrite those of the next owner.
+// it releases a partition, so that a late write cannot overwrite the next owner's group offsets.
 func (cp *checkpointer) wait(e *engine.Engine) {
 	write := cp.running
 	if write == nil {

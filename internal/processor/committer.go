@@ -99,7 +99,7 @@ type committedBatch struct {
 	last map[record.TopicPartition]int64
 }
 
-// responseQueue keeps responses in order on their way to the response topic, whether they are sent
+// responseQueue preserves the order of records for the response topic, whether they are sent
 // immediately or with the next flush.
 type responseQueue struct {
 	mu sync.Mutex
@@ -294,8 +294,7 @@ func (c *committer) flushLoop() {
 }
 
 // flush sends the remaining effects of batches and waits until they and all released responses are
-// acknowledged. It returns the last offset written to each partition, apart from those of
-// responses.
+// acknowledged. It returns the last offset written to each partition, except in the response topic.
 func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]int64, error) {
 	c.responses.mu.Lock()
 	c.sendResponses()

@@ -187,7 +187,7 @@ type Follower interface {
 	Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error)
 }
 
-// changePollInterval is how often a worker polls the database for changes made by other programs.
+// changePollInterval is the time between polls of the database for changes made by other programs.
 const changePollInterval = 100 * time.Millisecond
 
 // pollChanges collects the keys of rows that other programs have changed, until ctx ends. It

@@ -83,13 +83,13 @@ type Config struct {
 	BatchMax int
 	// LoadTimeout bounds one read of missing instances. Default 2 s.
 	LoadTimeout time.Duration
-	// HandlerTimeout is how long a command handler may run before it is abandoned. Default 30 s.
+	// HandlerTimeout is the time after which a running command handler is abandoned. Default 30 s.
 	HandlerTimeout time.Duration
-	// AppliedOffsetInterval is how often the primary target's applied offsets are read. Default 500
-	// ms.
+	// AppliedOffsetInterval is the time between reads of the primary target's applied offsets.
+	// Default 500 ms.
 	AppliedOffsetInterval time.Duration
-	// SessionTimeout is how long a worker may be silent before others take
-	// over its partitions. Default 6 s.
+	// SessionTimeout is the time without a heartbeat after which other workers take over a worker's
+	// partitions. Default 6 s.
 	SessionTimeout time.Duration
 	// Cooperative selects cooperative rebalancing, in which a worker gives up only the partitions
 	// that move; see kafka.GroupConfig.

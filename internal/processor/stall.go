@@ -22,13 +22,13 @@ type Stall struct {
 	Partition int32
 	// Reason is a label for metrics. Each has a section in docs/runbooks/partition-stalled.md.
 	Reason string
-	// Cause says what is wrong, and Remedy what an operator should do.
+	// Cause describes the problem, and Remedy the action for an operator.
 	Cause, Remedy string
 	// Since is when this process first noticed the condition.
 	Since time.Time
 }
 
-// Values of Stall.Reason, in addition to those of package engine.
+// Values of Stall.Reason. Package engine defines further ones.
 const (
 	stallRestoreFailing = "restore_failing"
 	stallDataLoss       = "data_loss"
@@ -37,7 +37,7 @@ const (
 	stallInvariant      = "invariant_violated"
 )
 
-// stallGrace is how long a condition that usually ends by itself must last to be reported.
+// stallGrace is the time that a normally transient condition must last before it is reported.
 const stallGrace = 10 * time.Second
 
 // restoreCondition describes a restore that failed with err.

@@ -102,5 +102,6 @@ func (w *worker) publish() {
 	w.status.snapshot.Store(&s)
 }
 
-// waitingInterval is how often a worker counts its unfinished transactions and checks for stalls.
+// waitingInterval is the interval at which a worker counts its unfinished transactions and checks
+// for stalls.
 const waitingInterval = 500 * time.Millisecond

@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// maxAbandoned is how many timed-out handlers may still be running before the worker gives up. Each may
-// use a core and keeps its engine in memory, and only the end of the process frees those.
+// maxAbandoned is the number of timed-out handlers that may still be running before the worker
+// gives up. Each may occupy a core and keeps its engine in memory until the process exits.
 const maxAbandoned = 8
 
 // supervise runs the worker's loop until ctx ends. A goroutine cannot be stopped, so when a handler times

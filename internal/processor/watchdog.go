@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 )
 
-// slowHandlerAfter is how long a handler may run before it is logged and reported as blocked. A
+// slowHandlerAfter is the run time after which a handler is logged and reported as blocked. A
 // running handler cannot be interrupted, and it blocks all other work of its worker.
 const slowHandlerAfter = 10 * time.Second
 

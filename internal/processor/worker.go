@@ -18,15 +18,15 @@ import (
 const pollWait = 50 * time.Millisecond
 
 const (
-	// sendTimeout is how long the brokers may take to acknowledge a record before the commit counts
-	// as lost.
+	// sendTimeout is the time within which the brokers must acknowledge a record. After that the
+	// commit counts as lost.
 	sendTimeout = 10 * time.Second
 	// bulkLinger is long enough to pass all records of a flush for one partition to the client
 	// library before it sends a request.
 	bulkLinger = 3 * time.Millisecond
 )
 
-// finishWait is how long a stopping worker may take to finish its work.
+// finishWait is the time that a stopping worker has to finish its work.
 const finishWait = 15 * time.Second
 
 // worker is one member of the consumer group. Its poll loop passes input to the engine and the
