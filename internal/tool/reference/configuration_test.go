@@ -12,8 +12,8 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Configuration returns the page of the platform file: every field, with its comment, default
-// and rule in rkcy/platform/v1/file.proto, which is below folder.
+// Configuration returns the reference page for the platform file. It lists every field of
+// rkcy/platform/v1/file.proto, under the given directory, with its comment, default and rule.
 func Configuration(ctx context.Context, folder string) (string, error) {
 	file, err := compiled(ctx, folder, "rkcy/platform/v1/file.proto")
 	if err != nil {
@@ -72,8 +72,8 @@ func fields(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect
 	}
 }
 
-// ruleOf returns the rule of a field of a file that was compiled, and so does not know the
-// types of its options.
+// ruleOf returns the validation rule of a field. It looks the field up in the generated descriptor,
+// because a file compiled from source has untyped options.
 func ruleOf(f protoreflect.FieldDescriptor) *platformv1.Rule {
 	own := (&platformv1.File{}).ProtoReflect().Descriptor().ParentFile().Messages().ByName(f.Parent().Name()).Fields().ByName(f.Name())
 	rule, _ := proto.GetExtension(own.Options(), platformv1.E_Rule).(*platformv1.Rule)

@@ -1,5 +1,5 @@
-// Package reference makes the pages of docs/reference from the source: the
-// command lines and what they print as JSON, the platform file, and the options of
-// .proto files. A test fails when a page is stale; go test ./internal/tool/reference -update writes them.
-// docs/reference/metrics.md is made by internal/telemetry.
+// Package reference generates the pages of docs/reference from the source: the commands and their
+// JSON output, the platform file, and the .proto options. A test fails when a page is stale; go
+// test ./internal/tool/reference -update rewrites the pages. Package telemetry generates
+// docs/reference/metrics.md.
 package reference

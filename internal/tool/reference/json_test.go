@@ -14,22 +14,22 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// printed is what a command writes with --json.
+// printed describes the output of a command with --json.
 type printed struct {
-	// as says how often: "" or "list of".
+	// as is the prefix of the type in the table: once or aList.
 	as string
-	// what is a type as PACKAGE.Name, a message as in its .proto file, or text.
+	// what names a Go type as PACKAGE.Name or a message by its full name, or is plain text.
 	what string
 }
 
-// How often a command writes a value.
+// Values of printed.as.
 const (
 	once  = ""
 	aList = "list of "
 )
 
-// jsonCommands are the commands that have a --json of their own, but for those that say
-// themselves which message they print.
+// jsonCommands returns the output of each command that defines its own --json flag. It omits the
+// commands that name their message in a "response" annotation.
 func jsonCommands() map[string]printed {
 	return map[string]printed{
 		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
@@ -37,9 +37,8 @@ func jsonCommands() map[string]printed {
 	}
 }
 
-// JSON returns the page of what the commands of a program write with --json: the
-// fields of its types, with their comments in the source, which is in the folders of
-// its packages.
+// JSON returns the reference page for the --json output of a program's commands. It reads the
+// fields of the output types, and their comments, from the given source directories.
 func JSON(program *cobra.Command, folders ...string) (string, error) {
 	p := &outputs{types: map[string]*structure{}}
 	for _, folder := range folders {
@@ -67,7 +66,7 @@ of 64 bits as text. What commands of requests print (` + "`edge`" + `) is the an
 			fmt.Fprintf(&b, "| `%s` | %s |\n", name, m)
 			return
 		}
-		if has := c.LocalFlags().Lookup("json") != nil; has != known && name != "sim" { // which is the example's own
+		if has := c.LocalFlags().Lookup("json") != nil; has != known && name != "sim" { // sim belongs to the example
 			faults = append(faults, name)
 		}
 		if known {
@@ -82,7 +81,7 @@ of 64 bits as text. What commands of requests print (` + "`edge`" + `) is the an
 		slices.Sort(faults)
 		return "", fmt.Errorf("jsonCommands and the commands that have --json differ in %s", strings.Join(faults, ", "))
 	}
-	for i := 0; i < len(p.wanted); i++ { // link adds to it
+	for i := 0; i < len(p.wanted); i++ { // link appends to p.wanted during the loop
 		t := p.types[p.wanted[i]]
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| field | type | |\n|---|---|---|\n", title(p.wanted[i]), t.comment)
 		for _, f := range p.flat(t) {
@@ -106,7 +105,7 @@ type field struct {
 	pkg, name, comment string
 	omitted            bool
 	kind               ast.Expr
-	// embedded is a type whose fields are those of this one.
+	// embedded is set for an embedded struct, whose fields are promoted.
 	embedded bool
 }
 
@@ -115,13 +114,13 @@ type outputs struct {
 	wanted []string // types in order of their sections
 }
 
-// title is the heading of a type.
+// title returns the heading of a type's section.
 func title(name string) string {
 	_, short, _ := strings.Cut(name, ".")
 	return strings.ToUpper(short[:1]) + short[1:]
 }
 
-// link returns the name of a type, with a link where it has a section.
+// link returns the name of a type, as a link if the type has a section.
 func (p *outputs) link(name string) string {
 	if p.types[name] == nil {
 		if strings.Contains(name, ".") {
@@ -135,7 +134,7 @@ func (p *outputs) link(name string) string {
 	return fmt.Sprintf("[%s](#%s)", title(name), strings.ToLower(title(name)))
 }
 
-// flat returns the fields of a type, those of embedded ones among them.
+// flat returns the fields of a type, including the promoted ones.
 func (p *outputs) flat(t *structure) []field {
 	var out []field
 	for _, f := range t.fields {
@@ -159,7 +158,7 @@ func typeName(pkg string, e ast.Expr) string {
 		}
 	case *ast.Ident:
 		if !token.IsExported(t.Name) && (t.Name == strings.ToLower(t.Name)) {
-			return t.Name // of the language
+			return t.Name // a predeclared type
 		}
 		return pkg + "." + t.Name
 	}
@@ -188,13 +187,13 @@ func (p *outputs) kind(f field) string {
 	case "any", "json.RawMessage":
 		return "an object, decoded"
 	}
-	if p.types[name] == nil && p.types[f.pkg+"."+name] != nil { // a name without capitals
+	if p.types[name] == nil && p.types[f.pkg+"."+name] != nil { // an unexported type
 		name = f.pkg + "." + name
 	}
 	return p.link(name)
 }
 
-// read takes the structs of a folder.
+// read collects the struct types declared in a directory.
 func (p *outputs) read(folder string) error {
 	return parseFolder(folder, func(set *token.FileSet, file *ast.File) {
 		for _, d := range file.Decls {
@@ -217,7 +216,7 @@ func (p *outputs) read(folder string) error {
 	})
 }
 
-// sentence makes the comment of a type one that does not name it.
+// sentence removes the type's name from the start of its doc comment, and capitalizes the rest.
 func sentence(name, comment string) string {
 	text := strings.TrimPrefix(strings.Join(strings.Fields(comment), " "), name+" ")
 	text = strings.TrimPrefix(strings.TrimPrefix(text, "is "), "are ")
@@ -229,7 +228,7 @@ func structOf(set *token.FileSet, pkg string, s *ast.StructType) *structure {
 	renamed := map[string]string{}
 	last, line := "", 0
 	for _, f := range s.Fields.List {
-		if f.Doc != nil || set.Position(f.Pos()).Line != line+1 { // one comment is for all right below it
+		if f.Doc != nil || set.Position(f.Pos()).Line != line+1 { // a comment also covers the fields on the following lines
 			last = strings.Join(strings.Fields(f.Doc.Text()), " ")
 		}
 		line = set.Position(f.End()).Line
@@ -261,7 +260,7 @@ func structOf(set *token.FileSet, pkg string, s *ast.StructType) *structure {
 		}
 		t.fields[i].comment = strings.Join(words, " ")
 	}
-	for i := len(t.fields) - 1; i > 0; i-- { // one that is for the field above, and does not name this one
+	for i := len(t.fields) - 1; i > 0; i-- { // drop a comment shared with the previous field unless it names this one
 		if f := &t.fields[i]; f.comment == t.fields[i-1].comment && !strings.Contains(f.comment, "`"+f.name+"`") {
 			f.comment = ""
 		}
@@ -269,11 +268,11 @@ func structOf(set *token.FileSet, pkg string, s *ast.StructType) *structure {
 	return t
 }
 
-// parseFolder calls fn with each source file of a folder that is not a test.
+// parseFolder calls fn with each non-test Go file in a directory.
 func parseFolder(folder string, fn func(*token.FileSet, *ast.File)) error {
 	names, err := filepath.Glob(filepath.Join(folder, "*.go"))
 	if err != nil || len(names) == 0 {
-		return fmt.Errorf("no source in %s: %w", folder, err)
+		return fmt.Errorf("no Go files in %s: %w", folder, err)
 	}
 	for _, name := range names {
 		if strings.HasSuffix(name, "_test.go") {

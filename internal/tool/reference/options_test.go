@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Options returns the page of the commands of some programs, with every flag.
+// Options returns the reference page for the commands and flags of the given programs.
 func Options(programs ...*cobra.Command) string {
 	var b strings.Builder
 	b.WriteString(`# Commands and options
@@ -26,7 +26,7 @@ Exit codes: 0 done, 2 wrong usage, 3 refused, 4 unavailable, 130 interrupted bef
 	return b.String()
 }
 
-// walk calls fn for each command that does something, and below it.
+// walk calls fn for each visible, runnable command in the tree of c.
 func walk(c *cobra.Command, fn func(*cobra.Command)) {
 	if c.Hidden || c.Name() == "help" || c.Name() == "completion" {
 		return
@@ -66,7 +66,7 @@ func command(b *strings.Builder, c *cobra.Command) {
 		rows = append(rows, fmt.Sprintf("| %s | %s | %s |\n", code(flag), value, cell(usage)))
 	}
 	c.LocalFlags().VisitAll(add)
-	if strings.Contains(c.UsageTemplate(), "HasAvailableInheritedFlags") { // else its help does not list them, since it refuses them
+	if strings.Contains(c.UsageTemplate(), "HasAvailableInheritedFlags") { // otherwise the command rejects inherited flags, and its help omits them
 		c.InheritedFlags().VisitAll(add)
 	}
 	if len(rows) > 0 {
@@ -76,7 +76,7 @@ func command(b *strings.Builder, c *cobra.Command) {
 
 func code(s string) string { return "`" + cell(s) + "`" }
 
-// cell makes a text one that a table can have.
+// cell escapes text for a cell of a Markdown table.
 func cell(s string) string {
 	return strings.ReplaceAll(strings.Join(strings.Fields(s), " "), "|", `\|`)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// Proto returns the page of the options of .proto files, from the folder that has
-// rkcy/v1/options.proto.
+// Proto returns the reference page for the .proto options. It reads rkcy/v1/options.proto from the
+// given directory.
 func Proto(ctx context.Context, folder string) (string, error) {
 	const name = "rkcy/v1/options.proto"
 	file, err := compiled(ctx, folder, name)
@@ -40,7 +40,7 @@ Made from ` + "`proto/" + name + "`" + ` by ` + "`go test ./internal/tool/refere
 	return b.String(), nil
 }
 
-// compiled returns a file with its comments, which generated code leaves out.
+// compiled compiles a .proto file from source, to get the comments that generated code omits.
 func compiled(ctx context.Context, folder, name string) (protoreflect.FileDescriptor, error) {
 	request, err := compile.Compile(ctx, []string{folder}, name)
 	if err != nil {
@@ -53,7 +53,7 @@ func compiled(ctx context.Context, folder, name string) (protoreflect.FileDescri
 	return files.FindFileByPath(name)
 }
 
-// options writes a row for each field of a message, and of the messages in it.
+// options writes a row for each field of a message, and recursively for its message fields.
 func options(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect.MessageDescriptor, within string) {
 	for k := range m.Fields().Len() {
 		f := m.Fields().Get(k)
@@ -68,7 +68,7 @@ func options(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflec
 	}
 }
 
-// comment returns what stands before a declaration.
+// comment returns the leading comment of a declaration.
 func comment(file protoreflect.FileDescriptor, d protoreflect.Descriptor) string {
 	return strings.TrimSpace(file.SourceLocations().ByDescriptor(d).LeadingComments)
 }

@@ -25,7 +25,7 @@ var update = flag.Bool("update", false, "write the pages of docs/reference")
 
 const root = "../../.."
 
-// rpg is the command line of the example, whose package cannot be imported.
+// rpg builds the command line of the example, whose package cannot be imported.
 func rpg(t *testing.T) *cobra.Command {
 	t.Helper()
 	file, err := os.ReadFile(filepath.Join(root, "examples", "rpg", "platform.yaml"))
@@ -46,7 +46,7 @@ func rpg(t *testing.T) *cobra.Command {
 	return cli.New(app)
 }
 
-// upToDate compares a page with what it has to be.
+// upToDate checks that the generated text contains words and matches the checked-in page.
 func upToDate(t *testing.T, name, want string, words ...string) {
 	t.Helper()
 	for _, w := range words {
@@ -82,10 +82,10 @@ func TestJSON(t *testing.T) {
 	upToDate(t, "json.md", page,
 		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |", "| `watch` | message `rkcy.admin.v1.WatchedRecord`, one per line |", "| `db status` | list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus` |")
 	if _, err := JSON(cli.NewTool(scaffold.Commands()...), folders...); err == nil || !strings.Contains(err.Error(), "doctor") {
-		t.Errorf("commands that are not there: %v", err)
+		t.Errorf("got %v, want an error that names the missing command doctor", err)
 	}
 	if _, err := JSON(rpg(t), "nowhere"); err == nil {
-		t.Error("a page without a source")
+		t.Error("JSON succeeded without source files")
 	}
 }
 
@@ -99,7 +99,7 @@ func TestConfiguration(t *testing.T) {
 		"| `concerns[].retention.dead_letter` | duration | `30d` | 1m to forever | ", "| `storage.targets[].role` | text | `primary` | primary, secondary | ")
 	for _, line := range strings.Split(page, "\n") {
 		if strings.HasPrefix(line, "| `") && strings.HasSuffix(line, "|  |") && !strings.Contains(line, "name`") {
-			t.Errorf("nothing is said of a field; give it a comment: %s", line)
+			t.Errorf("a field has no description; give it a comment: %s", line)
 		}
 	}
 }
@@ -111,6 +111,6 @@ func TestProto(t *testing.T) {
 	}
 	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | Marks the key.", "| `copy` | string, repeated |", "of an rpc")
 	if _, err := Proto(t.Context(), "nowhere/at/all"); err != nil {
-		t.Errorf("what is linked in is found without the folder: %v", err)
+		t.Errorf("a linked-in .proto file must be found without its directory: %v", err)
 	}
 }
