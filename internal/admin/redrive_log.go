@@ -28,7 +28,8 @@ type deadLetter struct {
 	decision *rkcyv1.Redrive
 	// decisionOffset is the offset of the first note.
 	decisionOffset int64
-	// decisionMs and updateMs are the times of the first note and of the last one that counted.
+	// decisionMs is the time of the first note, and updateMs the time of the last note that took
+	// effect.
 	decisionMs, updateMs int64
 
 	// visit is the dead letter's visit, or nil if it has none that is valid.

@@ -39,7 +39,7 @@ type Config struct {
 	Now func() time.Time
 	// History holds the finished transactions. It is nil if the primary database is not configured.
 	History *history.Table
-	// Named returns the instances that a search key stands for, in one Concern or, if concern is
+	// Named returns the instances that a search key refers to, in one Concern or, if concern is
 	// empty, in all. It is required if History is set.
 	Named func(ctx context.Context, concern, name string) ([]history.Instance, error)
 	// List calls each for every instance in one page from the primary database. It returns the next

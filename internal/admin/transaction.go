@@ -108,7 +108,7 @@ func (s *TransactionService) serve(ctx context.Context, in transactionRequest, f
 	return out, nil
 }
 
-// transactionFunc looks up or acts on a transaction, and returns what is known about it afterwards.
+// transactionFunc looks up or acts on a transaction, and returns its state afterwards.
 type transactionFunc func(*platformLog, context.Context, txn.ID) (*txnlog.Transaction, error)
 
 func (s *TransactionService) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*txnlog.Transaction, error) {

@@ -197,8 +197,8 @@ func (c *caller) fail(p *partition, t *timers.Timer, err *txn.Error) {
 	p.timers.Save(t)
 }
 
-// reject ends the step with an error. The saga is undone, including this step if a call may have had
-// an effect. result is what the call returned, or nil if that is unknown.
+// reject ends the step with an error. The saga is undone, including this step if a call may have
+// had an effect. result is the call's result, or nil if that is unknown.
 func (c *caller) reject(p *partition, t *timers.Timer, err *txn.Error, result *rkcyv1.StepResult) {
 	c.end(p, t)
 	c.executor.reject(p, c.withResult(t, result), err)

@@ -98,7 +98,7 @@ type crashTracker struct {
 	// recording makes all partitions record their attempts. It is set if any partition has too many
 	// crashes, because that partition's input can cause a local visit in any other.
 	recording bool
-	// attempt is the last one that began.
+	// attempt is the most recently started attempt.
 	attempt attempt
 	// pauseCallsMs is the time until which new external calls yield to a suspect's call, in Unix
 	// ms.

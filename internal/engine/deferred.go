@@ -6,10 +6,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A batch can fill up in the middle of an aggregated record, or of a single marker. The record's offset
-// and sequence number are consumed all the same. So the remaining visits go through the log again, and all
-// other messages, whose order matters, become state records. The next batch applies those first.
-// A worker starts no aggregated record in a full batch, so the queue holds the rest of one at most.
+// A batch can fill up in the middle of an aggregated record, or of a single marker, after the
+// record's offset and sequence number have been consumed. The remaining visits then go through the
+// log again. All other messages, whose order matters, become state records, which the next batch
+// applies first. A worker starts no aggregated record in a full batch, so the queue never holds
+// more than the rest of one record.
 
 // deferredMessage is a message that has been accepted, but not or only partly applied.
 type deferredMessage struct {

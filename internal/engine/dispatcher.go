@@ -127,8 +127,8 @@ func (d *dispatcher) leave() {
 	d.env.current = nil
 }
 
-// accept reports whether a message is to be processed. It dead-letters those that can be neither
-// processed nor safely dropped.
+// accept reports whether a message is to be processed. It dead-letters a message that can be
+// neither processed nor safely dropped.
 func (d *dispatcher) accept(m *message) bool {
 	p := m.part
 	v, lost := duplicate, (*gap)(nil)

@@ -26,8 +26,8 @@ type simEnvironment struct {
 
 	// trustAcks reintroduces a bug: an acknowledgement without an offset counts as success.
 	trustAcks bool
-	// forgetWriters reintroduces a bug: a new writer makes a partition forget those that started
-	// more than 48 hours earlier.
+	// forgetWriters reintroduces a bug: when a new writer appears, a partition forgets the writers
+	// that started more than 48 hours earlier.
 	forgetWriters bool
 	// started has the time of the first message of each writer and epoch.
 	started map[[2]uint64]time.Time

@@ -115,7 +115,7 @@ func TestRoomIsLimitedByRecordsAndBytes(t *testing.T) {
 	s := newStepper(t, 2)
 	first := s.request("Look", "a")
 	for _, want := range []int{1, 0} {
-		if s.step(first); s.Room() != want { // a duplicate counts, too
+		if s.step(first); s.Room() != want { // duplicates also use room
 			t.Errorf("room for %d records, want %d", s.Room(), want)
 		}
 	}

@@ -185,8 +185,8 @@ func (c *components) supervise(ctx context.Context, name string, run func(contex
 	c.Go(func() { supervise.Run(ctx, c.logger, name, run) })
 }
 
-// wait waits for all components. Those of an evicted process may hang, so once evicted is closed it
-// waits only for grace, which must be long enough for their group sessions to expire.
+// wait waits for all components. The components of an evicted process may hang, so once evicted is
+// closed it waits only for grace, which must be long enough for their group sessions to expire.
 func (c *components) wait(evicted <-chan struct{}, grace time.Duration) {
 	done := make(chan struct{})
 	go func() {

@@ -149,7 +149,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 		eventually(t, other+" continues while "+name+" is down", func() bool { return has(other) })
 		eventually(t, "the status mentions "+name, func() bool { return failing(name) })
 		if failing(other) {
-			t.Errorf("%s fails, too: %+v", other, n.StorageStatus())
+			t.Errorf("%s also fails: %+v", other, n.StorageStatus())
 		}
 		work()
 		if err := servers[name].Restart(ctx); err != nil {

@@ -12,8 +12,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Entry is what one record says about one transaction. An entry of a marker or a dead letter has
-// only an ID, a location and a time.
+// Entry holds the information in one record about one transaction. An entry of a marker or a dead
+// letter has only an ID, a location and a time.
 type Entry struct {
 	// ID is zero if the record belongs to no transaction, such as an update about a child.
 	ID txn.ID

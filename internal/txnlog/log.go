@@ -28,8 +28,9 @@ type Log interface {
 	// its end if there is none.
 	Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (Offsets, error)
 	// Read calls fn with batches of records, in order within each partition, until every partition
-	// has reached its offset in until. The batches may include later records. An offset in from
-	// that has been deleted stands for the start. Read returns nil if ctx is done.
+	// has reached its offset in until. The batches may include later records. If an offset in from
+	// has been deleted, Read begins at the start of that partition. Read returns nil if ctx is
+	// done.
 	Read(ctx context.Context, from, until Offsets, fn func([]record.Record) error) error
 	// Follow is like Read, but waits for new records. It returns nil as soon as the current Layout
 	// differs from layout, which may be immediately.

@@ -29,10 +29,10 @@ func TestHTTPVersions(t *testing.T) {
 		speaks  func(*http.Protocols)
 		version int
 	}{
-		"HTTP/1.1":                    {edge.TLSConfig{}, "http", func(p *http.Protocols) { p.SetHTTP1(true) }, 1},
-		"HTTP/2 without TLS":          {edge.TLSConfig{}, "http", func(p *http.Protocols) { p.SetUnencryptedHTTP2(true) }, 2},
-		"TLS, both":                   {encrypted, "https", func(p *http.Protocols) { p.SetHTTP1(true); p.SetHTTP2(true) }, 2},
-		"TLS, one that has no HTTP/2": {encrypted, "https", func(p *http.Protocols) { p.SetHTTP1(true) }, 1},
+		"HTTP/1.1":                   {edge.TLSConfig{}, "http", func(p *http.Protocols) { p.SetHTTP1(true) }, 1},
+		"HTTP/2 without TLS":         {edge.TLSConfig{}, "http", func(p *http.Protocols) { p.SetUnencryptedHTTP2(true) }, 2},
+		"TLS, both":                  {encrypted, "https", func(p *http.Protocols) { p.SetHTTP1(true); p.SetHTTP2(true) }, 2},
+		"TLS, client without HTTP/2": {encrypted, "https", func(p *http.Protocols) { p.SetHTTP1(true) }, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newBlocker()
@@ -103,7 +103,7 @@ func TestKeepalive(t *testing.T) {
 	// The server may already have asked the client to reconnect.
 	for now := conn.GetState(); now == connectivity.Ready; now = conn.GetState() {
 		if !conn.WaitForStateChange(ctx, now) {
-			t.Error("the connection stays for ever")
+			t.Error("the connection was not closed")
 			break
 		}
 	}

@@ -28,7 +28,7 @@ func TestClientAddress(t *testing.T) {
 		trusted         []string
 		forwarded, want string
 	}{
-		"nobody is trusted":   {nil, "192.0.2.1", "127.0.0.1"},
+		"no trusted proxies":  {nil, "192.0.2.1", "127.0.0.1"},
 		"another is":          {[]string{"10.0.0.0/8"}, "192.0.2.1", "127.0.0.1"},
 		"a proxy":             {[]string{"127.0.0.0/8"}, "192.0.2.1", "192.0.2.1"},
 		"by its address":      {[]string{"127.0.0.1"}, "2001:db8::1", "2001:db8::1"},

@@ -106,7 +106,7 @@ func TestDrain(t *testing.T) {
 		t.Errorf("the watch is still open: %v", err)
 	}
 	if _, err := idle.Recv(); err == nil {
-		t.Error("reflection goes on")
+		t.Error("the reflection stream is still open")
 	}
 	s.SetServing(true)
 	if s.Serving() {

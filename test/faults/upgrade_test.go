@@ -57,9 +57,9 @@ func previousProgram(t *testing.T) string {
 	export := exec.CommandContext(t.Context(), "git", "archive", "-o", archive, commit) //nolint:gosec // named by the tester
 	export.Dir = strings.TrimSpace(string(root))
 	run(export)
-	run(exec.CommandContext(t.Context(), "tar", "-x", "-f", archive, "-C", dir)) //nolint:gosec // a folder of ours
+	run(exec.CommandContext(t.Context(), "tar", "-x", "-f", archive, "-C", dir)) //nolint:gosec // the test created dir
 	program := filepath.Join(dir, "previous.test")
-	build := exec.CommandContext(t.Context(), "go", "test", "-C", "test", "-c", "-o", program, "./faults") //nolint:gosec // a folder of ours
+	build := exec.CommandContext(t.Context(), "go", "test", "-C", "test", "-c", "-o", program, "./faults") //nolint:gosec // the test created dir
 	build.Dir = dir
 	run(build)
 	return program

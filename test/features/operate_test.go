@@ -179,7 +179,7 @@ func TestPausedTargetCatchesUpOnResume(t *testing.T) {
 	if _, err := o.Resume(t.Context(), &adminv1.PauseRequest{Scope: scope, Reason: "done"}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the row is there", func() bool { return view().GetDatabases()[0].GetVersion() == view().GetVersion() })
+	eventually(t, "the database has the current version", func() bool { return view().GetDatabases()[0].GetVersion() == view().GetVersion() })
 	if _, err := p.FundCharacter(t.Context(), fund(5)); err != nil {
 		t.Fatal(err)
 	}

@@ -112,7 +112,7 @@ func TestRedrive(t *testing.T) {
 	}
 	at := slices.IndexFunc(list.GetDeadLetters(), func(e *adminv1.DeadLetter) bool { return e.GetTxnId() == again })
 	if at < 0 {
-		t.Fatalf("the redriven transaction is not there again: %v", list)
+		t.Fatalf("the redriven transaction is missing from the list: %v", list)
 	}
 	first := list.GetDeadLetters()[at].GetOffset()
 

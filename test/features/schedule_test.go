@@ -114,7 +114,7 @@ func TestSchedule(t *testing.T) {
 	pause(o.Resume)
 	step("after the pause", 24*time.Hour, 5, "05T01 04T12 01T01 29T01 28T02")
 	if err := run("salery"); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "salary") {
-		t.Errorf("a schedule that is not there: %v", err)
+		t.Errorf("unknown schedule: %v", err)
 	}
 	c, err := audit.Call(t.Context(), game.ReadCharacter, &rpgv1.ReadCharacterRequest{Id: "c1"})
 	if err != nil || c.GetCurrency().GetGold() != 105 {

@@ -39,7 +39,7 @@ func run(t *testing.T, example string, env ...string) *game {
 	t.Helper()
 	dir := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse this directory.
-	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // a test's folder
+	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // a temporary directory
 		t.Fatal(err)
 	}
 	program := filepath.Join(dir, "build", "bin", example)

@@ -31,7 +31,7 @@ func newApprentice(t *testing.T) *apprentice {
 	home := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse these directories.
 	for at := home; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
-		if err := os.Chmod(at, 0o711); err != nil { //nolint:gosec // a test's folder
+		if err := os.Chmod(at, 0o711); err != nil { //nolint:gosec // a temporary directory
 			t.Fatal(err)
 		}
 	}
@@ -40,7 +40,7 @@ func newApprentice(t *testing.T) *apprentice {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.MkdirAll(filepath.Join(checkout, "build", "bin"), 0o755); err != nil { //nolint:gosec // a test's folder
+	if err := os.MkdirAll(filepath.Join(checkout, "build", "bin"), 0o755); err != nil { //nolint:gosec // a temporary directory
 		t.Fatal(err)
 	}
 	a := &apprentice{t: t, home: home, dir: home}

@@ -28,7 +28,7 @@ func program(t testing.TB) string {
 		built.path = childproc.Build(t, "examples/rpg", flags...)
 	})
 	if built.path == "" {
-		t.Fatal("rpg was not built; another test says why")
+		t.Fatal("rpg was not built; see the build error in another test")
 	}
 	return built.path
 }

@@ -81,7 +81,7 @@ func TestEmbeddedNoOrphans(t *testing.T) {
 			end(p)
 			eventually(t, "the database ends", func() error {
 				if !errors.Is(syscall.Kill(postmaster, 0), syscall.ESRCH) {
-					return fmt.Errorf("pid %d is there", postmaster)
+					return fmt.Errorf("pid %d is still running", postmaster)
 				}
 				return nil
 			})

@@ -37,14 +37,14 @@ func TestHistoryFindsTradeByPlayerName(t *testing.T) {
 	p.key("g")
 	p.key("h")
 	// The history lags by a few seconds, and the page does not refresh by itself.
-	p.await("the history is there", `(() => {
+	p.await("the history is loaded", `(() => {
 		if (document.querySelector('.page.history tbody tr')) return true;
 		if (!document.querySelector('[aria-busy]')) document.querySelector('.page.history .search-form')?.requestSubmit();
 		return false;
 	})()`)
 	p.accessible("history")
 	p.narrow("history")
-	p.await("all that he has given away is found", `(() => {
+	p.await("all of the character's transfers are found", `(() => {
 		const form = document.querySelector('.search-form');
 		if (document.querySelectorAll('.page.history tbody tr .badge').length === 1) return true;
 		if (!document.querySelector('[aria-busy]')) {
@@ -67,7 +67,7 @@ func TestHistoryFindsTradeByPlayerName(t *testing.T) {
 	p.accessible("what happened")
 	// Navigate to the instance, and from there to its transactions.
 	p.visit("#/instances/character/" + own + "/history")
-	p.await("the change is there", "[...document.querySelectorAll('.changes .diff td.was')].some((td) => td.innerText.includes('Balmung'))")
+	p.await("the change is shown", "[...document.querySelectorAll('.changes .diff td.was')].some((td) => td.innerText.includes('Balmung'))")
 	eval[string](p, "[...document.querySelectorAll('main a')].find((a) => a.textContent.includes('Its transactions')).click(); ''")
 	p.await("all of them are listed", "location.hash.startsWith('#/history') && document.querySelectorAll('tbody tr').length > 10")
 }

@@ -78,7 +78,7 @@ func TestPages(t *testing.T) {
 	p.accessible("a list of instances")
 	p.narrow("a list of instances")
 	p.picture("instances-list")
-	p.await("it can be turned round", `(() => {
+	p.await("the order can be reversed", `(() => {
 		document.querySelector('th a[title="Sort by currency.gold"]')?.click();
 		return location.hash.endsWith('desc') && document.querySelectorAll('tbody tr').length >= 5;
 	})()`)
@@ -134,7 +134,7 @@ func TestPages(t *testing.T) {
 	p.picture("dead-letters")
 	eval[string](p, "document.querySelector('tbody input').click(); ''")
 	p.button("main", "Redrive")
-	p.await("it is told what would become of it", "document.querySelector('dialog .outcomes')")
+	p.await("the dialog previews the outcome", "document.querySelector('dialog .outcomes')")
 	p.picture("dead-letters-redrive")
 	p.press("the purse is mended")
 	p.press(kb.Enter)
@@ -207,7 +207,7 @@ func TestPages(t *testing.T) {
 	p.await("nothing is old yet", "document.querySelector('dialog .callout')?.innerText.includes('No records are old enough')")
 	p.accessible("a purge")
 	eval[string](p, "(() => { const s = document.querySelector('dialog select'); s.add(new Option('1 ms', '1')); s.value = '1'; s.dispatchEvent(new Event('change')); })(); ''")
-	p.await("it is shown what would be deleted", "document.querySelector('dialog .callout.warn')?.innerText.includes('dead-letter')")
+	p.await("the dialog previews the deletion", "document.querySelector('dialog .callout.warn')?.innerText.includes('dead-letter')")
 	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
 	p.press("they were looked at")
 	p.press(kb.Enter)
@@ -230,7 +230,7 @@ func TestListScrollsTenThousandTransactions(t *testing.T) {
 	total := func(least int) string {
 		return fmt.Sprintf("Number(document.querySelector('[role=table]')?.getAttribute('aria-rowcount')) >= %d", least)
 	}
-	p.await("all transactions are there", total(n+60))
+	p.await("all transactions are listed", total(n+60))
 	p.await("the first ones are drawn", rows+" > 10 && !document.querySelector('.vrow.waiting')")
 	first := eval[int](p, "Number(document.querySelector('[role=table]').getAttribute('aria-rowcount'))")
 
@@ -269,7 +269,7 @@ func TestKeyboard(t *testing.T) {
 	w.characters(heroes...)
 	w.load(60, heroes...)
 	p := w.open(t)
-	p.await("transactions are there", "document.querySelectorAll('.vrow .badge').length > 10")
+	p.await("transactions are listed", "document.querySelectorAll('.vrow .badge').length > 10")
 	chosen := func(row int) string {
 		return fmt.Sprintf("document.querySelector('.vrow.chosen')?.getAttribute('aria-rowindex') === '%d' && document.querySelector('.vscroll').getAttribute('aria-activedescendant') === document.querySelector('.vrow.chosen').id", row)
 	}
@@ -307,7 +307,7 @@ func TestKeyboard(t *testing.T) {
 	p.key("/")
 	p.await("/ goes to the search", "document.activeElement.matches('[data-search]')")
 	p.press("j")
-	p.await("where letters are letters", "document.activeElement.value === 'j'")
+	p.await("shortcuts are off in the search field", "document.activeElement.value === 'j'")
 	p.press(kb.Escape)
 	p.await("Esc leaves it", "!document.activeElement.matches('input')")
 }
@@ -339,7 +339,7 @@ func TestRoles(t *testing.T) {
 	heroes := ids(2)
 	w.characters(heroes...)
 	p := w.open(t, "status of 401", "status of 403")
-	p.await("it asks who one is", "document.querySelector('.signin #token')")
+	p.await("the page asks for credentials", "document.querySelector('.signin #token')")
 	p.picture("sign-in")
 	signIn := func(key string) {
 		eval[string](p, "document.querySelector('#token').value = "+quote(key)+"; document.querySelector('.signin').requestSubmit(); ''")
@@ -348,7 +348,7 @@ func TestRoles(t *testing.T) {
 	p.await("a wrong key is refused", "document.querySelector('.signin .problem')?.textContent.length > 5")
 	signIn(w.keys[auth.Viewer])
 	p.shows("Transactions", "create")
-	p.await("it says who one is", "document.querySelector('.who').innerText.includes('kim-viewer') && document.querySelector('.who').innerText.includes('viewer')")
+	p.await("the caller's name and role are shown", "document.querySelector('.who').innerText.includes('kim-viewer') && document.querySelector('.who').innerText.includes('viewer')")
 	for _, hash := range []string{"#/transactions", "#/concerns", "#/storage", "#/dead-letters", "#/platform", "#/platform/change"} {
 		p.visit(hash)
 		p.await("there are actions on "+hash, "document.querySelector('main [data-role]')")
@@ -361,7 +361,7 @@ func TestRoles(t *testing.T) {
 		}
 	}
 	p.visit("#/concerns")
-	p.await("the page says why", "document.querySelector('main [data-role]')?.title.includes('operator')")
+	p.await("the disabled action names the required role", "document.querySelector('main [data-role]')?.title.includes('operator')")
 	p.picture("viewer")
 	ask := func(path string, body string) int {
 		return eval[int](p, fmt.Sprintf(`fetch(%q, {method: 'POST', body: %s, headers: {'Content-Type': 'application/json', Authorization: 'Bearer ' + sessionStorage.token}}).then((r) => r.status)`, path, quote(body)))
@@ -377,7 +377,7 @@ func TestRoles(t *testing.T) {
 	}
 
 	eval[string](p, "document.querySelector('[aria-label=\"Sign out\"]').click(); ''")
-	p.await("one can sign out", "document.querySelector('.signin #token')")
+	p.await("signing out works", "document.querySelector('.signin #token')")
 	signIn(w.keys[auth.Operator])
 	p.visit("#/storage")
 	p.button("main", "Pause")
@@ -390,7 +390,7 @@ func TestRoles(t *testing.T) {
 	p.await("it asks again", "document.querySelector('dialog #reason')")
 	p.press("it has moved")
 	p.press(kb.Enter)
-	p.await("it goes on", "!document.querySelector('dialog') && !document.querySelector('main .callout.warn') && document.querySelector('main').innerText.includes('Pause')")
+	p.await("the Concern is resumed", "!document.querySelector('dialog') && !document.querySelector('main .callout.warn') && document.querySelector('main').innerText.includes('Pause')")
 	if code := ask("/v1/platform:rollback", `{"version":"1","reason":"why not"}`); code != http.StatusForbidden {
 		t.Errorf("a rollback by an operator: %d", code)
 	}
@@ -399,7 +399,7 @@ func TestRoles(t *testing.T) {
 	for _, query := range []string{"state=aborted", "age=n600000"} {
 		p.visit("#/transactions?" + query)
 		p.button("main", "Cancel many")
-		p.await("it is not with "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not possible with this filter') && !document.querySelector('dialog #reason')")
+		p.await("the action is rejected with the filter "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not possible with this filter') && !document.querySelector('dialog #reason')")
 		p.press(kb.Escape)
 	}
 	// Cancelling a single transaction also requires a reason.

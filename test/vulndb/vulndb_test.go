@@ -136,7 +136,7 @@ func TestPin(t *testing.T) {
 		t.Errorf("pin.txt: %q", pin)
 	}
 	if err := run(nil); err == nil || !strings.Contains(err.Error(), "usage") {
-		t.Errorf("without a folder: %v", err)
+		t.Errorf("without a directory: %v", err)
 	}
 	if !json.Valid([]byte(loud)) || !json.Valid([]byte(other)) {
 		t.Error("the entries of these tests are not JSON")

@@ -57,7 +57,7 @@ func TestInvalidRequestsAreRejectedBeforeSubmission(t *testing.T) {
 		"update without a mask": {player(&rpgv1.Player{Id: "p", Username: "x"}), 0},
 		"update of no field":    {player(&rpgv1.Player{Id: "p", Username: "x"}, "name"), 0},
 		"update to empty":       {player(&rpgv1.Player{Id: "p"}, "active"), 1},
-		"update of nobody":      {player(&rpgv1.Player{Username: "x"}, "username"), 0},
+		"update without id":     {player(&rpgv1.Player{Username: "x"}, "username"), 0},
 		"update of nothing":     {player(&rpgv1.Player{Id: "p"}), 0},
 		"update of the id":      {player(&rpgv1.Player{Id: "p", Username: "x"}, "username", "id"), 0},
 	} {

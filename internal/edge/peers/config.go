@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 )
 
-// Config says how a node takes part in the cluster of its platform. The zero value forms a cluster
-// with the nodes on the same machine.
+// Config configures a node's membership in the cluster of its platform. The zero value forms a
+// cluster with the nodes on the same machine.
 type Config struct {
 	// Off disables gossip and the tunnel. Other nodes do not list this one, and it reads the
 	// instances of other processors through the log.

@@ -138,7 +138,7 @@ func (r *Cache) admit(id txn.ID, rank txnlog.Rank) bool {
 		}
 		return false
 	}
-	// If the transaction is not running, a rejection may be that of a late duplicate, and the real
+	// If the transaction is not running, a rejection may belong to a late duplicate, and the real
 	// outcome may have been evicted.
 	return running || rank > txnlog.RankRejected
 }

@@ -147,7 +147,7 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 	}
 }
 
-// A full session may have dropped ids, unless its oldest one is older than a marker can be late.
+// A full session may have dropped ids, unless its ids span more than the maximum delay of a marker.
 func TestFullSessionIsUncertain(t *testing.T) {
 	table := newTable()
 	table.Load("k", instance(1))

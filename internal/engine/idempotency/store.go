@@ -23,7 +23,7 @@ type Store struct {
 	index  map[Digest]uint64 // block ids
 	bytes  int64
 
-	// all covers every finished block; evicted covers those that are not in memory.
+	// all covers every finished block; evicted covers the blocks that are not in memory.
 	all, evicted *rkcyv1.IdempotencyBounds
 	// filter has the hash terms of the evicted blocks. It is nil while the keys
 	// of earlier owners have not been scanned.
@@ -144,9 +144,9 @@ func (s *Store) NeedsLookup(key string) bool {
 	return belowHorizon || s.filter == nil || s.filter.mayContain(d.Hash())
 }
 
-// Evict drops the oldest blocks while they are older than beforeMs or the store
-// is larger than keepBytes. It never drops a block after sequence number
-// applied, which is the last one that the database has.
+// Evict drops the oldest blocks while they are older than beforeMs or the store is larger than
+// keepBytes. applied is the last sequence number that the database has; later blocks are never
+// dropped.
 func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
 	for len(s.blocks) > 0 {
 		b := s.blocks[0]

@@ -53,7 +53,7 @@ func TestQueueAsk(t *testing.T) {
 		{"5r", "", "9r+", "granted"},
 		{"5r", "", "9w", "wait"},  // a transaction without locks may always wait
 		{"5w", "", "9r", "wait"},  //
-		{"5r", "", "9w+", "die"}, // younger than the holder
+		{"5r", "", "9w+", "die"},  // younger than the holder
 		{"5r", "", "4w+", "wait"}, // older than the holder
 		{"5r 3r", "", "4w+", "die"},
 		{"5w", "", "4r+", "wait"},
@@ -120,7 +120,7 @@ func TestQueueNext(t *testing.T) {
 	}
 }
 
-func TestQueueBooks(t *testing.T) {
+func TestQueueTracksHoldersAndWaiters(t *testing.T) {
 	q := queue("1r", "2w 3w")
 	if q.Empty() || !q.Held() {
 		t.Error("the lock must be held")

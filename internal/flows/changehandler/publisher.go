@@ -27,7 +27,7 @@ type Publisher struct {
 	parts      map[record.TopicPartition]*cursor
 	committed  map[record.TopicPartition]kafka.Position
 	lastCommit time.Time
-	// rejections says why partitions in assigned cannot be started.
+	// rejections has the reasons why partitions in assigned cannot be started.
 	rejections []string
 	// retry is when to try those partitions again.
 	retry time.Time

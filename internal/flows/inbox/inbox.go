@@ -26,8 +26,8 @@ import (
 const (
 	// pollInterval is the interval between queries while the inbox is empty.
 	pollInterval = 250 * time.Millisecond
-	// roundTimeout is how long a round starts transactions, and how long it waits for each. The
-	// next round resumes the unfinished ones.
+	// roundTimeout limits both the time during which a round starts transactions and its wait for
+	// each one. The next round resumes the unfinished transactions.
 	roundTimeout = time.Second
 	// maxConcurrent limits the transactions that run at once.
 	maxConcurrent = 100

@@ -59,8 +59,8 @@ func (t *Target) tableOf(concern string) (*table, error) {
 	return tbl, nil
 }
 
-// guarded runs a processor's read with the timeout and the circuit breaker, and
-// converts its error to a *txn.Error. name says what is read.
+// guarded runs a processor's read with the timeout and the circuit breaker, and converts its error
+// to a *txn.Error. name describes the data being read.
 func (t *Target) guarded(ctx context.Context, name string, read func(context.Context) error) error {
 	if !t.breaker.enter() {
 		return txn.Errorf(errcode.Unavailable, "the database is not responding; try again later")

@@ -41,7 +41,7 @@ func TestRetention(t *testing.T) {
 	r.start(first, nil)
 	r.awaitOffsets()
 	apply(later, r.group, second.group)
-	nothing("a target that never was there")
+	nothing("a target that never ran")
 	_, stop := second.start(other, nil)
 	second.awaitOffsets()
 	stop()

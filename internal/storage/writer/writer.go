@@ -333,8 +333,7 @@ const pollSize = 16
 func (w *Writer) read(ctx context.Context) error {
 	changes, bytes := 0, 0
 	for _, p := range w.parts {
-		// A blocked partition does not count. Its changes were limited to one batch when they were
-		// read.
+		// Skip blocked partitions. Their changes were limited to one batch when they were read.
 		if p.ready() && p.blockage.ok() {
 			changes, bytes = changes+len(p.pending), bytes+p.bytes
 		}

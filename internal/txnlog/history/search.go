@@ -305,8 +305,8 @@ func newEnded(at Place, r *rkcyv1.Response) (Ended, error) {
 	return e, proto.Unmarshal(r.GetTxn(), e.Txn)
 }
 
-// dropSuperseded removes the errors that are not their transaction's outcome: those of a stuck saga
-// that has responded again, and the rejections of duplicates.
+// dropSuperseded removes the errors that are not their transaction's outcome: the earlier responses
+// of a stuck saga that has responded again, and the rejections of duplicates.
 func (t *Table) dropSuperseded(ctx context.Context, list []Ended) ([]Ended, error) {
 	outcomes := map[txn.ID]*txnlog.Outcome{}
 	for _, e := range list {

@@ -1,4 +1,4 @@
-// Package keysearch expands the key in a history search to the instances that it may stand for. A
+// Package keysearch expands the key in a history search to the instances that it may refer to. A
 // search for a user name, for example, should also find the transactions of that user's characters.
 package keysearch
 
@@ -30,7 +30,7 @@ type Expander struct {
 	Database Database
 }
 
-// Expand returns the instances that key may stand for: the instance with that key in each Concern
+// Expand returns the instances that key may refer to: the instance with that key in each Concern
 // and, if key is a unique value, its owner and the owner's children. If only is not empty, Expand
 // returns only instances of that Concern.
 func (x Expander) Expand(ctx context.Context, only, key string) (out []history.Instance, err error) {

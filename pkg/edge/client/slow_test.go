@@ -96,7 +96,7 @@ func TestSlowReceiverResumesAfterDisconnect(t *testing.T) {
 			select {
 			case <-cut:
 			case <-ctx.Done():
-				t.Error("the edge waits for ever")
+				t.Error("the edge did not stop waiting")
 			}
 		}
 		if e.GetPosition() != next {
