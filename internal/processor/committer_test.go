@@ -2,6 +2,7 @@ package processor
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"slices"
 	"strconv"
@@ -65,6 +66,38 @@ func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 		}
 	case <-time.After(time.Minute):
 		t.Fatal("drain still waits for a committer that has failed")
+	}
+}
+
+// cancelOnCheck is a context that is cancelled right after its error is first read.
+type cancelOnCheck struct {
+	context.Context //nolint:containedctx // it wraps a context
+	cancel          context.CancelCauseFunc
+}
+
+func (c cancelOnCheck) Err() error {
+	defer c.cancel(errors.New("a send failed"))
+	return c.Context.Err()
+}
+
+// A restart replaces the engine, and the new one would panic on the result of the old one's commit.
+func TestNoRestartWhileCommitIsInFlight(t *testing.T) {
+	w, running := newCommittingWorker(t)
+	running.close()
+	ctx, cancel := context.WithCancelCause(t.Context())
+	c := &committer{ctx: cancelOnCheck{ctx, cancel}, stop: cancel, journal: running.journal}
+	w.pipeline.committer.Store(c)
+	w.pipeline.inFlight = make(chan commitResult)
+	w.takeDelivered()
+	if ctx.Err() == nil {
+		t.Fatal("the committer did not fail during takeDelivered")
+	}
+	if w.takeDelivered(); w.pipeline.committer.Load() != c {
+		t.Fatal("the worker restarted while a commit was in flight")
+	}
+	w.pipeline.inFlight = nil
+	if w.takeDelivered(); w.pipeline.committer.Load() != nil {
+		t.Error("the worker did not restart after the commit had ended")
 	}
 }
 

@@ -314,11 +314,14 @@ func (w *worker) drain() bool {
 // returns the number of undelivered batches. It restarts the worker if the committer has failed.
 func (w *worker) takeDelivered() (undelivered int) {
 	c := w.pipeline.committer.Load()
-	if c == nil || w.pipeline.inFlight != nil && c.failure() != nil {
-		return 0 // after a failure, the result of the commit in flight is handled first
+	if c == nil {
+		return 0
 	}
 	if err := c.failure(); err != nil {
-		w.restartAfterFailure(err)
+		// The result of a commit in flight belongs to the current engine, so it is handled first.
+		if w.pipeline.inFlight == nil {
+			w.restartAfterFailure(err)
+		}
 		return 0
 	}
 	delivered, undelivered := c.take()
