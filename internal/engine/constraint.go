@@ -122,7 +122,7 @@ func copyForParent(r concern.Relation, child proto.Message) (copied []byte, pare
 		return nil, "", nil
 	}
 	if parent = r.ParentKey(child); txnplan.CheckKey(parent) != nil {
-		return nil, "", nil // the parent key is empty or invalid
+		return nil, "", nil //nolint:nilerr // an empty or invalid key names no parent
 	}
 	copied, err = proto.MarshalOptions{Deterministic: true}.Marshal(r.Copy(child))
 	return copied, parent, err

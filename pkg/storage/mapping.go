@@ -84,7 +84,7 @@ var validIdentifier = regexp.MustCompile(`^[^\x00]{1,63}$`)
 func (m Mapping) Validate() error {
 	var errs []error
 	if m.Concern == "" || m.New == nil || m.Encode == nil || m.Decode == nil {
-		errs = append(errs, errors.New("Concern, New, Encode and Decode are required"))
+		errs = append(errs, errors.New("the fields Concern, New, Encode and Decode are required"))
 	}
 	if !validIdentifier.MatchString(m.Table) {
 		errs = append(errs, fmt.Errorf("the table name %q must have 1 to 63 characters, and no NUL", m.Table))

@@ -46,7 +46,7 @@ func (c ChildTable) RowKeyIndex() int {
 // check returns the problems with the child table.
 func (c ChildTable) check() (errs []error) {
 	if c.Encode == nil || c.Decode == nil {
-		errs = append(errs, errors.New("Encode and Decode are required"))
+		errs = append(errs, errors.New("the fields Encode and Decode are required"))
 	}
 	if !validIdentifier.MatchString(c.Table) {
 		errs = append(errs, errors.New("the name must have 1 to 63 characters, and no NUL"))

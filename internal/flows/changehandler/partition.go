@@ -98,7 +98,7 @@ func (p *partition) add(r record.Record) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := &change{offset: r.Offset, previous: p.sequence, timestamp: r.Time, size: len(r.Value)}
-	if !p.cursor.advance(&r) {
+	if !p.advance(&r) {
 		return
 	}
 	c.sequence = p.sequence

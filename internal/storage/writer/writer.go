@@ -88,10 +88,10 @@ func (c Config) WithDefaults() Config {
 func (c Config) Validate() error {
 	var errs []error
 	if c.Group == "" || c.Topic == "" || c.Concern == "" || c.Generation == 0 {
-		errs = append(errs, errors.New("Group, Topic, Concern and Generation are required"))
+		errs = append(errs, errors.New("the fields Group, Topic, Concern and Generation are required"))
 	}
 	if c.Target == nil {
-		errs = append(errs, errors.New("Target is required"))
+		errs = append(errs, errors.New("the field Target is required"))
 	}
 	if c.BatchMax < 0 || c.BatchBytes < 0 || c.Linger < 0 || c.ApplyTimeout < 0 || c.StopTimeout < 0 || c.RetryMax < 0 {
 		errs = append(errs, errors.New("limits and timeouts must not be negative"))

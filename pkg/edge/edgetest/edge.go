@@ -116,7 +116,7 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("the test clients do not support TLS; leave it unset"))
 	}
 	if c.Timeout < 0 {
-		errs = append(errs, errors.New("Timeout must not be negative"))
+		errs = append(errs, errors.New("the field Timeout must not be negative"))
 	}
 	return errors.Join(errs...)
 }
