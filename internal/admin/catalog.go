@@ -28,7 +28,7 @@ func (c catalog) concern(name string) (*rkcyv1.ConcernConfig, error) {
 		}
 		known = append(known, k.GetName())
 	}
-	return nil, txn.Errorf(errcode.InvalidArgument, "platform %s has no Concern %q%s; it has %s", p.GetName(), name, suggest.Hint(name, known), strings.Join(known, ", ")).
+	return nil, txn.Errorf(errcode.InvalidArgument, "platform %s has no Concern %q%s; available Concerns: %s", p.GetName(), name, suggest.Hint(name, known), strings.Join(known, ", ")).
 		With(errdetail.Concern, name)
 }
 
@@ -62,7 +62,7 @@ func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 		}
 		slices.Sort(known)
 		if known = slices.Compact(known); !slices.Contains(known, t) {
-			return txn.Errorf(errcode.InvalidArgument, "platform %s has no storage target or change handler %q%s; it has %s", p.GetName(), t,
+			return txn.Errorf(errcode.InvalidArgument, "platform %s has no storage target or change handler %q%s; available: %s", p.GetName(), t,
 				suggest.Hint(t, known), strings.Join(known, ", "))
 		}
 		return nil

@@ -312,7 +312,7 @@ func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.R
 	}
 	last, err := d.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx)
 	if err != nil {
-		return 0, kafkalog.Unavailable(fmt.Errorf("the redrive note for dead letter %s may or may not have been written; try again: %w", r.name(), err))
+		return 0, kafkalog.Unavailable(fmt.Errorf("the redrive record for dead letter %s may or may not have been written; try again: %w", r.name(), err))
 	}
 	at = last[record.TopicPartition{Topic: rec.Topic}]
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)

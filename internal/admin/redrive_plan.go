@@ -91,7 +91,7 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	case rkcyv1.Disposition_DISPOSITION_UNCERTAIN:
 		return reject("it is unknown whether the record took effect; if it did not, send it to its topic again")
 	case rkcyv1.Disposition_DISPOSITION_LOST:
-		return reject("it reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
+		return reject("the dead letter reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
 	case rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED:
 		return reject("the record is an update to a parent and may be out of date; the parent is updated when the child next changes")
 	default:

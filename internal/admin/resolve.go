@@ -287,7 +287,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	}
 	r.decision.Response = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}
 	if !r.recorded() {
-		return r.reject("has a lock of an attempt after the one that committed", "this is a bug; please report it")
+		return r.reject("holds a lock from a later attempt than the one that committed", "this is a bug; please report it")
 	}
 	return nil
 }

@@ -123,7 +123,7 @@ func configConcern(app node.Application, cmd *cobra.Command, args []string) (con
 				return configset.Definition(d), nil
 			}
 		}
-		return configset.Definition{}, usagef("%s has no config Concern %q; it has %s", app.Name, args[0], known)
+		return configset.Definition{}, usagef("%s has no config Concern %q; available config Concerns: %s", app.Name, args[0], known)
 	case len(app.ConfigConcerns) > 1:
 		return configset.Definition{}, usagef("a name is required; the config Concerns are %s", known)
 	}

@@ -161,7 +161,7 @@ func knownConcern(app node.Application, name string) error {
 	if name == "" || len(known) == 0 || slices.Contains(known, name) {
 		return nil
 	}
-	return usagef("%s has no Concern %q%s; it has %s", app.Name, name, suggest.Hint(name, known), strings.Join(known, ", "))
+	return usagef("%s has no Concern %q%s; available Concerns: %s", app.Name, name, suggest.Hint(name, known), strings.Join(known, ", "))
 }
 
 // watchPause is the interval of --watch.

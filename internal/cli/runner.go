@@ -173,11 +173,11 @@ func (c *child) supervise(ctx context.Context, program string) {
 		if !c.wasReady() && (!ok || exit.ExitCode() >= 0) {
 			switch {
 			case ok:
-				c.startErr = &edgecmd.ExitError{Code: max(exit.ExitCode(), edgecmd.ExitOther), Err: fmt.Errorf("the child %q exited before it was ready; see above", c.role)}
+				c.startErr = &edgecmd.ExitError{Code: max(exit.ExitCode(), edgecmd.ExitOther), Err: fmt.Errorf("the child process %q exited before it was ready; see above", c.role)}
 			case err != nil:
-				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready: %w", c.role, err)}
+				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child process %q exited before it was ready: %w", c.role, err)}
 			default:
-				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child %q exited before it was ready", c.role)}
+				c.startErr = &edgecmd.ExitError{Code: edgecmd.ExitOther, Err: fmt.Errorf("the child process %q exited before it was ready", c.role)}
 			}
 			return
 		}

@@ -90,7 +90,7 @@ func (s *CommandSet) unknown(name string) error {
 		known = append(known, n)
 	}
 	slices.Sort(known)
-	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; it has %s", s.Definition.Name, name, strings.Join(known, ", "))
+	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; available commands: %s", s.Definition.Name, name, strings.Join(known, ", "))
 }
 
 func (s *CommandSet) missing(ctx concern.Context) error {

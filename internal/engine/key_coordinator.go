@@ -243,7 +243,7 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, retryID []byte) *rkcyv1.Respon
 // probeResponse returns the response to a probe for an idempotency record, which may be nil.
 func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Response {
 	if rec == nil {
-		return &rkcyv1.Response{TxnId: probeID, Error: txn.Errorf(errcode.NotFound, "the probe found no idempotency record").ToProto()}
+		return &rkcyv1.Response{TxnId: probeID, Error: txn.Errorf(errcode.NotFound, "the idempotency check found no idempotency record").ToProto()}
 	}
 	return &rkcyv1.Response{TxnId: probeID, OriginalTxnId: rec.GetTxnId(), Signature: rec.GetSignature()}
 }

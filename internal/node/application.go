@@ -127,7 +127,7 @@ func (a Application) Validate() error {
 		name := c.Definition.Name
 		errs = append(errs, c.Definition.Validate(), c.Mapping.Validate())
 		if name != c.Mapping.Concern {
-			errs = append(errs, fmt.Errorf("application: Concern %q has the mapping of %q", name, c.Mapping.Concern))
+			errs = append(errs, fmt.Errorf("application: Concern %q was given the mapping of Concern %q", name, c.Mapping.Concern))
 		}
 		if _, twice := known[name]; twice {
 			errs = append(errs, fmt.Errorf("application: Concern %q is listed twice", name))

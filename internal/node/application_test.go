@@ -172,7 +172,7 @@ func TestConfigValidateReportsEveryProblem(t *testing.T) {
 	}
 	// Every problem is reported at once.
 	for _, want := range []string{
-		"Name and at least one Concern", `Concern "player" has the mapping of "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary", "store: memory limit of -1 bytes",
+		"Name and at least one Concern", `Concern "player" was given the mapping of Concern "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary", "store: memory limit of -1 bytes",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("the error lacks %q: %v", want, err)

@@ -73,7 +73,7 @@ func TestListSeesOwnWritesAtEveryEdge(t *testing.T) {
 		wg.Wait()
 	}
 	for want, in := range map[string]*edgev1.ListRequest{
-		"no Concern":             {Concern: "charakter"},
+		"unknown Concern":        {Concern: "charakter"},
 		"unknown consistency":    {Concern: "character", Consistency: 9},
 		"after requires":         {Concern: "character", Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, After: []string{"x"}},
 		"after: ":                {Concern: "character", After: []string{"x"}},

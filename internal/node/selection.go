@@ -122,7 +122,7 @@ func checkNames(kind, source string, wanted, known []string) error {
 	var errs []error
 	for _, name := range wanted {
 		if !slices.Contains(known, name) {
-			errs = append(errs, fmt.Errorf("%s has no %s %q%s; it has %s", source, kind, name, suggest.Hint(name, known), strings.Join(known, ", ")))
+			errs = append(errs, fmt.Errorf("%s has no %s %q%s; available: %s", source, kind, name, suggest.Hint(name, known), strings.Join(known, ", ")))
 		}
 	}
 	return errors.Join(errs...)

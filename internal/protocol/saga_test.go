@@ -37,7 +37,7 @@ func TestSagaRejectsStepWithoutCompensation(t *testing.T) {
 	txn.Add(b, txntest.Thing(txn.CommandCreate, "a"))
 	txn.Add(b, txntest.Thing("note", "a").WithoutCompensation())
 	_, err := b.Build(txn.NewID(), time.UnixMilli(1), time.UnixMilli(2), nil)
-	if txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "step 0 (thing take): a saga cannot undo it") ||
+	if txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "step 0 (thing take): a saga cannot undo this step") ||
 		!strings.Contains(err.Error(), "step 1 (thing update)") || strings.Contains(err.Error(), "step 2") || strings.Contains(err.Error(), "step 3") {
 		t.Fatalf("got %v", err)
 	}

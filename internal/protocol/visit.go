@@ -29,7 +29,7 @@ func ErrorFromProto(p *rkcyv1.Error) *txn.Error {
 // IDFromBytes parses the binary form of a transaction id.
 func IDFromBytes(b []byte) (txn.ID, error) {
 	if len(b) != len(txn.ID{}) {
-		return txn.ID{}, txn.Errorf(errcode.InvalidArgument, "a transaction id has 16 bytes, not %d", len(b))
+		return txn.ID{}, txn.Errorf(errcode.InvalidArgument, "a transaction id must have 16 bytes, not %d", len(b))
 	}
 	return txn.ID(b), nil
 }
@@ -73,7 +73,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return fmt.Errorf("attempt is 0")
 	}
 	if n := len(v.GetResults()); n != len(t.GetSteps()) && (n != 0 || v.GetVisit() > 0) {
-		return fmt.Errorf("%d results for %d steps", n, len(t.GetSteps()))
+		return fmt.Errorf("the visit carries %d results for %d steps; it must carry one per step", n, len(t.GetSteps()))
 	}
 	if t.GetReplyTo().GetPartition() < 0 {
 		return fmt.Errorf("reply partition %d is negative", t.GetReplyTo().GetPartition())
@@ -111,7 +111,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		}
 	}
 	if i := slices.Index(ran, false); i >= 0 {
-		return fmt.Errorf("step %d is in no visit", i)
+		return fmt.Errorf("step %d is not assigned to any visit", i)
 	}
 	return nil
 }

@@ -147,9 +147,9 @@ func TestBadRequests(t *testing.T) {
 		grpc               codes.Code
 		text               string
 	}{
-		"unknown field":              {"POST", "/v1/players", `{"usrname":"x"}`, [2]string{}, 400, 3, `unknown field "usrname" (did you mean "username"?); rpg.v1.Player has id, username, active, limits_id`},
-		"deep unknown field":         {"POST", "/v1/characters", `{"currency":{"glod":1}}`, [2]string{}, 400, 3, `unknown field "currency.glod" (did you mean "gold"?); rpg.v1.Currency has gold, faction_0`},
-		"unknown in list":            {"POST", "/v1/characters", `{"items":[{"id":"1"},{"name":"x"}]}`, [2]string{}, 400, 3, `unknown field "items.name"; rpg.v1.Item has id, description`},
+		"unknown field":              {"POST", "/v1/players", `{"usrname":"x"}`, [2]string{}, 400, 3, `unknown field "usrname" (did you mean "username"?); the fields of rpg.v1.Player are id, username, active, limits_id`},
+		"deep unknown field":         {"POST", "/v1/characters", `{"currency":{"glod":1}}`, [2]string{}, 400, 3, `unknown field "currency.glod" (did you mean "gold"?); the fields of rpg.v1.Currency are gold, faction_0`},
+		"unknown in list":            {"POST", "/v1/characters", `{"items":[{"id":"1"},{"name":"x"}]}`, [2]string{}, 400, 3, `unknown field "items.name"; the fields of rpg.v1.Item are id, description`},
 		"wrong type":                 {"POST", "/v1/players", `{"active":"yes"}`, [2]string{}, 400, 3, "active"},
 		"overflow":                   {"POST", "/v1/characters", `{"currency":{"gold":"9223372036854775808"}}`, [2]string{}, 400, 3, "gold"},
 		"twice":                      {"POST", "/v1/players", `{"username":"a","username":"b"}`, [2]string{}, 400, 3, "duplicate field"},

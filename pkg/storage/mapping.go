@@ -115,7 +115,7 @@ func checkColumns(columns []Column, seen map[string]bool) (errs []error) {
 	keys := 0
 	for _, c := range columns {
 		if !validIdentifier.MatchString(c.Name) || seen[c.Name] {
-			errs = append(errs, fmt.Errorf("column %q is listed twice or reserved, or does not have 1 to 63 characters without NUL", c.Name))
+			errs = append(errs, fmt.Errorf("column %q is listed twice or reserved, or its name is invalid (it must have 1 to 63 characters, and no NUL)", c.Name))
 		}
 		seen[c.Name] = true
 		if c.Key {
@@ -126,7 +126,7 @@ func checkColumns(columns []Column, seen map[string]bool) (errs []error) {
 		}
 	}
 	if keys == 0 {
-		errs = append(errs, errors.New("there is no key column; set Key on at least one"))
+		errs = append(errs, errors.New("there is no key column; set Key on at least one column"))
 	}
 	return errs
 }

@@ -62,7 +62,7 @@ func (c ChildTable) check() (errs []error) {
 		}
 	}
 	if keys > 1 {
-		errs = append(errs, fmt.Errorf("%d key columns; want one", keys))
+		errs = append(errs, fmt.Errorf("a child table must have one key column, but this one has %d key columns", keys))
 	}
 	if c.RowKey == "" {
 		return errs
@@ -94,7 +94,7 @@ func (m Mapping) Rows(key string, instance proto.Message) (rows Rows, err error)
 		return Rows{}, fmt.Errorf("the mapping returned %d values for %d columns", len(rows.Values), len(m.Columns))
 	}
 	if has := m.KeyOf(rows.Values); has != key {
-		return Rows{}, fmt.Errorf("the instance has the key %q", has)
+		return Rows{}, fmt.Errorf("the instance has the key %q, which differs from the key that it is stored under", has)
 	}
 	for _, c := range m.Children {
 		children, err := c.rows(key, instance)
@@ -117,10 +117,10 @@ func (c ChildTable) rows(key string, instance proto.Message) ([][]any, error) {
 			return nil, fmt.Errorf("the mapping returned %d values for %d columns", len(r), len(c.Columns))
 		}
 		if r[keyAt] != key {
-			return nil, fmt.Errorf("row number %d has the key %q", i+1, r[keyAt])
+			return nil, fmt.Errorf("row number %d has the key %q, which is not the key of its instance", i+1, r[keyAt])
 		}
 		if rowKeyAt >= 0 && r[rowKeyAt] == nil {
-			return nil, fmt.Errorf("row number %d has no %s", i+1, c.RowKey)
+			return nil, fmt.Errorf("row number %d has no value for the row key %s", i+1, c.RowKey)
 		}
 	}
 	if rowKeyAt < 0 {

@@ -336,5 +336,5 @@ func checkCompensation(s Step) error {
 	if s.Access == rkcyv1.Access_ACCESS_READ || s.Compensation != "" || s.NoCompensation {
 		return nil
 	}
-	return fmt.Errorf("a saga cannot undo it: declare a compensation in the options of %s, or use CompensatedBy or WithoutCompensation", s.Command)
+	return fmt.Errorf("a saga cannot undo this step: declare a compensation in the options of %s, or use CompensatedBy or WithoutCompensation", s.Command)
 }

@@ -14,9 +14,9 @@ import (
 // regressed by more than the tolerance.
 func compare(args []string, out io.Writer) error {
 	f := flag.NewFlagSet("bench compare", flag.ContinueOnError)
-	tolerance := f.Float64("tolerance", 0.15, "fraction by which a ratio may regress")
-	before := f.String("recorded", "", "recorded run (default: the last in docs/bench)")
-	after := f.String("run", "", "run to check (default: the last in build/bench)")
+	tolerance := f.Float64("tolerance", 0.15, "fraction by which a performance ratio may be worse than in the recorded run")
+	before := f.String("recorded", "", "recorded run to compare against (default: the latest in docs/bench)")
+	after := f.String("run", "", "run to check (default: the latest in build/bench)")
 	if err := f.Parse(args); err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ func TestUnknownQueryParameters(t *testing.T) {
 		"/v1/platform/transactions?state=delayed":                           {400, `unknown query parameter \"state\" (did you mean \"states\"?)`},
 		"/v1/platform/transactions?states=delayed&older_than_ms=1":          {200, ""},
 		"/v1/platform/transactions?states=delayed&olderThanMs=1":            {200, ""},
-		"/v1/characters/c1?colour=red":                                      {400, "/v1/characters/c1 has none"},
+		"/v1/characters/c1?colour=red":                                      {400, "/v1/characters/c1 accepts: none"},
 		"/v1/characters/c1":                                                 {200, ""},
 		"/v1/platform/records:watch?onec=true":                              {400, `(did you mean \"once\"?)`},
 		"/v1/platform/records:watch?once=true&since_ms=1&kinds=dead-letter": {200, ""},

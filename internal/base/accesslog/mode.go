@@ -33,7 +33,7 @@ func Parse(text string) (Mode, error) {
 	n, sampled := strings.CutPrefix(text, "1/")
 	every, err := strconv.ParseUint(n, 10, 32)
 	if !sampled || err != nil || every == 0 {
-		return Mode{}, fmt.Errorf("%q is not off, failed, all, or 1/N (all failures and one in N successes)", text)
+		return Mode{}, fmt.Errorf("%q is not a valid mode; use off, failed, all, or 1/N (log all failures and one in N successes)", text)
 	}
 	return Mode{Failed: true, Every: every}, nil
 }

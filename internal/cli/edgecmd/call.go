@@ -40,7 +40,7 @@ func address(cfg Config, opts *options) (string, error) {
 			return "", usagef("%s: %q is not an address; write it as host:port", from, one)
 		}
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
-			return "", usagef("%s: %q has no port from 1 to 65535; write it as host:port", from, one)
+			return "", usagef("%s: %q needs a port from 1 to 65535; write it as host:port", from, one)
 		}
 	}
 	return addr, nil

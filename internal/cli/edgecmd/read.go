@@ -31,8 +31,8 @@ var consistencies = map[string]edgev1.Consistency{
 
 func (f *readFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.consistency, "consistency", "",
-		"read the instance directly: linearizable (through the log), session (sees the transactions in --after) or eventual (may be slightly stale)")
-	cmd.Flags().StringSliceVar(&f.after, "after", nil, "ID of a transaction that the read must see, with --consistency session; may be repeated")
+		"consistency of the read: linearizable (through the log), session (sees the transactions in --after) or eventual (may be slightly stale)")
+	cmd.Flags().StringSliceVar(&f.after, "after", nil, "ID of a transaction that the read must see (requires --consistency session); may be repeated")
 	_ = cmd.RegisterFlagCompletionFunc("consistency",
 		cobra.FixedCompletions([]string{"linearizable", "session", "eventual"}, cobra.ShellCompDirectiveNoFileComp))
 }

@@ -117,7 +117,7 @@ func TestInvalidArgumentsAreReported(t *testing.T) {
 		{false, []string{"fund", "character", "gold=9223372036854775808"}, `field "gold": "9223372036854775808" is not a whole number between -9223372036854775808 and 9223372036854775807`},
 		{false, []string{"fund", "character", "gold="}, `field "gold": "" is not a whole number between -9223372036854775808 and 9223372036854775807`},
 		{false, []string{"fund", "character", "gold=NaN"}, `field "gold": "NaN" is not a whole number between -9223372036854775808 and 9223372036854775807`},
-		{false, []string{"fund", "character", "currency=5"}, `field "currency" consists of gold, faction_0, faction_1, faction_2; set one of them (currency.…=…), or all as JSON`},
+		{false, []string{"fund", "character", "currency=5"}, `field "currency" consists of gold, faction_0, faction_1, faction_2; set one of them (currency.…=…), or set the whole field as JSON`},
 		{false, []string{"fund", "character", `currency={"gold":1}`, "gold=2"}, `field "gold": currency.gold is given twice`},
 		{false, []string{"fund", "character", "gold=2", `currency={"gold":1}`}, `field "currency": currency.gold is given twice`},
 		{false, []string{"fund", "character", "items=i1"}, `field "items": "i1" is not JSON {id, description}: …`},

@@ -233,7 +233,7 @@ func TestAddress(t *testing.T) {
 	if o := try(s.addr + ",nowhere"); o.code != 2 || !strings.Contains(o.err, `"nowhere" is not an address`) {
 		t.Errorf("exit %d %s", o.code, o.err)
 	}
-	const port16 = " has no port from 1 to 65535; write it as host:port"
+	const port16 = " needs a port from 1 to 65535; write it as host:port"
 	const form = " is not an address; write it as host:port"
 	for bad, why := range map[string]string{
 		"localhost": form, "http://localhost:80": form, "a b:80": form, "::1:80": form, "a/b:80": form, "\x1b:80": form,

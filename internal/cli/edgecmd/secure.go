@@ -130,7 +130,7 @@ func (s secure) transport() (credentials.TransportCredentials, error) {
 		}
 		cfg.RootCAs = x509.NewCertPool()
 		if !cfg.RootCAs.AppendCertsFromPEM(raw) {
-			return nil, usagef("--tls-ca: %s has no certificate", s.ca)
+			return nil, usagef("--tls-ca: %s contains no certificate", s.ca)
 		}
 	}
 	switch {

@@ -156,7 +156,7 @@ func (s *setter) argument(arg string) error {
 	if fd := path.last(); inside(fd) && !strings.HasPrefix(strings.TrimSpace(value), "{") {
 		id := idField(fd.Message())
 		if id == nil {
-			return fmt.Errorf("field %q consists of %s; set one of them (%s.…=…), or all as JSON",
+			return fmt.Errorf("field %q consists of %s; set one of them (%s.…=…), or set the whole field as JSON",
 				name, strings.Join(jsonNames(fd.Message()), ", "), name)
 		}
 		path.fields = append(path.fields, id)

@@ -176,7 +176,7 @@ processor: 7
 		`:36: edge.max_in_flight: -1 is out of range`,
 		`:37: edge.default_timeout: 1h is out of range`,
 		`:38: edge.allowed_origins[0]: "game.example" is not an origin; expected scheme://host[:port]`,
-		`:39: edge.access_log: "some" is not off, failed, all`,
+		`:39: edge.access_log: "some" is not a valid mode; use off, failed, all`,
 		`:40: edge.keepalive.ping: `,
 		`:41: edge.trusted_proxies[1]: "10.0.0.0/99" is not an IP address or a range`,
 		`:43: edge.callers[0].caller: "everybody" is not valid; expected "*", or a tenant, jwt, key`,

@@ -53,7 +53,7 @@ func (c Config) CheckConcerns(program string, defined []string) error {
 		name := f.GetName()
 		has[name] = true
 		if !slices.Contains(defined, name) {
-			k.errorf(fmt.Sprintf("concerns[%d].name", i), "%s has no Concern %q%s; it has %s",
+			k.errorf(fmt.Sprintf("concerns[%d].name", i), "%s has no Concern %q%s; available Concerns: %s",
 				program, name, suggest.Hint(name, defined), strings.Join(defined, ", "))
 		}
 	}

@@ -258,7 +258,7 @@ func (r *Change) checkPauses() error {
 		for _, op := range r.state.Pauses {
 			if s := op.GetScope(); s.GetTarget() == "" && s.GetConcern() == m.Concern && s.GetPartition() >= 0 {
 				return txn.Errorf(errcode.FailedPrecondition,
-					"%s is paused by %s (%s), and would get different keys; resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
+					"%s is paused by %s (%s), and repartitioning would change which keys it contains; resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
 					registry.ScopeText(s), op.GetAuthor(), op.GetReason()).With(errdetail.Concern, m.Concern)
 			}
 		}

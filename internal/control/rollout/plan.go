@@ -298,7 +298,7 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 	var errs []error
 	for _, c := range p.GetSources() {
 		if _, exists := topics[c.GetTopic()]; !exists {
-			errs = append(errs, fmt.Errorf("the topic %s of source %s does not exist, or this user may not see it", c.GetTopic(), c.GetName()))
+			errs = append(errs, fmt.Errorf("the topic %s of source %s does not exist, or this Kafka user is not authorized to see it", c.GetTopic(), c.GetName()))
 		}
 	}
 	if int(p.GetReplicationFactor()) > brokers {

@@ -68,7 +68,7 @@ func TestRouter(t *testing.T) {
 		t.Errorf("only %d of 8 partitions are used", len(used))
 	}
 	_, _, err := r.Route("plyer", "x")
-	if txn.CodeOf(err) != errcode.Unimplemented || !strings.Contains(err.Error(), "it has player, character") {
+	if txn.CodeOf(err) != errcode.Unimplemented || !strings.Contains(err.Error(), "available Concerns: player, character") {
 		t.Errorf("unknown Concern: %v", err)
 	}
 }

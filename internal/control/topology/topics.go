@@ -167,7 +167,7 @@ func unknownConcern(p *rkcyv1.PlatformConfig, name string) error {
 	for _, c := range p.GetConcerns() {
 		known = append(known, c.GetName())
 	}
-	return txn.Errorf(errcode.Unimplemented, "platform %s has no Concern %q; it has %s",
+	return txn.Errorf(errcode.Unimplemented, "platform %s has no Concern %q; available Concerns: %s",
 		p.GetName(), name, strings.Join(known, ", ")).With(errdetail.Concern, name)
 }
 

@@ -62,7 +62,7 @@ func (s sums) verify(dir string) error {
 	for _, e := range entries {
 		want, ok := s[e.Name()]
 		if !ok {
-			errs = append(errs, fmt.Errorf("%s is not on the list", e.Name()))
+			errs = append(errs, fmt.Errorf("%s is not on the list of expected jars", e.Name()))
 			continue
 		}
 		seen[e.Name()] = true

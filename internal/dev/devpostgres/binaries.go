@@ -100,7 +100,7 @@ func inspect(ctx context.Context, o *owner, dir string) (binaries, error) {
 func majorOf(text string) (int, error) {
 	_, rest, ok := strings.Cut(text, "(PostgreSQL) ")
 	if !ok {
-		return 0, fmt.Errorf("%q has no version", text)
+		return 0, fmt.Errorf("%q contains no version number", text)
 	}
 	end := strings.IndexFunc(rest, func(r rune) bool { return r < '0' || r > '9' })
 	if end < 0 {

@@ -74,7 +74,7 @@ func CheckCall(name string, request []byte) error {
 	case m.internal:
 		return fmt.Errorf("%s is internal to the platform", name)
 	case m.info.IsClientStream || m.info.IsServerStream:
-		return fmt.Errorf("%s is a stream", name)
+		return fmt.Errorf("%s is a streaming method; schedules and sources can call only unary methods", name)
 	case m.role > auth.Submitter:
 		return fmt.Errorf("%s requires the role %s, but schedules and sources have the role %s", name, m.role, auth.Submitter)
 	}

@@ -92,7 +92,7 @@ func (s *Gateway) register(list []Service) error {
 	services, builtin := &registrar{methods: s.calls.methods}, &registrar{methods: methodTable{}}
 	for i, service := range list {
 		if service.Register == nil {
-			return fmt.Errorf("service %d has no Register", i)
+			return fmt.Errorf("service %d has no Register function", i)
 		}
 		service.Register(services)
 	}

@@ -93,7 +93,7 @@ func unknownField(tree any, md protoreflect.MessageDescriptor, path string) erro
 			for i := range names {
 				names[i] = md.Fields().Get(i).TextName()
 			}
-			return fmt.Errorf("unknown field %q%s; %s has %s",
+			return fmt.Errorf("unknown field %q%s; the fields of %s are %s",
 				path+name, suggest.Hint(name, names), md.FullName(), strings.Join(names, ", "))
 		}
 		fd, values := jsonfield.Elements(fd, object[name])

@@ -169,7 +169,7 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 	case len(keys) == 0:
 		return ctx, nil
 	case len(keys) > 1:
-		return nil, txn.Errorf(errcode.InvalidArgument, "%s is given %d times", IdempotencyKey, len(keys))
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s is given %d times; send it only once", IdempotencyKey, len(keys))
 	case m.readOnly: // only validate the key: a retried read returns current data
 		_, err := txn.WithIdempotency(ctx, keys[0], nil)
 		return ctx, err

@@ -114,7 +114,7 @@ func (g *httpHandler) newMux() (*runtime.ServeMux, error) {
 				}
 				order := r.Order() + verb
 				if have, ok := routes[order]; ok {
-					errs = append(errs, fmt.Errorf("%s %s is served by %s and by %s", verb, r.Path, have.m.name[1:], m.name[1:]))
+					errs = append(errs, fmt.Errorf("route %s %s is declared by both %s and %s; change one of them", verb, r.Path, have.m.name[1:], m.name[1:]))
 				}
 				routes[order] = route{verb, m, r}
 			}

@@ -16,7 +16,7 @@ import (
 
 var (
 	errReconnect = errors.New("the edge is stopping")
-	errSlow      = errors.New("the client does not read")
+	errSlow      = errors.New("the client is not reading the stream fast enough")
 )
 
 // watches limits the number of open watches, and ends them when the edge stops.

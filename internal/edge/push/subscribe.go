@@ -31,7 +31,7 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 
 func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (record.TopicPartition, error) {
 	if in.GetConcern() == "" || s.cfg.InstanceType(in.GetConcern()) == "" {
-		return record.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", in.GetConcern())
+		return record.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "unknown Concern %q", in.GetConcern())
 	}
 	if err := txnplan.CheckKey(in.GetKey()); err != nil {
 		return record.TopicPartition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)

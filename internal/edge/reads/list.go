@@ -34,7 +34,7 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	case edgev1.Consistency_name[int32(consistency)] == "":
 		return nil, txn.Errorf(errcode.InvalidArgument, "unknown consistency %d", consistency)
 	case len(after) > 0 && consistency != edgev1.Consistency_CONSISTENCY_SESSION:
-		return nil, txn.Errorf(errcode.InvalidArgument, "after requires consistency SESSION")
+		return nil, txn.Errorf(errcode.InvalidArgument, "the field after requires consistency SESSION")
 	}
 	if _, err := parseIDs(after); err != nil {
 		return nil, err

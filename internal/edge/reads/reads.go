@@ -100,11 +100,11 @@ func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error
 	case edgev1.Consistency_name[int32(in.GetConsistency())] == "":
 		return read, txn.Errorf(errcode.InvalidArgument, "unknown consistency %d", in.GetConsistency())
 	case len(after) > 0 && !session:
-		return read, txn.Errorf(errcode.InvalidArgument, "after requires consistency SESSION")
+		return read, txn.Errorf(errcode.InvalidArgument, "the field after requires consistency SESSION")
 	case in.GetRedirect() && !session && in.GetConsistency() != edgev1.Consistency_CONSISTENCY_EVENTUAL:
 		return read, txn.Errorf(errcode.InvalidArgument, "redirect requires consistency SESSION or EVENTUAL; any edge can serve other reads")
 	case len(in.GetAfter()) > s.cfg.MaxAfter:
-		return read, txn.Errorf(errcode.InvalidArgument, "after names %d transactions; at most %d are allowed", len(in.GetAfter()), s.cfg.MaxAfter)
+		return read, txn.Errorf(errcode.InvalidArgument, "the field after lists %d transactions; at most %d are allowed", len(in.GetAfter()), s.cfg.MaxAfter)
 	case len(after) > s.cfg.MaxAfter:
 		after = after[len(after)-s.cfg.MaxAfter:]
 	}
@@ -229,5 +229,5 @@ func (s *Service) toAny(concern string, instance *rkcyv1.Instance) *anypb.Any {
 
 func (s *Service) errUnknownConcern(concern string) error {
 	names := slices.Sorted(maps.Keys(s.cfg.Types))
-	return txn.Errorf(errcode.Unimplemented, "there is no Concern %q%s; there are %s", concern, suggest.Hint(concern, names), strings.Join(names, ", "))
+	return txn.Errorf(errcode.Unimplemented, "unknown Concern %q%s; available Concerns: %s", concern, suggest.Hint(concern, names), strings.Join(names, ", "))
 }

@@ -69,7 +69,7 @@ func (r *Running) Restore(rec *rkcyv1.IdempotencyRecord) {
 func (r *Running) add(one *runningRecord) {
 	key, before := one.record.GetKey(), len(r.byKey)
 	if r.byKey[key] = one; len(r.byKey) == before {
-		invariant.Fail(r.partition, "two transactions run with idempotency key %q", key)
+		invariant.Fail(r.partition, "two running transactions have the idempotency key %q", key)
 	}
 	r.bytes += int64(len(key) + runningOverhead)
 }
@@ -106,7 +106,7 @@ func (r *Running) SaveFresh() {
 func (r *Running) mustFind(key string) *runningRecord {
 	one := r.byKey[key]
 	if one == nil {
-		invariant.Fail(r.partition, "no transaction runs with idempotency key %q", key)
+		invariant.Fail(r.partition, "no running transaction has the idempotency key %q", key)
 	}
 	return one
 }

@@ -186,7 +186,7 @@ func requestOf(v *rkcyv1.Visit, write bool) Request {
 // AssertCompatible asserts that no other transaction has a lock that conflicts with a visit.
 func (t *Table) AssertCompatible(v *rkcyv1.Visit, key string, write bool) {
 	if s := t.slots[key]; s != nil && s.queue.conflicts(requestOf(v, write)) {
-		invariant.Fail(t.partition, "transaction %s accesses instance %q, on which another has a conflicting lock", txn.ID(v.GetTxn().GetId()), key)
+		invariant.Fail(t.partition, "transaction %s accesses instance %q, on which another transaction holds a conflicting lock", txn.ID(v.GetTxn().GetId()), key)
 	}
 }
 
@@ -349,7 +349,7 @@ func (t *Table) Free(s *Slot) {
 		return
 	}
 	if s.waiterBytes != 0 {
-		invariant.Fail(t.partition, "instance %q has no waiters, but %d bytes of them", s.key, s.waiterBytes)
+		invariant.Fail(t.partition, "instance %q has no waiters, but its waiter size is still %d bytes", s.key, s.waiterBytes)
 	}
 	delete(t.slots, s.key)
 	t.instances.Unpin(s.key)

@@ -114,7 +114,7 @@ func New(cfg Config) (*Rehearsal, error) {
 // Route implements txnplan.Router.
 func (r *Rehearsal) Route(concern, _ string) (string, int32, error) {
 	if r.concerns[concern+".process"] == nil {
-		return "", 0, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", concern)
+		return "", 0, txn.Errorf(errcode.Unimplemented, "unknown Concern %q", concern)
 	}
 	return concern + ".process", 0, nil
 }

@@ -144,7 +144,7 @@ func (t *Table) Written(parent string) {
 	}
 	delete(t.unwritten, parent)
 	if t.bytes -= u.bytes; len(t.unwritten) == 0 && t.bytes != 0 {
-		invariant.Fail(t.partition, "no parent has unwritten updates, but there are %d bytes of them", t.bytes)
+		invariant.Fail(t.partition, "no parent has unwritten updates, but their recorded size is still %d bytes", t.bytes)
 	}
 	for _, key := range slices.Sorted(maps.Keys(u.byStateKey)) {
 		if t.undelivered[parent][key] == nil {

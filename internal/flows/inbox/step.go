@@ -19,7 +19,7 @@ import (
 func newStep(concerns []concern.Definition, r storage.InboxRequest) (step txn.TypedStep[proto.Message], err error) {
 	i := slices.IndexFunc(concerns, func(d concern.Definition) bool { return d.Name == r.Concern })
 	if i < 0 {
-		return step, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", r.Concern)
+		return step, txn.Errorf(errcode.Unimplemented, "unknown Concern %q", r.Concern)
 	}
 	d := &concerns[i]
 	access, payload, result := rkcyv1.Access_ACCESS_WRITE, proto.Message(&rkcyv1.Empty{}), d.New

@@ -64,7 +64,7 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 			err = c.verify(ctx, request, t)
 		}
 		if err != nil && request.Stopped() == nil {
-			err = txn.Errorf(errcode.Unavailable, "transaction %v was submitted, but could not be verified", txn.ID(t.GetId())).
+			err = txn.Errorf(errcode.Unavailable, "transaction %v was submitted, but could not be verified against its idempotency key; its outcome is unknown", txn.ID(t.GetId())).
 				With(errdetail.TxnID, txn.ID(t.GetId()).String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 			request.Stop(err)
 		}
@@ -79,7 +79,7 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 		// The original lost an optimistic race here and probably tried again. So may this request.
 		request.Pass(nil)
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"an earlier request with this idempotency key failed a precondition at this point; nothing was done").
+			"an earlier request with this idempotency key failed a precondition in the corresponding transaction; nothing was done").
 			With(errdetail.Precondition, r.GetError().GetDetails()[errdetail.Precondition])
 	default:
 		return nil, stop(request, errDiverged(r))
@@ -105,7 +105,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 		case ctx.Err() != nil:
 			return notSubmitted(ctx)
 		case err != nil:
-			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted, since the previous one of the request could not be verified: %w", err)
+			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted, because the request's previous transaction could not be verified against its idempotency key: %w", err)
 		case keyReused(r):
 			return stop(request, errorOf(id, r))
 		case r.GetError() != nil && r.GetError().GetCode() != errcode.NotFound:

@@ -25,7 +25,7 @@ var Operators = map[string]rkcyv1.Condition_Operator{
 func Skips(s *rkcyv1.Step, results []*rkcyv1.StepResult) (bool, error) {
 	for _, c := range s.GetSkipWhen() {
 		if int(c.GetFromStep()) >= len(results) || results[c.GetFromStep()] == nil {
-			return false, fmt.Errorf("condition on step %d, which has not run", c.GetFromStep())
+			return false, fmt.Errorf("the condition depends on step %d, which has not run", c.GetFromStep())
 		}
 		mt, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName(c.GetFromType()))
 		if err != nil {

@@ -16,7 +16,7 @@ import (
 func ApplyInputs(payload proto.Message, inputs []*rkcyv1.Input, results []*rkcyv1.StepResult) error {
 	for _, in := range inputs {
 		if int(in.GetFromStep()) >= len(results) || results[in.GetFromStep()] == nil {
-			return fmt.Errorf("input from step %d, which has not run", in.GetFromStep())
+			return fmt.Errorf("the step takes input from step %d, which has not run", in.GetFromStep())
 		}
 		mt, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName(in.GetFromType()))
 		if err != nil {

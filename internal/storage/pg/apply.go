@@ -99,7 +99,7 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 	work.Queue(setWriterSession, transactionTimeout(ctx))
 	for _, b := range batches {
 		if b.From < 0 || b.Next < b.From {
-			return fmt.Errorf("postgres: %w: batch of %v from %d to %d", storage.ErrPermanent, b.Partition, b.From, b.Next)
+			return fmt.Errorf("postgres: %w: batch of %v has the invalid offset range %d to %d", storage.ErrPermanent, b.Partition, b.From, b.Next)
 		}
 		p := b.Partition
 		if b.From == 0 && b.FromNumber == 0 {
@@ -173,7 +173,7 @@ func (t *Target) inTransaction(ctx context.Context, work *pgx.Batch, offsets int
 	failpoint.Hit(failpoint.DatabaseBeforeCommit)
 	tag, err := conn.Exec(ctx, "COMMIT")
 	if err == nil && tag.String() != "COMMIT" {
-		err = fmt.Errorf("the transaction ended in %s", tag)
+		err = fmt.Errorf("the database responded to COMMIT with %s", tag)
 	}
 	if err == nil {
 		failpoint.Hit(failpoint.DatabaseAfterCommit)
@@ -304,7 +304,7 @@ func (t *table) encode(l batchChange) (row, error) {
 	if in, number := txnplan.UnknownField(m); in != nil { // the row would silently drop the field
 		// Stall instead of rejecting the row: all other changes by the newer program also need a
 		// newer storage worker.
-		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this one does not know: run the newer program's storage workers, or reserve the number if the field was removed",
+		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this program does not know: run the newer program's storage workers, or reserve the number if the field was removed",
 			number, in.FullName()))
 	}
 	if l.change.GetAfter().GetVersion() > math.MaxInt64 {

@@ -71,7 +71,7 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 		errs = append(errs, fmt.Errorf("table %s has no trigger %s, which records changes by other programs", nameOf(m), changedTable))
 	}
 	if len(errs) > 0 {
-		return fmt.Errorf("postgres: the schema is not what the mappings need; %s\n%w", migrateHint, errors.Join(errs...))
+		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", migrateHint, errors.Join(errs...))
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		var left int
 		if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+rejectedTable).Scan(&left); err != nil {
-			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: the platform has no tables here: %w", err)
+			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: cannot read the platform's tables in this database: %w", err)
 		}
 		if left > 0 {
 			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d rows were rejected, so the tables lack their changes; see the application's status command", left)

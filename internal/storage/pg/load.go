@@ -321,7 +321,7 @@ func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
 	fail := func(err error) error { return t.errUnreadable(key, err) }
 	version, ok := l.platform[0].(int64)
 	if !ok || version < 1 {
-		return nil, fail(fmt.Errorf("%v is not a version", l.platform[0]))
+		return nil, fail(fmt.Errorf("the version column contains %v, which is not a positive integer", l.platform[0]))
 	}
 	m, err := t.mapping.Instance(l.rows)
 	if err != nil {

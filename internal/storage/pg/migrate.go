@@ -82,7 +82,7 @@ func rejectUnfinished(ctx context.Context, providers []*goose.Provider, migratio
 			}
 			for i, line := range strings.Split(string(text), "\n") {
 				if left, ok := strings.CutPrefix(strings.TrimSpace(line), strings.TrimSpace(byHand)); ok {
-					return txn.Errorf(errcode.FailedPrecondition, "%s is an unfinished draft, so no migration was run. Resolve line %d by hand, then delete it:%s", s.Source.Path, i+1, left)
+					return txn.Errorf(errcode.FailedPrecondition, "%s is an unfinished draft, so no migration was run. Resolve line %d by hand, then delete that line:%s", s.Source.Path, i+1, left)
 				}
 			}
 		}

@@ -51,7 +51,7 @@ func (t *Target) completeValues(ctx context.Context, tbl *table) error {
 	if !done {
 		if err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error { return t.takeValues(ctx, tx, tbl) }); err != nil {
 			if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {
-				return txn.Errorf(errcode.Unavailable, "the values of %s are not complete yet; a storage worker backfills them when it starts: %w", tbl.mapping.Concern, err)
+				return txn.Errorf(errcode.Unavailable, "the unique index %s is not complete yet; a storage worker backfills it when it starts: %w", tbl.mapping.Concern, err)
 			}
 			return err
 		}
@@ -134,7 +134,7 @@ func valueOf(v *storage.UniqueValues, owner string, row []any) (string, error) {
 		return "", nil
 	}
 	if err := txnplan.CheckKey(value); err != nil {
-		return "", txn.Errorf(errcode.Internal, "a row of table %s has a %s that cannot be unique: %w", v.Of.Table, v.Field, fmt.Errorf("%q: %w", owner, err))
+		return "", txn.Errorf(errcode.Internal, "a row of table %s has an invalid value in the unique field %s: %w", v.Of.Table, v.Field, fmt.Errorf("%q: %w", owner, err))
 	}
 	return value, nil
 }
@@ -155,6 +155,6 @@ JOIN %s AS t USING (value) WHERE t.owner <> u.owner ORDER BY 1, 2, 3 LIMIT 1`, t
 	if err != nil {
 		return err
 	}
-	return txn.Errorf(errcode.Internal, "rows of table %s have the same %s, which has to be unique; change all but one: %w",
-		index.Unique.Of.Table, index.Unique.Field, fmt.Errorf("%q and %q have %q", one, other, value))
+	return txn.Errorf(errcode.Internal, "table %s: %s must be unique, but %w; change one of them",
+		index.Unique.Of.Table, index.Unique.Field, fmt.Errorf("rows %q and %q both have the value %q", one, other, value))
 }

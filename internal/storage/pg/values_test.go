@@ -94,9 +94,9 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 	}
 	put(0, "a", "zoe")
 	put(1, "b", "Zoe")
-	check(`rows of table first have the same user, which has to be unique; change all but one: "a" and "b" have "zoe"`)
+	check(`table first: user must be unique, but rows "a" and "b" both have the value "zoe"; change one of them`)
 	put(2, "b", strings.Repeat("x", 5000))
-	check(`a row of table first has a user that cannot be unique: "b"`)
+	check(`a row of table first has an invalid value in the unique field user: "b"`)
 	put(3, "b", "bob")
 	if err := target.CompleteValues(t.Context()); err != nil {
 		t.Fatal(err)

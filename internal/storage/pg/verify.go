@@ -118,7 +118,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 		if err != nil {
 			return err
 		}
-		out.fault(m.KeyOf(values), errors.New("it changed when written back"))
+		out.fault(m.KeyOf(values), errors.New("the row changed when it was read and written back"))
 	}
 	return rows.Err()
 }

@@ -243,14 +243,14 @@ func combine(operator string, a, b check) (check, error) {
 		case "date", Timestamp, TimestampTZ, "uuid":
 			compare = func(x, y any) int { return strings.Compare(sortable(x), sortable(y)) }
 		default:
-			return check{}, fmt.Errorf("the order of %s depends on the database; %s is not supported", a.typ, operator)
+			return check{}, fmt.Errorf("the sort order of type %s depends on the database, so operator %s is not supported", a.typ, operator)
 		}
 		return both(Boolean, func(x, y any, _ *evalContext) any {
 			n := compare(x, y)
 			return n == 0 && strings.HasSuffix(operator, "=") || n < 0 && operator[0] == '<' || n > 0 && operator[0] == '>'
 		}), nil
 	}
-	return check{}, fmt.Errorf("%s of %s is not supported", operator, a.typ)
+	return check{}, fmt.Errorf("operator %s on type %s is not supported", operator, a.typ)
 }
 
 // sortable returns a string for a time or UUID that sorts in the same order as the value.

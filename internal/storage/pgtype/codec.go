@@ -116,7 +116,7 @@ func (c *Codec) Encode(m proto.Message) ([]any, error) {
 // Decode is the inverse of Encode. If a value does not fit its field, the error names the column.
 func (c *Codec) Decode(row []any) (proto.Message, error) {
 	if len(row) != c.columns {
-		return nil, fmt.Errorf("column: %d values for the %d columns of %s", len(row), c.columns, c.desc.FullName())
+		return nil, fmt.Errorf("column: got %d values for the %d columns of %s", len(row), c.columns, c.desc.FullName())
 	}
 	m := c.newMessage()
 	r := m.ProtoReflect()
@@ -142,7 +142,7 @@ func (c *Codec) Decode(row []any) (proto.Message, error) {
 func decodeField(r protoreflect.Message, fd protoreflect.FieldDescriptor, value any) error {
 	if one := fd.ContainingOneof(); one != nil && !one.IsSynthetic() {
 		if set := r.WhichOneof(one); set != nil {
-			return fmt.Errorf("only one member of oneof %s may have a value, and %s has one too", one.Name(), set.Name())
+			return fmt.Errorf("only one member of oneof %s may have a value, but %s is already set", one.Name(), set.Name())
 		}
 	}
 	if Type(fd) == JSONB {

@@ -292,7 +292,7 @@ func TestDecodeRejectsInvalidValues(t *testing.T) {
 		t.Error("a row that is too short was accepted")
 	}
 	_, err := pgtype.NewCodec(tree, 7, 8).Decode([]any{"a", int64(1)})
-	if want := "column pear of golden.nested.Tree: only one member of oneof fruit may have a value, and apple has one too"; err == nil || err.Error() != want {
+	if want := "column pear of golden.nested.Tree: only one member of oneof fruit may have a value, but apple is already set"; err == nil || err.Error() != want {
 		t.Errorf("error %v\nwant %s", err, want)
 	}
 }

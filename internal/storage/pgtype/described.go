@@ -58,7 +58,7 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 	d.key = options.GetKey()
 	if len(d.columns) > 1 && !d.key {
-		return nil, errors.New("only a key can have several columns")
+		return nil, errors.New("only a key field can be stored in several columns")
 	}
 	single := !fd.IsList() && !fd.IsMap()
 	for _, c := range d.columns {
@@ -306,7 +306,7 @@ func Keep(of proto.Message) func(after, before proto.Message) error {
 	return func(after, before proto.Message) (err error) {
 		if after == nil || before == nil {
 			if whole {
-				return txn.Errorf(errcode.FailedPrecondition, "only other programs insert and delete rows of %s", desc.Name())
+				return txn.Errorf(errcode.FailedPrecondition, "only other programs insert and delete rows of %s; its table is read-only for the platform", desc.Name())
 			}
 			return nil
 		}
@@ -316,7 +316,7 @@ func Keep(of proto.Message) func(after, before proto.Message) error {
 				continue
 			}
 			if err == nil {
-				err = txn.Errorf(errcode.FailedPrecondition, "only other programs change column %s of %s", Described(fd)[0].GetName(), desc.Name()).
+				err = txn.Errorf(errcode.FailedPrecondition, "only other programs change column %s of %s; it is read-only for the platform", Described(fd)[0].GetName(), desc.Name()).
 					With(errdetail.Field, string(fd.Name()))
 			}
 			if from.Has(fd) {

@@ -60,10 +60,10 @@ func checkEscapes(s string) error {
 		}
 		switch r := code(i); {
 		case r == 0:
-			return errors.New("the JSON has a NUL character")
+			return errors.New("the JSON contains a NUL character")
 		case utf16.IsSurrogate(r):
 			if utf16.DecodeRune(r, code(i+6)) == '\uFFFD' {
-				return errors.New("the JSON has an unpaired surrogate")
+				return errors.New("the JSON contains an unpaired surrogate")
 			}
 			i += 11
 		default:

@@ -50,7 +50,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 			for j := range in.Fields().Len() {
 				known = append(known, string(in.Fields().Get(j).Name()))
 			}
-			return p, fmt.Errorf("%s has no field %q%s; it has %s", in.Name(), name, suggest.Hint(name, known), strings.Join(known, ", "))
+			return p, fmt.Errorf("%s has no field %q%s; available fields: %s", in.Name(), name, suggest.Hint(name, known), strings.Join(known, ", "))
 		}
 		if i == len(names)-1 {
 			break
@@ -65,7 +65,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 	nullable := Nullable(whole) && !options.GetKey()
 	if d := Described(whole); len(d) > 0 {
 		if len(d) > 1 {
-			return p, fmt.Errorf("%s has several columns", names[0])
+			return p, fmt.Errorf("%s is stored in several columns, so it cannot be queried", names[0])
 		}
 		p.In, p.Type, nullable = d[0].GetName(), d[0].GetType(), nullable && !d[0].GetNotNull()
 	}
@@ -100,9 +100,9 @@ func (p Path) Whole() bool { return !strings.Contains(p.Name, ".") }
 func (p Path) Ordered() error {
 	switch {
 	case p.Type == JSONB && isTimestamp(p.Field):
-		return fmt.Errorf("%s is stored as JSON; give it a column of type timestamp with time zone", p.Name)
+		return fmt.Errorf("%s is stored as JSON, so its values cannot be compared; give it a column of type timestamp with time zone", p.Name)
 	case p.Field.IsList() || p.Field.IsMap() || p.Type == JSONB || p.Type == Bytea:
-		return fmt.Errorf("values of %s have no order", p.Name)
+		return fmt.Errorf("values of %s have no order, so they cannot be sorted or compared", p.Name)
 	}
 	return nil
 }

@@ -161,7 +161,7 @@ func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Rou
 
 func moved(err error) error {
 	if txn.CodeOf(err) == errcode.Aborted {
-		return txn.Errorf(errcode.Unavailable, "partitions are being changed; try again")
+		return txn.Errorf(errcode.Unavailable, "the Concern is being repartitioned; try again")
 	}
 	return err
 }

@@ -111,7 +111,7 @@ func (p *partition) take(r record.Record) {
 	}
 	c, err := wire.Change(r.Value)
 	if err == nil && c.GetKey() == "" && c.GetIdempotency() == nil {
-		err = errors.New("it has no key")
+		err = errors.New("the change has no key")
 	}
 	if err != nil {
 		// Only processors write to this topic, so the record is corrupt. Skipping it would silently

@@ -139,14 +139,14 @@ func (c *collector) unique(concern *concernModel) {
 func (c *collector) values(concern *concernModel, u uniqueModel, d protoreflect.Descriptor, hint string) {
 	switch {
 	case !validConcern.MatchString(u.index) || !validIdentifier.MatchString(u.index):
-		c.errorf(d, "the values of a unique field are in a Concern and a table that are both called %q, which must match %s; %s", u.index, validIdentifier, hint)
+		c.errorf(d, "the values of a unique field are stored in a Concern and a table that are both called %q, which must match %s; %s", u.index, validIdentifier, hint)
 	case c.concerns[u.index] != nil:
 		other := c.concerns[u.index]
-		c.errorf(d, "the values of a unique field are in a Concern called %q, and that name is taken by %s (%s); rename one of the two",
+		c.errorf(d, "the values of a unique field are stored in a Concern called %q, and that name is taken by %s (%s); rename one of the two",
 			u.index, describe(other), position(other))
 	case c.tables[u.index] != nil:
 		other := c.tables[u.index]
-		c.errorf(d, "the values of a unique field are in table %q, and that name is taken by %s (%s); rename one of the two",
+		c.errorf(d, "the values of a unique field are stored in table %q, and that name is taken by %s (%s); rename one of the two",
 			u.index, describe(other), position(other))
 	default:
 		c.concerns[u.index], c.tables[u.index] = d, d

@@ -41,7 +41,7 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 	}
 	switch d := cmd.method.Desc; {
 	case undo == nil:
-		c.errorf(d, "compensation %q is not a command of %s; it has %s", name, concern.message.Desc.Name(), strings.Join(writing, ", "))
+		c.errorf(d, "compensation %q is not a command of %s; available commands: %s", name, concern.message.Desc.Name(), strings.Join(writing, ", "))
 	case undo.readOnly:
 		c.errorf(d, "compensation %s is read-only, so it undoes nothing; name one of %s", name, strings.Join(writing, ", "))
 	case undo.outside != nil && cmd.outside == nil:

@@ -48,7 +48,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 				"shop.proto:6: field Cart.a: option (rkcy.v1.field).column: type interval is not supported",
 				"shop.proto:7: field Cart.b: option (rkcy.v1.field).column: the field always has a value; remove not_null",
 				"shop.proto:8: field Cart.c: option (rkcy.v1.field).column: default is allowed only on non-key string fields, or as \"now\" on google.protobuf.Timestamp fields",
-				"shop.proto:9: field Cart.d: option (rkcy.v1.field).column: only a key can have several columns",
+				"shop.proto:9: field Cart.d: option (rkcy.v1.field).column: only a key field can be stored in several columns",
 			},
 		},
 		"key is a number": {
@@ -78,7 +78,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		"list of nothing": {
 			"message Cart {\n  option (rkcy.v1.concern) = {list: \"price\" list: \"x desc\"};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field).transient = true];\n}",
 			[]string{
-				"shop.proto:2: message Cart: option (rkcy.v1.concern).list: Cart has no field \"price\"; it has id, x",
+				"shop.proto:2: message Cart: option (rkcy.v1.concern).list: Cart has no field \"price\"; available fields: id, x",
 				"shop.proto:2: message Cart: option (rkcy.v1.concern).list: x has no column",
 			},
 		},
@@ -225,7 +225,7 @@ rpc Look(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, com
 rpc Peek(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, no_compensation: true}; }
 }`,
 			[]string{
-				`shop.proto:4: rpc S.A: compensation "Z" is not a command of Cart; it has A, B, C, D, E`,
+				`shop.proto:4: rpc S.A: compensation "Z" is not a command of Cart; available commands: A, B, C, D, E`,
 				"shop.proto:5: rpc S.B: compensation Look is read-only, so it undoes nothing; name one of A, B, C, D, E",
 				"shop.proto:6: rpc S.C: compensation E takes a shop.N, but must take what C takes (shop.Cart) or returns (shop.Cart)",
 				"shop.proto:7: rpc S.D: compensation and no_compensation are mutually exclusive; remove one",
@@ -301,9 +301,9 @@ message F { option (rkcy.v1.concern).table = "line_f"; string id = 1 [(rkcy.v1.f
 				"shop.proto:5: field Line.b: a unique field must be a single string, but this field is repeated; remove unique",
 				"shop.proto:6: field Line.c: a unique field must be a single string, but this field is a map; remove unique",
 				"shop.proto:7: field Line.d: a transient field is not stored, so its unique value could never be released; remove unique or transient",
-				`shop.proto:8: field Line.e: the values of a unique field are in a Concern called "line_e", and that name is taken by message E (shop.proto:14); rename one of the two`,
-				`shop.proto:9: field Line.f: the values of a unique field are in table "line_f", and that name is taken by message F (shop.proto:15); rename one of the two`,
-				`shop.proto:10: field Line.` + strings.Repeat("x", 60) + `: the values of a unique field are in a Concern and a table that are both called "line_` + strings.Repeat("x", 60) + `", which must match ^[a-z_][a-z0-9_]{0,62}$; rename the field`,
+				`shop.proto:8: field Line.e: the values of a unique field are stored in a Concern called "line_e", and that name is taken by message E (shop.proto:14); rename one of the two`,
+				`shop.proto:9: field Line.f: the values of a unique field are stored in table "line_f", and that name is taken by message F (shop.proto:15); rename one of the two`,
+				`shop.proto:10: field Line.` + strings.Repeat("x", 60) + `: the values of a unique field are stored in a Concern and a table that are both called "line_` + strings.Repeat("x", 60) + `", which must match ^[a-z_][a-z0-9_]{0,62}$; rename the field`,
 				"shop.proto:11: field Line.g: a unique field must be a single string, but this field is of kind bytes; remove unique",
 				"shop.proto:12: field Line.h: normalize applies only to unique fields; remove normalize, or add unique",
 			},

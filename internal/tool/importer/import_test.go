@@ -220,7 +220,7 @@ func TestImport(t *testing.T) {
 	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows would change when written back") || !strings.Contains(out.String(), "row 7: INVALID_ARGUMENT: constraint stock_amount_check") {
 		t.Errorf("a row that does not fit: %v\n%s", err, out.String())
 	}
-	if err := cfg.Eject(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "the platform has no tables here") {
+	if err := cfg.Eject(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "cannot read the platform's tables in this database") {
 		t.Errorf("eject without a platform: %v", err)
 	}
 	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {

@@ -313,7 +313,7 @@ func (m *Message) constraints(choices Choices) {
 		case accepted(t.Name):
 			m.note("trigger %s was accepted", t.Name)
 		case t.Before:
-			m.refuse("trigger %s (%s) runs before a row is written and may change it, so the row would not be what was committed; leave out the columns that it sets and accept it, or drop it", t.Name, t.Function)
+			m.refuse("trigger %s (%s) runs before a row is written and may change it, so the stored row could differ from the committed one; leave out the columns that it sets and accept it, or drop it", t.Name, t.Function)
 		default:
 			m.note("trigger %s runs when the row is written, a moment after the transaction", t.Name)
 		}

@@ -79,7 +79,7 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 		return err
 	}
 	again := func(err error, how string) error {
-		return fmt.Errorf("%w\nthe project is in %s; fix the problem, then run there: %s", err, p.dir, how)
+		return fmt.Errorf("%w\nthe project is in %s; fix the problem, then run this command in that directory: %s", err, p.dir, how)
 	}
 	// Resolve the generator tools first. Use -e because the generated packages do not exist yet.
 	var output bytes.Buffer

@@ -36,8 +36,8 @@ Run it in the directory that contains go.mod.`,
 	}
 	flags := cmd.Flags()
 	flags.StringArrayVar(&cfg.Tables, "table", nil, "`NAME` of a table, with its schema if needed; repeat the option for each table")
-	flags.StringArrayVar(&cfg.Without, "without", nil, "`TABLE.COLUMN` to leave out: the platform neither reads nor changes it")
-	flags.StringArrayVar(&cfg.ReadOnly, "read-only", nil, "`TABLE.COLUMN` that other programs continue to write and the platform only reads; TABLE for all of its columns")
+	flags.StringArrayVar(&cfg.Without, "without", nil, "`TABLE.COLUMN` to exclude from the import; the platform neither reads nor changes it")
+	flags.StringArrayVar(&cfg.ReadOnly, "read-only", nil, "`TABLE.COLUMN` that other programs continue to write and the platform only reads; give just TABLE to cover all its columns")
 	flags.StringArrayVar(&cfg.Accept, "accept", nil, "`NAME` of a trigger, constraint or index to keep even though the platform does not enforce it")
 	flags.BoolVar(&cfg.Verify, "verify", false, "check that every row is unchanged after being read and written back")
 	databaseFlags(cmd, &cfg)
@@ -94,7 +94,7 @@ func databaseFlags(cmd *cobra.Command, cfg *importer.Config) {
 	flags := cmd.Flags()
 	flags.StringVar(&cfg.DSN, "dsn", "", "`ADDRESS` of the database, as postgres://user:password@host:port/name (default: RKCY_POSTGRES_DSN)")
 	flags.StringVar(&cfg.Protos, "proto", "proto", "`DIR` that contains the .proto files")
-	flags.StringVar(&cfg.Out, "out", "imported/v1/imported.proto", "`FILE` that import writes, relative to --proto")
+	flags.StringVar(&cfg.Out, "out", "imported/v1/imported.proto", "`FILE` for the imported .proto definitions, relative to --proto")
 }
 
 func withDatabase(cmd *cobra.Command, cfg *importer.Config, do func(importer.Config, context.Context, io.Writer) error) error {

@@ -181,7 +181,7 @@ func (o *Outcome[R]) Becomes(want proto.Message) *Outcome[R] {
 func (o *Outcome[R]) Gone() *Outcome[R] {
 	o.t.Helper()
 	if o.taken() && o.Instance != nil {
-		o.t.Errorf("%s left an instance\n%s", o.what, indent(Text(o.Instance)))
+		o.t.Errorf("%s left an instance, want none\n%s", o.what, indent(Text(o.Instance)))
 	}
 	return o
 }
@@ -245,7 +245,7 @@ func (o *Outcome[R]) About(field string) *Outcome[R] {
 	if o.Err == nil {
 		o.t.Errorf("%s was not refused, want an error about %s", o.what, field)
 	} else if got := o.Err.Details[errdetail.Field]; got != field {
-		o.t.Errorf("%s was refused about field %q, want %q\n    %v: %s", o.what, got, field, o.Err.Code, o.Err.Message)
+		o.t.Errorf("%s was refused with an error about field %q, want %q\n    %v: %s", o.what, got, field, o.Err.Code, o.Err.Message)
 	}
 	return o
 }

@@ -57,7 +57,7 @@ func (c JWT) Validate() error {
 		errs = append(errs, errors.New("JWT: the audience is missing; without it, tokens issued for other services would be accepted"))
 	}
 	if c.Leeway < 0 {
-		errs = append(errs, errors.New("JWT: the leeway is negative"))
+		errs = append(errs, errors.New("JWT: the leeway must not be negative"))
 	}
 	if isURL(c.JWKS) {
 		errs = append(errs, checkURL(c.JWKS))
@@ -71,7 +71,7 @@ func isURL(s string) bool { return strings.HasPrefix(s, "http:") || strings.HasP
 func checkURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" {
-		return errors.New("JWT: the JWKS is not a URL")
+		return errors.New("JWT: the JWKS address is not a URL")
 	}
 	ip := net.ParseIP(u.Hostname())
 	if u.Scheme != "https" && u.Hostname() != "localhost" && (ip == nil || !ip.IsLoopback()) {
@@ -120,7 +120,7 @@ func newTokens(ctx context.Context, cfg JWT, now func() time.Time, logger *slog.
 				return nil, fmt.Errorf("not a JWK set: %w", err)
 			}
 			if all, err := keys.Storage().KeyReadAll(ctx); err != nil || len(all) == 0 {
-				return nil, errors.Join(errors.New("the JWK set has no key"), err)
+				return nil, errors.Join(errors.New("the JWK set contains no keys"), err)
 			}
 			return keys, nil
 		})

@@ -42,7 +42,7 @@ func NewKey(name string, role Role) (key, line string, err error) {
 func checkName(name string) error {
 	if name == "" || len(name) > maxName || strings.HasPrefix(name, "#") ||
 		strings.ContainsFunc(name, func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }) {
-		return fmt.Errorf("the name %q is not 1 to %d printable characters without spaces", name, maxName)
+		return fmt.Errorf("the name %q must consist of 1 to %d printable characters without spaces", name, maxName)
 	}
 	return nil
 }

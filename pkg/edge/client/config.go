@@ -66,7 +66,7 @@ func (c Config) WithDefaults() Config {
 func (c Config) Validate() error {
 	var errs []error
 	if len(c.Addrs) == 0 {
-		errs = append(errs, errors.New("no address of an edge is given"))
+		errs = append(errs, errors.New("at least one edge address is required"))
 	}
 	for _, a := range c.Addrs {
 		if _, _, err := net.SplitHostPort(a); err != nil {
@@ -74,7 +74,7 @@ func (c Config) Validate() error {
 		}
 	}
 	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.KeepAlive < 0 {
-		errs = append(errs, errors.New("a limit is negative"))
+		errs = append(errs, errors.New("none of Timeout, Attempts, Backoff, MaxBackoff and KeepAlive may be negative"))
 	}
 	return errors.Join(errs...)
 }

@@ -48,7 +48,7 @@ func Start(t testing.TB, cfg Config) *Edge {
 	case <-server.Ready():
 	case err := <-e.done:
 		e.ended = true
-		t.Fatalf("the edge ended before it was ready: %v", err)
+		t.Fatalf("the edge exited before it was ready: %v", err)
 	case <-time.After(cfg.Timeout):
 		t.Fatalf("the edge is not ready after %v", cfg.Timeout)
 	}
@@ -70,7 +70,7 @@ func (e *Edge) Stop() {
 			e.t.Error(err)
 		}
 	case <-time.After(e.cfg.Timeout):
-		e.t.Errorf("the edge has not ended after %v", e.cfg.Timeout)
+		e.t.Errorf("the edge has not stopped after %v", e.cfg.Timeout)
 	}
 }
 
@@ -107,7 +107,7 @@ func (c Config) WithDefaults() Config {
 func (c Config) Validate() error {
 	errs := []error{c.Edge.Validate()}
 	if c.Services == nil {
-		errs = append(errs, errors.New("there are no services"))
+		errs = append(errs, errors.New("no services are configured; set Services"))
 	}
 	if c.Runner == nil {
 		errs = append(errs, errors.New("the Runner is missing; use one from package concerntest or platformtest"))

@@ -35,7 +35,7 @@ func (c *httpConn) Invoke(ctx context.Context, method string, args, reply any, o
 	in, ok := args.(proto.Message)
 	out, too := reply.(proto.Message)
 	if !ok || !too {
-		return status.Errorf(codes.Internal, "%T and %T are not messages", args, reply)
+		return status.Errorf(codes.Internal, "%T and %T must both be protobuf messages", args, reply)
 	}
 	rule, err := httprule.Of(method)
 	if err != nil {
@@ -85,7 +85,7 @@ func (c *httpConn) Invoke(ctx context.Context, method string, args, reply any, o
 
 // NewStream implements grpc.ClientConnInterface.
 func (c *httpConn) NewStream(_ context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
-	return nil, status.Errorf(codes.Unimplemented, "%s is a stream; call it over gRPC, or use an http.Client with Clients.URL", method)
+	return nil, status.Errorf(codes.Unimplemented, "%s is a streaming method; call it over gRPC, or use an http.Client with Clients.URL", method)
 }
 
 func (c *httpConn) headers(ctx context.Context, r *http.Request) {

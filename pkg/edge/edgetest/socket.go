@@ -30,7 +30,7 @@ func (c socketConn) Invoke(ctx context.Context, method string, args, reply any, 
 	in, ok := args.(proto.Message)
 	out, too := reply.(proto.Message)
 	if !ok || !too {
-		return status.Errorf(codes.Internal, "%T and %T are not messages", args, reply)
+		return status.Errorf(codes.Internal, "%T and %T must both be protobuf messages", args, reply)
 	}
 	request, err := requestFrame(ctx, method, in)
 	if err != nil {
@@ -58,7 +58,7 @@ func (c socketConn) Invoke(ctx context.Context, method string, args, reply any, 
 
 // NewStream implements grpc.ClientConnInterface.
 func (socketConn) NewStream(_ context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
-	return nil, status.Errorf(codes.Unimplemented, "%s is a stream; call it over gRPC", method)
+	return nil, status.Errorf(codes.Unimplemented, "%s is a streaming method; call it over gRPC", method)
 }
 
 // requestFrame encodes a call, with the deadline and metadata of ctx.

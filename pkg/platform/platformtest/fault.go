@@ -57,7 +57,7 @@ func (p *Platform) checkCommand(name, command string) {
 			known = append(known, own.Name)
 		}
 		if !slices.Contains(known, command) {
-			p.t.Fatalf("Concern %s has no command %q that can fail; it has %v", name, command, known)
+			p.t.Fatalf("Concern %s has no command %q that can be made to fail; available commands: %v", name, command, known)
 		}
 		return
 	}

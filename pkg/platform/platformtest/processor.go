@@ -52,7 +52,7 @@ func (m *member) await() {
 	case <-m.node.Ready():
 	case err := <-m.done:
 		m.ended = true
-		m.p.t.Fatalf("%s ended before it was ready: %v", m.client, err)
+		m.p.t.Fatalf("%s exited before it was ready: %v", m.client, err)
 	case <-time.After(m.p.cfg.Timeout):
 		m.p.t.Fatalf("%s is not ready after %v", m.client, m.p.cfg.Timeout)
 	}
@@ -72,7 +72,7 @@ func (m *member) stop() {
 			m.p.t.Errorf("%s: %v", m.client, err)
 		}
 	case <-time.After(m.p.cfg.Timeout):
-		m.p.t.Errorf("%s has not ended after %v", m.client, m.p.cfg.Timeout)
+		m.p.t.Errorf("%s has not stopped after %v", m.client, m.p.cfg.Timeout)
 	}
 }
 

@@ -244,7 +244,7 @@ func Sum[M proto.Message](p *Platform, name string, of func(M) int64) (sum int64
 	for key, m := range p.Committed(name) {
 		typed, ok := m.(M)
 		if !ok {
-			p.t.Fatalf("%s %q is a %T", name, key, m)
+			p.t.Fatalf("%s %q is a %T, which does not match the type parameter of Sum", name, key, m)
 		}
 		sum += of(typed)
 	}
@@ -258,7 +258,7 @@ func (p *Platform) Verify() {
 	p.Idle()
 	for _, w := range p.Waiting() {
 		if w.GetState() == txnlog.StatePrepared || w.GetState() == txnlog.StateWaiting {
-			p.t.Errorf("transaction %s %s %s %q, and nothing is in flight", w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
+			p.t.Errorf("transaction %s is still in state %q at %s %q, although the platform is idle", w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
 		}
 	}
 	for _, c := range p.application.AllConcerns() {
