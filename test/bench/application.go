@@ -43,7 +43,7 @@ func application() node.Application {
 	}
 }
 
-// nodeConfig configures a child process of a platform.
+// nodeConfig configures a platform node that runs in a child process.
 type nodeConfig struct {
 	Bootstrap   string     `json:"bootstrap"`
 	DSN         string     `json:"dsn"`
@@ -58,12 +58,12 @@ type nodeConfig struct {
 	// Telemetry, if set, enables metrics and traces.
 	Telemetry *provider.Config `json:"telemetry,omitempty"`
 
-	// History is the retention period of ended transactions, or empty for the default.
+	// History is how long the history keeps completed transactions, or empty for the default.
 	History string `json:"history,omitempty"`
 
 	Settings map[string]string `json:"settings,omitempty"`
-	// Tunnel is the address at which the node accepts direct first visits. It is empty if all
-	// requests go through the log.
+	// Tunnel is the address at which the node accepts a transaction's first visit directly from a
+	// client. If it is empty, all requests go through Kafka.
 	Tunnel string `json:"tunnel,omitempty"`
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// floor is the client for the bare commit baseline. It uses the same producer and reader as an
-// edge, and nothing else.
+// floor is the client side of the "bare commit" baseline, which child_floor.go describes. It uses
+// the same Kafka producer and reader as an edge, but none of the edge's other code.
 type floor struct {
 	child      *child
 	partitions int

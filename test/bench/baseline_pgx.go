@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// baseline is the game implemented directly on PostgreSQL, with a column per currency and CHECK
-// constraints for the rules.
+// baseline implements the rpg example directly on PostgreSQL, so that the platform can be compared
+// with it. Each currency is a column, and CHECK constraints enforce the game's rules.
 type baseline struct {
 	pool    *pgxpool.Pool
 	retries func() // called for each serialization failure or deadlock
@@ -184,7 +184,7 @@ func (b *baseline) fundStatement(characters int) operation {
 	}
 }
 
-// read reads by primary key.
+// read returns an operation that reads one random character by primary key.
 func (b *baseline) read(characters int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		var id, player, fullname string
@@ -196,7 +196,8 @@ func (b *baseline) read(characters int) operation {
 	}
 }
 
-// readMany reads the given number of primary keys in one query.
+// readMany returns an operation that reads several random characters by primary key in one query.
+// keys is the number of characters per query.
 func (b *baseline) readMany(characters, keys int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		ids := make([]string, keys)
@@ -221,7 +222,7 @@ func (b *baseline) readMany(characters, keys int) operation {
 	}
 }
 
-// checkSums checks that the baseline conserved money.
+// checkSums checks that the trades left the total amounts of gold and faction_0 unchanged.
 func (b *baseline) checkSums(ctx context.Context, n int) error {
 	var gold, faction int64
 	err := b.pool.QueryRow(ctx, "SELECT sum(gold)::bigint, sum(faction_0)::bigint FROM bench_character").Scan(&gold, &faction)

@@ -11,9 +11,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// The floor is the bare commit, the lower bound for one visit through the log. Requests go through
-// the log to a worker, which appends one journal record per batch and responds through the log.
-// There is no state, locking, storage or protobuf encoding.
+// The "bare commit" baseline, called the floor in this package, measures the minimum cost of one
+// visit through Kafka. A worker reads requests from one topic, appends one journal record per
+// batch, and writes the responses to another topic. It keeps no state, and does no locking, storage
+// or protobuf encoding.
 
 const (
 	floorTopic     = "bench.floor.process"
@@ -28,7 +29,7 @@ type floorConfig struct {
 	Partitions int    `json:"partitions"`
 }
 
-// runFloor runs the floor's worker in a child process.
+// runFloor runs the worker of the bare commit baseline. It is called in a child process.
 func runFloor(ctx context.Context, cfg floorConfig) error {
 	heap.Tune(0)
 	ctx, stop := context.WithCancel(ctx)

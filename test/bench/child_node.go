@@ -21,9 +21,9 @@ import (
 type nodeReady struct {
 	GRPC string `json:"grpc"`
 	HTTP string `json:"http"`
-	// Settled is the time from the last partition assignment until all partitions are served.
-	// SinceFirst is measured from the first assignment instead. They differ because a node's
-	// workers join the group one at a time, each causing a rebalance.
+	// Settled is the time from the last partition assignment until the node serves all partitions.
+	// SinceFirst ends at the same moment, but starts at the first assignment. The two differ
+	// because a node's workers join the group one at a time, and each causes a rebalance.
 	Settled    time.Duration `json:"settled_ns"`
 	SinceFirst time.Duration `json:"since_first_ns"`
 	// Restores lists the restore time of each partition, from the node's log.
@@ -88,7 +88,8 @@ type restoreWatch struct {
 // Enabled implements slog.Handler.
 func (w *restoreWatch) Enabled(_ context.Context, l slog.Level) bool { return l >= slog.LevelInfo }
 
-// WithAttrs implements slog.Handler. The node's loggers have no attributes.
+// WithAttrs implements slog.Handler. It ignores its argument, because the node never attaches
+// attributes to its loggers.
 func (w *restoreWatch) WithAttrs([]slog.Attr) slog.Handler { return w }
 
 // WithGroup implements slog.Handler.

@@ -64,9 +64,9 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 	return errors.Join(err, <-done)
 }
 
-// timedTarget records when the first batch arrived and when the last was written. This excludes
-// joining the group and reading the first batch. The times may be read once all changes are
-// applied.
+// timedTarget wraps a storage target, and records when the first batch arrives and when the last
+// batch has been written. The interval thus excludes the time to join the consumer group and fetch
+// the first batch. Do not read the two times until all changes have been applied.
 type timedTarget struct {
 	storage.Target
 	first, last time.Time

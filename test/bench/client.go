@@ -48,8 +48,9 @@ type client struct {
 	owners map[record.TopicPartition]int
 }
 
-// ownerOf returns the presumed owner of a partition. If wrong is true, it first advances to the
-// next node. A real edge learns the owners by gossip.
+// ownerOf returns the address of the node that is assumed to own a partition. Pass wrong=true to
+// report that the previous guess was wrong; ownerOf then moves on to the next node. (A real edge
+// learns the owners by gossip instead of guessing.)
 func (c *client) ownerOf(tp record.TopicPartition, wrong bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -59,7 +60,8 @@ func (c *client) ownerOf(tp record.TopicPartition, wrong bool) string {
 	return c.nodes[c.owners[tp]%len(c.nodes)]
 }
 
-// meet returns the configuration for an additional node, and adds that node to the client's list.
+// meet prepares for an additional node. If the client uses the tunnel, meet picks a tunnel address
+// for that node, adds it to c.nodes, and sets it in the returned configuration.
 func (c *client) meet(cfg nodeConfig) (_ nodeConfig, err error) {
 	if c.tunnel != nil {
 		c.mu.Lock()
@@ -80,7 +82,8 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	router := topology.NewRouter(version.GetConfig())
 	var id [8]byte
 	_, _ = rand.Read(id[:]) // never fails
-	// The node's edge may read the same response partition. Each ignores the other's responses.
+	// The node's own edge may read the same response partition. That is harmless, because the edge
+	// and this client ignore each other's responses.
 	slot := record.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
 
 	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[record.TopicPartition]int{}}

@@ -10,8 +10,8 @@ import (
 	"text/tabwriter"
 )
 
-// compare compares the ratios of a run with a recorded run. It returns an error if any has
-// regressed by more than the tolerance.
+// compare implements "bench compare", which compares the ratios of a new run with those of a
+// recorded run. It returns an error if any ratio has regressed by more than the tolerance.
 func compare(args []string, out io.Writer) error {
 	f := flag.NewFlagSet("bench compare", flag.ContinueOnError)
 	tolerance := f.Float64("tolerance", 0.15, "fraction by which a performance ratio may be worse than in the recorded run")
@@ -79,7 +79,7 @@ func compareResults(recorded, run *result, tolerance float64, out io.Writer) err
 // better returns the relative improvement of a ratio, which is negative for a regression.
 func better(old, now ratio) float64 {
 	if old.Less {
-		if old.Value <= 0 || now.Value <= 0 { // the process used less memory than its cache size
+		if old.Value <= 0 || now.Value <= 0 { // a memory ratio is not positive if the process used less memory than its cache size
 			return 0
 		}
 		return old.Value/now.Value - 1

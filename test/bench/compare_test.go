@@ -16,7 +16,8 @@ func aRun(rate float64, p50 time.Duration) *result {
 		})
 	}
 	add(brokerNone, sysSerializable, wlTrade, 512, 4000, 0, nil)
-	// Three rounds. The machine is slow during the rivals' first round, and fast during their last.
+	// Add three rounds. The machine is slow while the baselines run in the first round, and fast
+	// while they run in the last.
 	for _, speed := range []float64{0.5, 1, 2} {
 		add(brokerKafka, sysRocketcycle, wlTrade, 1, 200, p50, &nodeCell{RSS: 200 << 20})
 		r.Cells[len(r.Cells)-1].Rivals = map[string]measured{sysFloor: {P50: time.Duration(2500/speed) * time.Microsecond}}

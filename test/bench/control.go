@@ -28,16 +28,17 @@ type request struct {
 	SQL  string `json:"sql,omitempty"`
 }
 
-// The operations of a request.
+// Values of request.Op.
 const (
-	opUsage    = "usage"     // reply with a usage
+	opUsage    = "usage"     // reply with the child's resource usage
 	opCPUStart = "cpu-start" // write a CPU profile to File until opCPUStop
 	opCPUStop  = "cpu-stop"
 	opMemory   = "memory"   // write the profile of allocations so far to File
 	opSnapshot = "snapshot" // nodes only: check that SQL returns true in a snapshot
 )
 
-// reply is a child's response. A child sends the first one, without a request, when it is ready.
+// reply is a child's response to a request. A child also sends one unsolicited reply at startup, to
+// signal that it is ready.
 type reply struct {
 	Error string          `json:"error,omitempty"`
 	Usage *usage          `json:"usage,omitempty"`
@@ -61,7 +62,8 @@ type childHooks struct {
 	snapshot func(sql string) error
 }
 
-// serveChild handles requests until in is closed.
+// serveChild is the main loop of a child process. It sends the initial reply, and then handles the
+// parent's requests until its input is closed.
 func serveChild(in io.Reader, out io.Writer, ready any, hooks childHooks) error {
 	enc := json.NewEncoder(out)
 	raw, err := json.Marshal(ready)
@@ -135,8 +137,8 @@ type child struct {
 	out *json.Decoder
 }
 
-// startChild runs this program as a child of the given kind. It waits for the child's first reply
-// and decodes it into ready.
+// startChild runs this program as a child process of the given kind. It waits for the child's first
+// reply, and decodes the reply's Ready field into the value that ready points to.
 func startChild(kind string, cfg, ready any) (*child, error) {
 	exe, err := os.Executable()
 	if err != nil {
@@ -206,7 +208,7 @@ func (c *child) kill() error {
 	return err
 }
 
-// stop shuts the child down gracefully, and kills it after 30 s.
+// stop asks the child to shut down gracefully, and kills it if it is still running after 30 s.
 func (c *child) stop() error {
 	err := c.in.Close()
 	late := time.AfterFunc(30*time.Second, func() { _ = c.cmd.Process.Kill() })

@@ -19,8 +19,9 @@ const directKeys = 100
 // directInFlight is the number of callers for concurrent direct reads.
 const directInFlight = 64
 
-// directOp returns an operation that reads and decodes keys characters in one gRPC call, with
-// session consistency. It fails if a read goes through the log instead of the owner's cache.
+// directOp returns an operation that reads and decodes several characters in one gRPC call, with
+// session consistency. keys is the number of characters per call. The operation fails if a read
+// goes through the log instead of being served from the owner's cache.
 func directOp(conn *grpc.ClientConn, characters, keys int) operation {
 	reads := edgev1.NewReadServiceClient(conn)
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
@@ -69,7 +70,8 @@ func (g *gameRun) direct(ctx context.Context) error {
 	return nil
 }
 
-// settled waits until op succeeds. A newly started owner may not have its read lease yet.
+// settled retries op until it succeeds, for up to a minute. Direct reads can fail at first, because
+// a newly started owner may not hold its read lease yet.
 func settled(ctx context.Context, op operation) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -82,7 +84,8 @@ func settled(ctx context.Context, op operation) error {
 	}
 }
 
-// each converts a cell from calls to items, with n items per call. Response times remain per call.
+// each rescales the cell's counts, rate and CPU times from calls to items, given that each call
+// handled n items. Response times remain per call.
 func (c *cell) each(n int) {
 	c.Ops *= n
 	c.Rate *= float64(n)
@@ -91,8 +94,8 @@ func (c *cell) each(n int) {
 	c.DatabaseCPUPer /= float64(n)
 }
 
-// judgeDirect compares direct reads with PostgreSQL reads by primary key. It also compares batched
-// reads with a query for the same number of keys.
+// judgeDirect adds the ratios that compare direct reads with PostgreSQL reads by primary key.
+// Batched direct reads are also compared with a PostgreSQL query for the same number of keys.
 func (r *result) judgeDirect(broker string, add func(ratio)) {
 	for _, n := range []int{1, directInFlight} {
 		one, batched := r.find(broker, sysGRPC, wlDirect, n), r.find(broker, sysGRPC, wlDirectBatch, n)

@@ -30,7 +30,8 @@ func characterID(i int) string {
 // playerID returns the id of character i's player, for workloads that do not create players.
 func playerID(i int) string { return fmt.Sprintf("00000000-0000-7000-9000-%012d", i/perPlayer) }
 
-// game is implemented by both the in-process service and the gRPC client.
+// game is the part of the rpg API that the workloads call. It is implemented by client, which calls
+// the service in this process, and by remote, which uses gRPC.
 type game interface {
 	trade(context.Context, *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error)
 	fund(context.Context, *rpgv1.FundCharacterRequest) (*rpgv1.Character, error)
@@ -145,8 +146,9 @@ func newCharacter(i int, player string) *rpgv1.Character {
 	}
 }
 
-// checkSums reads every character and checks that trades conserved gold and faction_0. Funding
-// changes only faction_2. A run that loses money is invalid.
+// checkSums reads every character and checks that the total amounts of gold and faction_0 are
+// unchanged; if they are not, the run is invalid. The fund workload does not affect the check,
+// because it changes only faction_2.
 func checkSums(ctx context.Context, c *client, n int) error {
 	got := make([]*rpgv1.Character, n)
 	err := all(ctx, n, 64, func(ctx context.Context, i int) (err error) {

@@ -16,8 +16,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// BenchmarkList compares a list of 50 players with the equivalent handwritten query.
-// docs/performance.md has the ratio.
+// BenchmarkList compares listing 50 players through the storage layer with the equivalent
+// handwritten SQL query. docs/performance.md reports the result.
 func BenchmarkList(b *testing.B) {
 	dsn := platformtest.Database(b)
 	if _, err := pg.Migrate(b.Context(), dsn, db.Migrations(), nil); err != nil {

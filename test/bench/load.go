@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// operation performs one unit of work. Callers are numbered from 0, and each has its own rnd. An
-// error ends the load.
+// operation performs one benchmarked request. caller identifies the calling goroutine, counting
+// from 0, and rnd is that goroutine's own random number generator. Returning an error stops the
+// load.
 type operation func(ctx context.Context, caller int, rnd *rand.Rand) error
 
 // measured holds the throughput and latency of a load.
@@ -28,9 +29,10 @@ type measured struct {
 // errNothingDone reports that no operation completed during the measurement.
 var errNothingDone = errors.New("no operation completed")
 
-// load runs op in a closed loop in inFlight callers. It discards the first warm period, and
-// measures for d. between is called at the start and the end of the measurement, while the callers
-// keep running. The first error stops the load and is returned.
+// load starts inFlight goroutines that each call op repeatedly, one call at a time. It ignores the
+// calls during the warm-up period, and then measures for the duration d. The optional callback
+// "between" is called at the start and at the end of the measurement, while the goroutines keep
+// running. The first error stops the load and is returned.
 func load(ctx context.Context, inFlight int, seed uint64, warm, d time.Duration, between func(last bool) error, op operation) (measured, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -153,7 +155,8 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// all calls op for 0 to n-1, with up to inFlight concurrent calls.
+// all calls op once for each i from 0 to n-1, with up to inFlight concurrent calls. It stops at the
+// first error.
 func all(ctx context.Context, n, inFlight int, op func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -52,7 +52,7 @@ func TestLoadFailsIfNoOperationCompletes(t *testing.T) {
 		}
 		return nil
 	}, func(context.Context, int, *rand.Rand) error {
-		<-over // longer than the measurement
+		<-over // block until the measurement has ended
 		return nil
 	})
 	if !errors.Is(err, errNothingDone) {

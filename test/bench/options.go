@@ -32,7 +32,8 @@ type options struct {
 	KeyedRequests int           `json:"keyed_requests"`
 	OpaqueKeys    bool          `json:"opaque_keys,omitempty"`
 	Quick         bool          `json:"quick"`
-	// Instances, PartitionCounts and Steps list the sizes for the scaling workloads.
+	// Instances, PartitionCounts and Steps list the numbers of instances, partitions and
+	// transaction steps that the scaling workloads measure.
 	Instances       []int `json:"instances"`
 	PartitionCounts []int `json:"partition_counts"`
 	Steps           []int `json:"steps"`
@@ -61,10 +62,11 @@ const (
 	wlGRPC  = "grpc"
 	wlSaga  = "saga"
 	wlSteps = "steps"
-	// wlDirect includes the batched variant, which is reported as wlDirectBatch.
+	// Selecting wlDirect also runs batched direct reads, whose results are reported as
+	// wlDirectBatch.
 	wlDirect      = "direct"
 	wlDirectBatch = "direct batched"
-	// Each of these runs on a separate platform.
+	// Each of the following workloads creates its own platform.
 	wlPartitions = "partitions"
 	wlInstances  = "instances"
 	wlDatabase   = "database"
@@ -89,7 +91,8 @@ func knownWorkloads() []string {
 	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlStorage, wlTakeover, wlProcesses, wlTunnel, wlPush}
 }
 
-// The numbers of characters and callers in the hot workload.
+// The "hot" workload measures contention: hotInFlight callers trade among only hotCharacters
+// characters.
 const (
 	hotCharacters = 10
 	hotInFlight   = 64

@@ -15,7 +15,7 @@ import (
 type pgProxy struct {
 	target   string
 	listener net.Listener
-	delay    atomic.Int64 // per statement, ns
+	delay    atomic.Int64 // delay added to each statement, in nanoseconds
 	wg       sync.WaitGroup
 
 	mu    sync.Mutex
@@ -46,7 +46,8 @@ func (p *pgProxy) addr() string { return p.listener.Addr().String() }
 // slow delays each subsequent statement by d.
 func (p *pgProxy) slow(d time.Duration) { p.delay.Store(int64(d)) }
 
-// cut controls whether connections are refused. Turning it on also closes existing ones.
+// cut(true) simulates an outage: it closes all existing connections and refuses new ones.
+// cut(false) ends the outage.
 func (p *pgProxy) cut(down bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

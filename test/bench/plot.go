@@ -19,11 +19,13 @@ const (
 	colourTheirs                = "#b5431f"
 )
 
-// point is one time window of a line: its midpoint in seconds, and a response time in ms. The value
-// is NaN if no operation succeeded in the window.
+// point is one point of a plotted line, and summarizes one time window. Its fields are the window's
+// midpoint in seconds and a response time in milliseconds. The response time is NaN if no operation
+// succeeded in the window.
 type point struct{ at, value float64 }
 
-// line returns a quantile of the response times in each window.
+// line divides the samples into windows of length plotWindow, and returns one point per window with
+// the given quantile of its response times.
 func line(samples []timed, end time.Duration, quantile float64) []point {
 	windows := make([][]time.Duration, int(end/plotWindow)+1)
 	for _, s := range samples {

@@ -8,18 +8,19 @@ import (
 	"time"
 )
 
-// ratio compares two cells of one run, or one cell with a fixed bound. Unlike absolute figures,
-// ratios are comparable across runs and machines.
+// ratio compares two measurements from the same run, or one measurement with a fixed limit. Unlike
+// absolute figures, ratios are comparable across runs and machines.
 type ratio struct {
 	Broker string  `json:"broker"`
 	Name   string  `json:"name"`
 	Value  float64 `json:"value"`
-	// Target is the goal on Apache Kafka, or 0 if there is none.
+	// Target is the value that the ratio should reach when the broker is Apache Kafka, or 0 if the
+	// ratio has no target.
 	Target float64 `json:"target,omitempty"`
 	// Less means that smaller values are better, and that Target is an upper bound.
 	Less bool `json:"less,omitempty"`
 	Met  bool `json:"met"`
-	// Absolute marks a value that depends on the machine, and is excluded when runs are compared.
+	// Absolute is true if the value depends on the machine. "bench compare" ignores such values.
 	Absolute bool   `json:"absolute,omitempty"`
 	Note     string `json:"note,omitempty"`
 }
@@ -29,16 +30,18 @@ func (r ratio) judged() ratio {
 	return r
 }
 
-// slowSync is the sync time of a slow disk.
+// slowSync is the fsync latency of the simulated slow disk.
 const slowSync = 500 * time.Microsecond
 
-// onSlowDisk is the name suffix of a baseline whose syncs are delayed to take slowSync.
+// onSlowDisk is appended to the name of a baseline that simulates a slow disk by delaying its
+// commits (see slowSync).
 const onSlowDisk = ", slow disk"
 
 // cacheSlack is the memory that a processor may use in addition to its cache.
 const cacheSlack = 300 << 20
 
-// judge fills in the ratios of a run.
+// judge computes r.Ratios from the run's measurements, and marks the ratios that meet their
+// targets.
 func (r *result) judge() {
 	r.Ratios = nil
 	add := func(one ratio) { r.Ratios = append(r.Ratios, one.judged()) }
@@ -67,8 +70,9 @@ func (r *result) judge() {
 	}
 }
 
-// judgeRivals adds the median ratio for each workload that was measured alternately with a rival.
-// It compares response times for a single caller, and rates otherwise.
+// judgeRivals adds a ratio for each workload that was measured alternately with a baseline (its
+// "rival"). The ratio is the median over all rounds. It compares response times if there is a
+// single caller, and throughput otherwise.
 func (r *result) judgeRivals(broker string, add func(ratio)) {
 	for _, t := range []struct {
 		name, workload string
@@ -99,7 +103,8 @@ func (r *result) judgeRivals(broker string, add func(ratio)) {
 	}
 }
 
-// judgeSaga compares saga trades on hot characters with the tuned PostgreSQL baseline.
+// judgeSaga adds the ratio that compares saga trades with the tuned PostgreSQL baseline, when all
+// callers contend for the same few characters.
 func (r *result) judgeSaga(broker string, add func(ratio)) {
 	ours := r.find(broker, sysRocketcycle, wlSaga, hotInFlight)
 	if theirs := r.find(brokerNone, sysTuned, wlHot, hotInFlight); ours != nil && theirs != nil {
@@ -125,7 +130,8 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 			})
 		}
 	}
-	// Compare the largest size with a linear extrapolation from the smallest and the middle one.
+	// Check that a transaction's cost is linear in its number of steps: compare the time for the
+	// largest transaction with a linear extrapolation from the smallest and the middle one.
 	if cells := r.sizes(broker, wlSteps); len(cells) > 2 {
 		first, middle, last := cells[0], cells[len(cells)/2], cells[len(cells)-1]
 		per := (1/middle.Rate - 1/first.Rate) / float64(middle.Size-first.Size)
@@ -158,7 +164,8 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 	}
 }
 
-// judgeBounds adds the measurements that have an absolute target.
+// judgeBounds adds the ratios whose target is a fixed limit, such as a takeover time, instead of a
+// comparison with a baseline.
 func (r *result) judgeBounds(broker string, add func(ratio)) {
 	for _, s := range r.Storage {
 		if s.Broker == broker {
@@ -192,7 +199,7 @@ func (r *result) judgeBounds(broker string, add func(ratio)) {
 	}
 	var peak uint64
 	for _, c := range r.Cells {
-		if c.Broker == broker && c.Node != nil && c.Workload != wlInstances { // its cache is smaller
+		if c.Broker == broker && c.Node != nil && c.Workload != wlInstances { // skip the instances workload, which uses a smaller cache and is judged below
 			peak = max(peak, c.Node.RSS)
 		}
 	}

@@ -41,7 +41,7 @@ func newResult(o options) *result {
 	return &result{Time: time.Now().UTC().Truncate(time.Second), Go: runtime.Version(), System: runtime.GOOS + "/" + runtime.GOARCH, CPUs: runtime.NumCPU(), Options: o}
 }
 
-// Names of systems in cells.
+// Values of cell.System: the platform, and the baselines with which it is compared.
 const (
 	sysRocketcycle  = "rocketcycle"
 	sysGRPC         = "rocketcycle gRPC"
@@ -52,10 +52,10 @@ const (
 	sysStatement    = "pgx statement"
 )
 
-// brokerNone marks a cell that uses no broker.
+// brokerNone is the value of cell.Broker for the PostgreSQL baselines, which use no broker.
 const brokerNone = "-"
 
-// cell is the measurement of one workload on one system.
+// cell is one entry in the results table: the measurement of one workload on one system.
 type cell struct {
 	Broker   string `json:"broker"`
 	System   string `json:"system"`
@@ -64,24 +64,26 @@ type cell struct {
 	// Size is the parameter of a scaling workload: the number of steps, partitions or instances.
 	Size int `json:"size,omitempty"`
 	measured
-	// Rivals holds the baselines that were measured directly before this cell, by system.
+	// Rivals holds the results of the baselines that ran immediately before this measurement, keyed
+	// by system name.
 	Rivals map[string]measured `json:"rivals,omitempty"`
-	// CPU time per operation in µs, including the warm-up, for the load generator (this process),
-	// the broker and PostgreSQL.
+	// These fields are the CPU time per operation, in µs, used by the load generator (this
+	// process), the broker and PostgreSQL. They include the warm-up.
 	LoadCPUPer     float64 `json:"load_cpu_us_per_op"`
 	BrokerCPUPer   float64 `json:"broker_cpu_us_per_op,omitempty"`
 	DatabaseCPUPer float64 `json:"database_cpu_us_per_op,omitempty"`
-	// LoadAverage is the machine's load average at the end. On two cores the benchmark alone causes
-	// about 4, so a higher value indicates other work.
+	// LoadAverage is the machine's load average at the end of the measurement. On two cores the
+	// benchmark alone produces a value of about 4, so a higher value means that other programs were
+	// running.
 	LoadAverage float64 `json:"load_average"`
-	// Node holds the node's measurements, if the cell has a node.
+	// Node holds the measurements of the platform's node process. It is nil for baselines.
 	Node *nodeCell `json:"node,omitempty"`
 	// Retries is a baseline's number of retries per operation.
 	Retries float64 `json:"retries,omitempty"`
 }
 
-// nodeCell holds the node's measurements for a cell. The suffix Per means per operation, except in
-// RecordsPer.
+// nodeCell holds the measurements of the node process for one cell. Fields whose names end in Per
+// are averages per operation, except RecordsPer, which is per commit.
 type nodeCell struct {
 	CommitsPerSecond float64 `json:"commits_per_second"`
 	RecordsPer       float64 `json:"records_per_commit"`
@@ -94,13 +96,14 @@ type nodeCell struct {
 	HopsPer          float64 `json:"hops_per_op"`
 	LoadedPer        float64 `json:"loaded_per_op"`
 	Lost             uint64  `json:"commits_lost"`
-	// StorageLag is the storage worker's lag in offsets at the end. DrainSeconds is the time that
-	// it took to catch up.
+	// StorageLag is the storage worker's lag, in offsets, when the load ended. DrainSeconds is how
+	// long the worker then took to catch up.
 	StorageLag   int64   `json:"storage_lag"`
 	DrainSeconds float64 `json:"drain_seconds"`
 }
 
-// storageCell measures the storage worker alone.
+// storageCell is the result of the storage workload, which runs a storage worker without a
+// processor.
 type storageCell struct {
 	Broker  string  `json:"broker"`
 	Changes int     `json:"changes"`
@@ -112,7 +115,8 @@ type storageCell struct {
 	CPUPer  float64 `json:"cpu_us_per_row"`
 }
 
-// takeoverCell measures the restore of all partitions.
+// takeoverCell is the result of the takeover workload, in which a new owner restores all
+// partitions.
 type takeoverCell struct {
 	Broker    string `json:"broker"`
 	Instances int    `json:"instances"`
@@ -124,7 +128,8 @@ type takeoverCell struct {
 	RSS        uint64     `json:"rss_bytes"`
 	CacheBytes int64      `json:"cache_bytes"`
 	CPUSeconds float64    `json:"cpu_seconds"`
-	// Others measures reads from the worker's other partitions during the restore.
+	// Others holds the throughput and latency of reads from partitions that the worker already
+	// serves while it is still restoring the rest.
 	Others measured `json:"others"`
 }
 
@@ -137,7 +142,8 @@ func (r *result) find(broker, system, workload string, inFlight int) *cell {
 	return &same[len(same)/2]
 }
 
-// repeats returns all measurements of a cell.
+// repeats returns all cells with the given parameters, one for each time that the measurement was
+// repeated.
 func (r *result) repeats(broker, system, workload string, inFlight int) []cell {
 	return slices.DeleteFunc(slices.Clone(r.Cells), func(c cell) bool {
 		return c.Broker != broker || c.System != system || c.Workload != workload || c.InFlight != inFlight
@@ -178,7 +184,7 @@ func (c cell) cpu() float64 {
 	return cost
 }
 
-// print writes the tables.
+// print writes the results to out as text tables.
 func (r *result) print(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	row := func(format string, args ...any) { _, _ = fmt.Fprintf(w, format+"\t\n", args...) }
@@ -225,8 +231,8 @@ func (r *result) print(out io.Writer) error {
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// write stores the result and the chart of the README, trades.svg, and returns the
-// name of the result's file.
+// write saves the result in dir as a JSON file, and returns that file's path. If the run includes
+// the necessary measurements, write also saves trades.svg, the chart shown in the README.
 func (r *result) write(dir string) (string, error) {
 	if chart := tradesPlot(r); chart != nil {
 		if err := os.WriteFile(filepath.Join(dir, "trades.svg"), chart, 0o600); err != nil {

@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// runner executes one run.
+// runner holds the state of one benchmark run.
 type runner struct {
 	o      options
 	dir    string
@@ -31,8 +31,9 @@ type runner struct {
 	pgPID  int
 	result *result
 	at     *broker // the current broker; nil while the PostgreSQL baselines run
-	// The baselines that are measured alternately with the platform. Each is nil unless its
-	// workload is selected.
+	// pgx, slowPgx and bare are the baselines that are measured alternately with the platform:
+	// PostgreSQL, PostgreSQL on a simulated slow disk, and the bare commit. Each is nil if the run
+	// does not need it.
 	pgx, slowPgx *baseline
 	bare         *floor
 }
@@ -176,7 +177,8 @@ func (r *runner) database(ctx context.Context, name string) (string, error) {
 	return r.pg.DSNFor(name), nil
 }
 
-// newBaseline returns a baseline on a new database, whose log flushes are delayed by delay.
+// newBaseline returns a baseline that uses a new database. To simulate a slower disk, PostgreSQL
+// waits for the given delay before each WAL flush.
 func (r *runner) newBaseline(ctx context.Context, name string, delay time.Duration) (*baseline, error) {
 	dsn, err := r.database(ctx, name)
 	if err != nil {
@@ -196,8 +198,8 @@ func (r *runner) baselines(ctx context.Context) error {
 			*choose(last, &to, &from) = retries.Load()
 			return nil
 		}, op)
-		// With SERIALIZABLE on hot rows, the callers can keep aborting each other, so that none
-		// completes.
+		// Tolerate errNothingDone: under SERIALIZABLE isolation, callers that contend for the same
+		// rows can keep aborting each other, so that no transaction completes.
 		if err != nil && !errors.Is(err, errNothingDone) {
 			return err
 		}
@@ -360,8 +362,8 @@ func (r *runner) with(ctx context.Context, cfg nodeConfig, kind string, f func(g
 	return f(g)
 }
 
-// rounds is the number of times that compared systems are measured. They alternate, so that
-// background noise affects them equally.
+// rounds is the number of times that each system in a comparison is measured. The systems take
+// turns, so that background noise affects them equally.
 const rounds = 3
 
 // beside starts a node for each configuration, and calls f once all are running.
@@ -374,7 +376,8 @@ func (r *runner) beside(ctx context.Context, cfgs []nodeConfig, kind string, f f
 	})
 }
 
-// inTurns measures the nodes alternately, rounds times each.
+// inTurns calls measure for each node in turn, and repeats that for the configured number of
+// rounds.
 func inTurns(runs []*gameRun, measure func(i int, g *gameRun) error) error {
 	for range rounds {
 		for i, g := range runs {
@@ -449,8 +452,9 @@ func (g *gameRun) play(ctx context.Context) (err error) {
 	return checkSums(ctx, c, n)
 }
 
-// warm runs trades to warm up Apache Kafka. The platform exercises different broker code from the
-// bare commit, and the JVM uses half a core while compiling it.
+// warm runs trades to warm up Apache Kafka. The earlier warm-up with the bare commit is not enough:
+// the platform exercises other broker code, and the JVM uses half a core while it compiles that
+// code.
 func (g *gameRun) warm(ctx context.Context) error {
 	if g.kind != brokerKafka {
 		return nil
@@ -459,7 +463,7 @@ func (g *gameRun) warm(ctx context.Context) error {
 	return err
 }
 
-// gameRun measures cells on one node.
+// gameRun holds a running node and its client, and measures workloads on them.
 type gameRun struct {
 	*runner
 	kind   string
@@ -467,7 +471,7 @@ type gameRun struct {
 	ready  nodeReady
 	client *client
 	lag    *storageLag
-	size   int // the current size in a scaling workload
+	size   int // number of steps, partitions or instances being measured; 0 outside the scaling workloads
 }
 
 type snapshot struct {
@@ -479,7 +483,8 @@ func (g *gameRun) cell(ctx context.Context, system, workload string, inFlight in
 	return g.cellOf(ctx, system, workload, inFlight, 1, op)
 }
 
-// rivals returns the baselines with which a workload's targets compare it, by system.
+// rivals returns the baseline operations that a workload is compared with, keyed by system name. It
+// returns nil if there are none.
 func (r *runner) rivals(workload string, inFlight int) map[string]operation {
 	n := r.o.Characters
 	switch {
@@ -496,12 +501,12 @@ func (r *runner) rivals(workload string, inFlight int) map[string]operation {
 	return nil
 }
 
-// versus measures a workload alternately with its rivals, because a machine's speed varies from
-// minute to minute.
+// versus measures a workload and its baselines alternately. A machine's speed varies from minute to
+// minute, so only measurements taken close together are comparable.
 func (g *gameRun) versus(ctx context.Context, workload string, inFlight int, op operation) (err error) {
 	rivals := g.rivals(workload, inFlight)
 	for range choose(rivals == nil, 1, rounds) {
-		syscall.Sync() // otherwise PostgreSQL's syncs would queue after the broker's dirty pages
+		syscall.Sync() // flush the broker's dirty pages now, or they would delay PostgreSQL's fsync calls
 		theirs := map[string]measured{}
 		for system, op := range rivals {
 			if theirs[system], err = load(ctx, inFlight, g.o.Seed, g.o.Warm, g.o.Duration, nil, op); err != nil {
@@ -516,7 +521,8 @@ func (g *gameRun) versus(ctx context.Context, workload string, inFlight int, op 
 	return nil
 }
 
-// cellOf measures an operation that handles several items per call, as given by each.
+// cellOf measures op and adds a cell to the result. The parameter "each" is the number of items
+// that one call of op handles.
 func (g *gameRun) cellOf(ctx context.Context, system, workload string, inFlight, each int, op operation) error {
 	name := fmt.Sprintf("%s-%s-%d", g.kind, strings.ReplaceAll(system, " ", "-")+"-"+workload, inFlight)
 	if g.size > 0 {
@@ -548,7 +554,8 @@ func (g *gameRun) cellOf(ctx context.Context, system, workload string, inFlight,
 	return nil
 }
 
-// profile starts or finishes the node's requested profiles.
+// profile handles the node's CPU and memory profiles, if they were requested. It is called at the
+// start of a measurement, and again at the end with last set to true.
 func (g *gameRun) profile(name string, last bool) error {
 	if g.o.paths.memProfile != "" {
 		if err := g.profileTo(opMemory, g.o.paths.memProfile, name+choose(last, ".after", ".before")+".pprof"); err != nil {
@@ -660,7 +667,8 @@ func (l *storageLag) drain(ctx context.Context) (int64, error) {
 	}
 }
 
-// rnd returns a random number generator determined by the seed and use.
+// rnd returns a deterministic random number generator for the run's seed. Each argument yields a
+// different sequence.
 func (r *runner) rnd(use uint64) *rand.Rand {
 	return rand.New(rand.NewPCG(r.o.Seed, use)) //nolint:gosec // repeatable on purpose
 }

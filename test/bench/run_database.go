@@ -23,7 +23,7 @@ const (
 	attemptTimeout = 10 * time.Second
 )
 
-// phaseCell measures trades on one system in one phase.
+// phaseCell is the result of the database workload for one system during one phase.
 type phaseCell struct {
 	Broker string        `json:"broker"`
 	System string        `json:"system"`
@@ -64,7 +64,7 @@ func (r *runner) failing(ctx context.Context, kind, bootstrap string) (err error
 	}
 	defer func() { err = errors.Join(err, proxy.close()) }()
 	through := func(address string) string {
-		u, _ := url.Parse(address) // as above
+		u, _ := url.Parse(address) // the addresses have the same form as cfg.DSN, which was parsed above
 		u.Host = proxy.addr()
 		return u.String()
 	}
@@ -100,7 +100,7 @@ func (r *runner) failingLoad(ctx context.Context, proxy *pgProxy, ours, theirs o
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	start := func(op operation, into *[]timed) {
-		var once sync.Once // per system
+		var once sync.Once // log only the first failure of each system
 		for caller := range failingInFlight {
 			wg.Go(func() {
 				rnd := rand.New(rand.NewPCG(r.o.Seed, uint64(caller))) //nolint:gosec // repeatable on purpose

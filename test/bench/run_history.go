@@ -7,7 +7,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// history measures trades on one node with the history enabled and one without.
+// history measures the cost of the transaction history, by running trades on one node that has it
+// enabled and on one that does not.
 func (r *runner) history(ctx context.Context, kind, bootstrap string) error {
 	var cfgs []nodeConfig
 	for i, kept := range []string{"0s", ""} {
@@ -27,7 +28,8 @@ func (r *runner) history(ctx context.Context, kind, bootstrap string) error {
 
 func historyWorkload(on bool) string { return wlHistory + choose(on, " on", " off") }
 
-// judgeHistory compares trades with and without the history, by the median of the rounds.
+// judgeHistory adds the ratio of trade throughput with the history to throughput without it, using
+// the medians over all rounds.
 func (r *result) judgeHistory(broker string, add func(ratio)) {
 	compare := func(of func(cell) float64) float64 {
 		return r.median(broker, historyWorkload(true), of) / r.median(broker, historyWorkload(false), of)

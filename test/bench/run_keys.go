@@ -20,7 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// withKey gives a request a new idempotency key, and a fingerprint of the size that an edge computes.
+// withKey returns a context that carries a new idempotency key, and the key itself. The context
+// also carries a request fingerprint of the same size as the one that an edge would compute.
 func (r *runner) withKey(ctx context.Context) (context.Context, string, error) {
 	id, err := choose(r.o.OpaqueKeys, uuid.NewRandom, uuid.NewV7)()
 	if err != nil {
@@ -36,7 +37,7 @@ func withSameKey(ctx context.Context, key string) (context.Context, error) {
 	return txn.WithIdempotency(ctx, key, fingerprint[:])
 }
 
-// keyed returns op with a new idempotency key for each call.
+// keyed wraps op so that each call uses a new idempotency key.
 func (r *runner) keyed(op operation) operation {
 	return func(ctx context.Context, caller int, rnd *rand.Rand) error {
 		ctx, _, err := r.withKey(ctx)
@@ -47,7 +48,8 @@ func (r *runner) keyed(op operation) operation {
 	}
 }
 
-// onNewPlatform calls f with a node that has all roles and the characters, and then checks their sums.
+// onNewPlatform starts a node with all roles on a new platform, creates the characters, and calls
+// f. It then checks that the total amount of money is unchanged.
 func (r *runner) onNewPlatform(ctx context.Context, environment, kind, bootstrap string, f func(*gameRun) error) error {
 	cfg, err := r.nodeConfig(ctx, environment, kind, bootstrap, node.AllRoles())
 	if err != nil {
@@ -152,7 +154,8 @@ func (g *gameRun) sendKeyed(ctx context.Context) (rss []uint64, err error) {
 	return rss, nil
 }
 
-// judgeKeys compares trades with and without keys, by the median of the rounds.
+// judgeKeys adds the ratio of trade throughput with idempotency keys to throughput without them,
+// using the medians over all rounds. It also adds the results of the key-volume workload.
 func (r *result) judgeKeys(broker string, add func(ratio)) {
 	compare := func(of func(cell) float64) float64 {
 		return r.median(broker, keysWorkload(true), of) / r.median(broker, keysWorkload(false), of)

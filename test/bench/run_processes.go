@@ -19,12 +19,12 @@ const (
 	// killProcesses is the number of processes that share the partitions when one is killed.
 	killProcesses = 3
 	killInFlight  = 64
-	// killSession is their session timeout. The broker's group.min.session.timeout.ms must allow
-	// it.
+	// killSession is the consumer group session timeout of those processes. It must not be less
+	// than the broker's group.min.session.timeout.ms.
 	killSession = 2 * time.Second
 )
 
-// killCell measures how a killed process affects callers.
+// killCell records how long callers are delayed when a process is killed.
 type killCell struct {
 	Broker   string        `json:"broker"`
 	InFlight int           `json:"in_flight"`
@@ -113,8 +113,8 @@ func (g *gameRun) gap(ctx context.Context, harm func() error) (time.Duration, er
 	return slices.Max(longest[:]), err
 }
 
-// shares waits until the given number of processes share the character partitions, and returns the
-// characters that each one owns.
+// shares waits until the character partitions are divided among the given number of processes. For
+// each process, it returns the indexes of the characters that the process owns.
 func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][]int, error) {
 	p := cfg.platform()
 	admin, err := kafka.NewAdmin(node.Stream(p, "bench", r.logger))

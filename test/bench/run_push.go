@@ -22,26 +22,28 @@ import (
 // pushInFlight is the number of callers that change the subscribed instance.
 const pushInFlight = 16
 
-// Targets of the workload.
+// Targets of the push workload.
 const (
-	socketsTarget  = 200 << 20 // bytes
-	slowdownTarget = 10        // percent
+	socketsTarget  = 200 << 20 // limit on the edge's memory with all idle WebSockets open, in bytes
+	slowdownTarget = 10        // limit on how much subscribers may slow down writes, in percent
 )
 
-// pushCell measures a dedicated edge with mostly idle clients.
+// pushCell is the result of the push workload, which connects many WebSocket clients to an edge in
+// its own process.
 type pushCell struct {
 	Broker string `json:"broker"`
-	// Sockets is the number of idle WebSockets. RSS is the edge's memory with them open, and
-	// RSSBefore without.
+	// Sockets is the number of idle WebSockets. RSS is the edge's resident memory while they are
+	// open, and RSSBefore is its resident memory before they were opened.
 	Sockets   int    `json:"sockets"`
 	RSS       uint64 `json:"rss_bytes"`
 	RSSBefore uint64 `json:"rss_before_bytes"`
-	// Subscribers is the number of subscribers to one instance. Alone measures changes to that
-	// instance before and after the subscriptions, and Subscribed during them.
+	// Subscribers is the number of clients that subscribe to the same instance. Subscribed measures
+	// writes to that instance while they are subscribed. Alone measures the same writes without
+	// subscribers, once before and once after.
 	Subscribers int        `json:"subscribers"`
 	Alone       []measured `json:"alone"`
 	Subscribed  measured   `json:"subscribed"`
-	// Slowdown is the drop in the rate of changes, in percent.
+	// Slowdown is how much the subscribers reduce the write throughput, in percent.
 	Slowdown float64 `json:"slowdown_percent"`
 	// Messages is the number of messages per second that the subscribers received.
 	Messages float64 `json:"messages_per_second"`
@@ -113,7 +115,7 @@ func (p *pushCell) idle(ctx context.Context, at *child, addr string) error {
 	return ctx.Err()
 }
 
-// subscribed measures changes of an instance without and with subscribers.
+// subscribed measures the throughput of writes to one instance, with and without subscribers.
 func (g *gameRun) subscribed(ctx context.Context, p *pushCell, addr string) error {
 	change := func() (measured, error) {
 		c, err := g.measure(ctx, g.kind, sysRocketcycle, wlPush, pushInFlight, nil, fundOp(g.client, 1))

@@ -20,8 +20,9 @@ const (
 	stepsInFlight = 32
 	// scaleInFlight is the number of callers in the other scaling workloads.
 	scaleInFlight = 512
-	// The first hotInstances instances receive 99% of the requests and stay cached. The rest,
-	// coldShare, go to other instances and miss the cache.
+	// In the instances workload, most requests go to the first hotInstances instances, which stay
+	// cached. The fraction coldShare of the requests goes to the other instances and misses the
+	// cache.
 	hotInstances  = 1000
 	coldShare     = 0.01
 	instanceCache = 1 << 20
@@ -50,7 +51,8 @@ func (g *gameRun) steps(ctx context.Context) error {
 	return nil
 }
 
-// sized measures a cell of a scaling workload.
+// sized measures a scaling workload at one size, which is a number of steps, partitions or
+// instances.
 func (g *gameRun) sized(ctx context.Context, workload string, size, inFlight int, op operation) error {
 	g.size = size
 	defer func() { g.size = 0 }()
@@ -60,7 +62,8 @@ func (g *gameRun) sized(ctx context.Context, workload string, size, inFlight int
 	return nil
 }
 
-// trading measures trades on several nodes alternately, and then checks their sums.
+// trading creates the characters on each node, and calls measure for the nodes in turn. It then
+// checks that the total amount of money on each node is unchanged.
 func (r *runner) trading(ctx context.Context, runs []*gameRun, measure func(i int, g *gameRun) error) error {
 	for _, g := range runs {
 		if err := createCharacters(ctx, g.client, r.o.Characters); err != nil {
@@ -91,7 +94,8 @@ func (r *runner) partitions(ctx context.Context, kind, bootstrap string) error {
 	})
 }
 
-// instances measures funding with a small cache and each number of characters in the database.
+// instances measures how the throughput of the fund operation depends on the number of characters
+// in the database, when the cache is small.
 func (r *runner) instances(ctx context.Context, kind, bootstrap string) error {
 	var cfgs []nodeConfig
 	for _, n := range r.o.Instances {
@@ -105,7 +109,8 @@ func (r *runner) instances(ctx context.Context, kind, bootstrap string) error {
 		cfg.CacheBytes = instanceCache
 		cfgs = append(cfgs, cfg)
 	}
-	// Callers repeat their random choices in each round, but the cold instances must differ.
+	// Callers make the same random choices in every round, but an uncached instance should not be
+	// picked again. This counter gives each such pick its own seed.
 	var cold atomic.Uint64
 	return r.beside(ctx, cfgs, kind, func(runs []*gameRun) error {
 		return inTurns(runs, func(i int, g *gameRun) error {
@@ -128,7 +133,8 @@ SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0'), '00000000-0000-7000
 	'Character ' || i, true, '{"gold":"1000000000","faction_0":"1000000000"}', 1, now()
 FROM generate_series(0, $1::bigint - 1) AS i`
 
-// addCharacters writes n rows as the storage worker would.
+// addCharacters inserts n characters directly into the database, in the form that the storage
+// worker would write.
 func addCharacters(ctx context.Context, dsn string, n int) (err error) {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
 
-// snapshots measures trades during snapshots of a large table. Every sum must be exact.
+// snapshots measures trade throughput while snapshot queries scan a large table. Each snapshot must
+// show the exact total of gold, despite the concurrent trades.
 func (r *runner) snapshots(ctx context.Context, kind, bootstrap string) error {
 	cfg, err := r.nodeConfig(ctx, "snapshot", kind, bootstrap, node.AllRoles())
 	if err != nil {
@@ -68,8 +69,9 @@ func (g *gameRun) querySnapshot(sql string) error {
 	return err
 }
 
-// tradeBeside compares the rate of trades during a query with the rate in the following second.
-// Using many short pairs cancels out variations in the machine's speed.
+// tradeBeside compares trade throughput while a query runs with throughput during the second that
+// follows the query. It averages over the given number of such pairs, which cancels out variations
+// in the machine's speed.
 func (g *gameRun) tradeBeside(ctx context.Context, what string, pairs int, target float64, query func() error) error {
 	var trades atomic.Int64
 	var trading errgroup.Group
@@ -85,7 +87,7 @@ func (g *gameRun) tradeBeside(ctx context.Context, what string, pairs int, targe
 		sleep(ctx, time.Second)
 		return ctx.Err()
 	}
-	var count, seconds [2]float64 // with and without
+	var count, seconds [2]float64 // index 0: during the query; index 1: during the pause
 	pairs = choose(g.o.Quick, 1, pairs)
 	err := pause()
 	for i := 0; i < 2*pairs && err == nil; i++ {
@@ -107,7 +109,7 @@ func (g *gameRun) tradeBeside(ctx context.Context, what string, pairs int, targe
 	return nil
 }
 
-// checkSnapshot returns an error unless a query of a snapshot returns true.
+// checkSnapshot runs sql in a snapshot, and returns an error unless the query's result is true.
 func checkSnapshot(ctx context.Context, database postgres.Reader, sql string) error {
 	return database.Read(ctx, storage.Snapshot, func(tx postgres.Tx) error {
 		var ok bool

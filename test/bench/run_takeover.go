@@ -30,7 +30,8 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 	if err := errors.Join(r.writeChanges(ctx, cfg, r.o.Takeover, 1), writeCheckpoints(ctx, cfg)); err != nil {
 		return err
 	}
-	// Run a first owner, to leave the checkpoints from which a real takeover starts.
+	// Start and stop a first owner, so that the measured takeover starts from checkpoints that a
+	// real processor wrote.
 	former, err := startChild("node", cfg, nil)
 	if err != nil {
 		return err
@@ -70,7 +71,8 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 	return nil
 }
 
-// others reads players, from the time when all player partitions respond until end is called.
+// others is a background load that reads players while the character partitions are being restored.
+// It starts measuring once all player partitions respond, and runs until its end method is called.
 type others struct {
 	stop chan struct{}
 	done chan struct{}

@@ -108,8 +108,8 @@ func (r *result) median(broker, workload string, of func(cell) float64) float64 
 	return all[len(all)/2]
 }
 
-// judgeTelemetry compares the cost of a trade with and without telemetry, by the median of the
-// rounds.
+// judgeTelemetry adds the ratios of a trade's CPU cost with telemetry to its cost without, using
+// the medians over all rounds.
 func (r *result) judgeTelemetry(broker string, add func(ratio)) {
 	cost := func(v variant, of func(cell) float64) float64 { return r.median(broker, v.workload(), of) }
 	nodeCPU := func(c cell) float64 { return c.Node.CPUPer }

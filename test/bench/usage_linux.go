@@ -116,7 +116,8 @@ func loadAverage() float64 {
 	return load
 }
 
-// splitCores runs f while PostgreSQL has one half of the cores, and other processes have the other half.
+// splitCores runs f with PostgreSQL pinned to one half of the CPU cores, and the other given
+// processes pinned to the other half.
 func splitCores(postgres int, others []int, f func() error) error {
 	var all unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &all); err != nil {

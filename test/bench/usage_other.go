@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// readProcess approximates the resident memory by Go's own, which excludes librdkafka's.
+// readProcess estimates the resident memory from the Go runtime's statistics, which omit the memory
+// that librdkafka allocates.
 func (u *usage) readProcess() error {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)

@@ -25,7 +25,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The Concerns. Transfers move amounts between left and right accounts.
+// Names of the test application's Concerns. A transfer moves an amount between a "left" account and
+// a "right" account.
 const (
 	left    = "left"
 	right   = "right"
@@ -35,10 +36,10 @@ const (
 
 var concerns = [...]string{left, right, list, counter}
 
-// The commands.
+// Names of the commands that every Concern accepts.
 const (
 	commandEnter = "Enter" // appends an entry; fails if the balance would be negative
-	commandMove  = "Move"  // adds an amount to the only entry
+	commandMove  = "Move"  // adds an amount to the instance's single entry, so that the instance does not grow
 	commandLook  = "Look"  // returns all entries
 	commandPanic = "Panic"
 	commandBlock = "Block"
@@ -46,11 +47,12 @@ const (
 	commandHuge  = "Huge" // returns a result that exceeds the record size limit
 )
 
-// purse is the opening balance of every account.
+// purse is the initial balance of every account.
 const purse = 1000
 
-// instance is the state of every Concern. It reuses an existing message that has a key and a list
-// of strings. Each string is an entry of the form "operation:amount".
+// instance is the state type of all four Concerns. To avoid defining a new protobuf message, it
+// reuses UpdatePayload: Value holds the key, and Paths holds the entries, each of the form
+// "operation:amount".
 type instance = rkcyv1.UpdatePayload
 
 func newInstance() *instance    { return &instance{} }
@@ -131,11 +133,11 @@ func definition(name string) concern.Definition {
 	}
 }
 
-// step is one step of a request.
+// step is the JSON form of one transaction step in a request to the edge service.
 type step struct {
 	Concern string `json:"concern"`
 	Key     string `json:"key"`
-	// Command is one of the commands above, or txn.CommandCreate.
+	// Command is one of the command constants, such as commandEnter, or txn.CommandCreate.
 	Command string `json:"command"`
 	// Entry is the entry that Enter appends, or the first entry for Create.
 	Entry string `json:"entry,omitempty"`

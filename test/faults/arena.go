@@ -14,7 +14,8 @@ import (
 // session is the consumer group session timeout. It is generous, because the machine may be busy.
 const session = 3 * time.Second
 
-// arena is one scenario's platform. Its servers may be shared with other arenas.
+// arena is the platform on which one scenario runs: its topics, tables and child processes. Several
+// arenas may share the same Kafka and PostgreSQL servers.
 type arena struct {
 	t    testing.TB
 	site site
@@ -23,7 +24,7 @@ type arena struct {
 	processes              []*process
 }
 
-// newArena creates a platform's topics and tables.
+// newArena returns an arena on the given servers, after creating its topics and tables.
 func newArena(t testing.TB, bootstrap, dsn string) *arena {
 	t.Helper()
 	a := &arena{
@@ -35,7 +36,7 @@ func newArena(t testing.TB, bootstrap, dsn string) *arena {
 	return a
 }
 
-// The roles of processes.
+// Role sets to pass to launch.
 var (
 	processor = node.Roles{Processor: true}
 	storer    = node.Roles{Storage: true}
@@ -43,8 +44,8 @@ var (
 	both      = node.Roles{Processor: true, Storage: true}
 )
 
-// launch starts a process with the given roles, without waiting for it. Each change function can
-// modify the process's settings.
+// launch starts a process with the given roles and does not wait for it to become ready. The
+// optional change functions modify the process's configuration before it starts.
 func (a *arena) launch(name string, roles node.Roles, change ...func(*site)) *process {
 	a.t.Helper()
 	s := a.site
@@ -64,7 +65,8 @@ func (a *arena) launch(name string, roles node.Roles, change ...func(*site)) *pr
 	return p
 }
 
-// throughKafka returns a new proxy to the brokers, and a launch option that uses it.
+// throughKafka starts a proxy in front of the brokers. It returns the proxy, and an option for
+// launch that makes a process connect through it.
 func (a *arena) throughKafka() (*kafkaProxy, func(*site)) {
 	a.t.Helper()
 	p, err := newKafkaProxy(a.directKafka)
@@ -75,7 +77,8 @@ func (a *arena) throughKafka() (*kafkaProxy, func(*site)) {
 	return p, func(s *site) { s.Bootstrap = p.bootstrap() }
 }
 
-// throughPostgres returns a new proxy to the database, and a launch option that uses it.
+// throughPostgres starts a proxy in front of the database. It returns the proxy, and an option for
+// launch that makes a process connect through it.
 func (a *arena) throughPostgres() (*tcpProxy, func(*site)) {
 	a.t.Helper()
 	u, err := url.Parse(a.directDSN)

@@ -14,7 +14,7 @@ import (
 // brokers keep their data in dir, or in a temporary directory if dir is empty.
 func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process, *load) {
 	t.Helper()
-	if err := stopSharedBrokers(); err != nil { // six brokers are too many for a small machine
+	if err := stopSharedBrokers(); err != nil { // a small machine cannot run these three brokers in addition to the shared three
 		t.Fatal(err)
 	}
 	k, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Brokers: 3, HeapMB: 320, DataDir: dir})
@@ -35,8 +35,9 @@ func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process,
 	return k, a, edge, l
 }
 
-// brokers kills each of three brokers in turn, which moves the controller and the group
-// coordinators. It then freezes one and kills another, which leaves too few in-sync replicas.
+// brokers is the scenario that kills and restarts each of three brokers in turn, which forces the
+// Kafka controller and the group coordinators to move. It then freezes one broker and kills
+// another, so that too few in-sync replicas remain to accept writes.
 func brokers(t *testing.T) {
 	k, a, edge, l := threeBrokers(t, "")
 	report := func(what string, began time.Time) {

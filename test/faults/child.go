@@ -27,10 +27,11 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// envChild is the environment variable that passes a site to a child process.
+// envChild names the environment variable that passes a child process its configuration (a site).
 const envChild = "RKCY_CHAOS_CHILD"
 
-// site configures a child process: its servers, roles and injected faults.
+// site is the configuration of a child process: the servers that it connects to, its roles, and the
+// faults to inject.
 type site struct {
 	Bootstrap string
 	DSN       string
@@ -50,18 +51,20 @@ type site struct {
 	MaxInFlight int
 	// ResultBytes limits the edge's response cache; 0 is the default.
 	ResultBytes int64
-	// Exact makes the process run the garbage collector before it reports its live heap.
+	// If Exact is true, the process runs the garbage collector before each report of its live heap
+	// size, so that the size is up to date.
 	Exact bool
 	// Profiles is the directory for heap profiles (see profileHeap). Empty disables profiling.
 	Profiles string
-	// KillAt maps a failpoint to the hit on which the process kills itself.
+	// KillAt maps a failpoint to a count n. The process kills itself the nth time it reaches that
+	// failpoint.
 	KillAt map[failpoint.Name]int
-	// FreezeAt maps a failpoint to the hit on which the process stops itself with SIGSTOP.
+	// FreezeAt is like KillAt, but the process suspends itself with SIGSTOP instead.
 	FreezeAt map[failpoint.Name]int
 	// Clock is the path of a file that contains the process's clock offset.
 	Clock string
-	// Embedded, if set, makes the process run an embedded broker at Bootstrap, with its data in
-	// this directory.
+	// Embedded is the data directory of an embedded broker. If it is set, the process runs that
+	// broker at the address Bootstrap instead of running a node.
 	Embedded string
 	// Program is the executable to run. The default is the current one.
 	Program string `json:"-"`
@@ -108,8 +111,8 @@ func (s site) prepare(ctx context.Context) error {
 	return err
 }
 
-// Child runs a node and never returns if this process was started as a child of the suite.
-// Otherwise it returns immediately. TestMain must call it first.
+// Child checks whether the fault suite started this process as a child. If so, Child runs a node
+// and never returns; otherwise it returns immediately. TestMain must call it before anything else.
 func Child() { childproc.Run(envChild, child) }
 
 func child(s site) error {
@@ -127,7 +130,8 @@ func child(s site) error {
 		failpoint.Set(name, n, func() {
 			fmt.Fprintln(os.Stderr, "chaos: frozen at", name)
 			_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
-			// The signal may be delivered to another thread while this one keeps running.
+			// Sleep so that this thread does not run past the failpoint: the signal may be
+			// delivered to another thread, and take a moment to stop this one.
 			time.Sleep(100 * time.Millisecond)
 		})
 	}

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// clock controls a child's wall clock through a file that contains an offset. Timers and timeouts
-// are unaffected, as when an operator sets a machine's clock.
+// clock lets a test shift a child process's wall clock, by writing an offset to a file that the
+// child polls. As when an operator sets a machine's clock, Go timers and timeouts are unaffected.
 type clock struct {
 	t    testing.TB
 	file string
 }
 
-// clocked returns a new clock, and a launch option that uses it.
+// clocked returns a new clock, and an option for launch that makes a process use that clock.
 func (a *arena) clocked() (*clock, func(*site)) {
 	a.t.Helper()
 	c := &clock{a.t, filepath.Join(a.t.TempDir(), "clock")}
@@ -35,8 +35,9 @@ func (c *clock) jump(d time.Duration) {
 	}
 }
 
-// clockFrom returns a clock whose offset follows the given file for the life of the process. If
-// file is empty, it returns nil, which selects the real clock.
+// clockFrom returns a replacement for time.Now that adds the offset stored in the named file. The
+// file is polled until the process exits. If the name is empty, clockFrom returns nil, which
+// selects the real clock.
 func clockFrom(file string) func() time.Time {
 	if file == "" {
 		return nil

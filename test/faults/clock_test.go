@@ -65,8 +65,8 @@ func clocksOfProcessors(t *testing.T) {
 	t.Logf("MEASURED clocks: %d ok, %d failed, %d unknown (%d of them seen); %d anomalies; %+v", report.OK, report.Failed, report.Unknown, report.Observed, len(report.Anomalies), stats)
 }
 
-// clocksOfProcesses first makes random clocks jump under load. It then sets them one at a time, to
-// check that deadlines and timers behave as docs/faults.md describes.
+// clocksOfProcesses first shifts the clocks of randomly chosen processes under load. It then shifts
+// specific clocks, to check that deadlines and timers behave as docs/faults.md describes.
 func clocksOfProcesses(t *testing.T) {
 	a := shared(t)
 	var all []*clock
@@ -116,7 +116,8 @@ func clocksOfProcesses(t *testing.T) {
 		}
 	}
 	one := []step{{Concern: counter, Key: key(1), Command: commandEnter, Entry: "1"}}
-	// Try every key, to reach both processors.
+	// want checks that a write returns the given status code. It tries every key, so that both
+	// processors are covered.
 	want := func(when string, code codes.Code) {
 		t.Helper()
 		for i := range perConcern {
@@ -164,8 +165,9 @@ func clocksOfProcesses(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// submitDelayed submits a delayed operation. The returned function looks for its effect in the
-// change feed, and records the operation as acknowledged once it finds it.
+// submitDelayed submits an operation that is scheduled to run after the given delay. The returned
+// function looks for the operation's effect in the change feed and, if the effect is there, records
+// the operation as successful.
 func (l *load) submitDelayed(a *arena, after time.Duration) (ran func() error) {
 	l.t.Helper()
 	cfg := a.site.platform()

@@ -65,8 +65,10 @@ func (c cluster) placements(ctx context.Context, match func(topic string) bool) 
 	return all, nil
 }
 
-// elect makes each placement's leader the preferred replica, and holds a preferred leader election.
-// It returns how many leaders changed. A replica that is not in sync cannot be elected, which is not an error.
+// elect moves the leadership of each partition in wanted to the broker in its leader field: it
+// makes that broker the preferred replica, and then triggers a preferred leader election. It
+// returns the number of leaders that changed. A replica that is out of sync cannot be elected;
+// elect does not treat that as an error.
 func (c cluster) elect(ctx context.Context, wanted []placement) (moved int, err error) {
 	reassign, election := kmsg.NewPtrAlterPartitionAssignmentsRequest(), kmsg.NewPtrElectLeadersRequest()
 	election.Topics = []kmsg.ElectLeadersRequestTopic{} // nil would mean all topics
@@ -106,8 +108,9 @@ func (c cluster) elect(ctx context.Context, wanted []placement) (moved int, err 
 	return moved, nil
 }
 
-// awaitMetadata waits until every replica's broker knows that p.leader is the preferred leader of p.
-// The controller responds to a change before the brokers have applied it.
+// awaitMetadata waits until every broker with a replica of p reports p.leader as the preferred
+// leader. The wait is necessary because the Kafka controller acknowledges a change before the
+// brokers have applied it.
 func (c cluster) awaitMetadata(ctx context.Context, p placement) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

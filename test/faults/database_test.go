@@ -36,7 +36,8 @@ func database(t *testing.T) {
 		}
 	}
 	ctx := t.Context()
-	// other runs statements in an open transaction of another database client.
+	// other acts as an unrelated database client: it begins a transaction, runs the statements, and
+	// leaves the transaction open.
 	other := func(sql ...string) (*pgx.Conn, pgx.Tx) {
 		t.Helper()
 		conn, err := pgx.Connect(ctx, a.directDSN)
@@ -114,8 +115,9 @@ func database(t *testing.T) {
 	l.verify(a, 300, edge)
 }
 
-// deadlock takes locks in the opposite order from the storage worker. It returns 1 if PostgreSQL
-// chose its transaction as the deadlock victim, and otherwise 0.
+// deadlock tries to deadlock with the storage worker, by taking the same locks in the opposite
+// order. It returns 1 if PostgreSQL aborted this function's transaction as the deadlock victim, and
+// 0 otherwise.
 func deadlock(ctx context.Context, dsn string) int {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {
@@ -170,7 +172,7 @@ func diskFull(t *testing.T) {
 		t.Fatalf("%d bytes were free", n)
 	}
 	bulk := make(chan error, 1)
-	go func() { bulk <- more(a, edge, 40, 100<<10) }() // rows that need new blocks
+	go func() { bulk <- more(a, edge, 40, 100<<10) }() // write rows large enough to need new disk blocks
 	eventually(t, "the storage worker reports the full disk", func() error {
 		if !storage.says("the storage target is unavailable") {
 			return errors.New("no report in its log")
@@ -188,7 +190,7 @@ func diskFull(t *testing.T) {
 	eventually(t, "the database is up", func() error {
 		conn, err := pgx.Connect(t.Context(), a.directDSN)
 		if err != nil {
-			_ = s.Restart(t.Context()) // the full disk may have crashed it
+			_ = s.Restart(t.Context()) // the full disk may have crashed PostgreSQL
 			return err
 		}
 		return conn.Close(t.Context())
@@ -222,8 +224,8 @@ func fill(t *testing.T, file string) int {
 	}
 }
 
-// more creates n additional lists of the given size, one at a time. The final check covers them,
-// because it compares the database with the whole change feed.
+// more creates n additional list instances of about size bytes each, one at a time. The final
+// verification includes them, because it compares the database with the whole change feed.
 func more(a *arena, edge *process, n, size int) error {
 	for i := range n {
 		if err := bulky(a.t.Context(), edge, i, size); err != nil && status.Code(err) != codes.ResourceExhausted {
@@ -246,8 +248,9 @@ func bulky(ctx context.Context, edge *process, i, size int) error {
 	return err
 }
 
-// memory keeps the database down until unflushed changes fill the processor's cache. New writes
-// must be rejected with RESOURCE_EXHAUSTED, and accepted ones must be kept.
+// memory is the scenario that keeps the database down until unflushed changes fill the processor's
+// cache. Further writes must then be rejected with RESOURCE_EXHAUSTED, and no accepted write may be
+// lost.
 func memory(t *testing.T) {
 	s := devpostgres.Own(t)
 	a := newArena(t, broker(t), s.DSN())

@@ -19,18 +19,20 @@ import (
 )
 
 const (
-	// maxAttempts limits how often a client sends a keyed request while its outcome is unknown.
+	// maxAttempts is the maximum number of times that a client sends a request with an idempotency
+	// key while the outcome remains unknown.
 	maxAttempts = 4
-	// repeatOneIn is the inverse probability that a client repeats a request after receiving its
-	// response.
+	// A client repeats one in every repeatOneIn requests, on average, even though it has already
+	// received the response.
 	repeatOneIn = 8
-	// replaySample is the approximate number of requests that are repeated after the faults
-	// although they needed no retry.
+	// replaySample is roughly how many of the requests that never needed a retry are sent again by
+	// replay.
 	replaySample = 200
 )
 
-// newIdempotencyKey returns the key for a client's next request. Half of the clients send UUIDv7, a
-// quarter send keys without a timestamp, and a quarter send none, because each kind takes its own path.
+// newIdempotencyKey returns the idempotency key for a client's next request. Half of the clients
+// use UUIDv7 keys, a quarter use keys without a timestamp, and a quarter use no key, because the
+// platform handles each case with different code.
 func (l *load) newIdempotencyKey(client int) string {
 	switch {
 	case l.keyless || client%4 == 3:
@@ -49,7 +51,9 @@ type response struct {
 	text string
 }
 
-// send sends a keyed operation once. It records the response if the platform must return it for every repeat.
+// send makes one attempt at an operation that has an idempotency key. stored reports whether the
+// response is final, meaning that the platform must return it for every retry. Final responses are
+// appended to o.responses.
 func (l *load) send(c *grpc.ClientConn, o *operation) (result [][]string, stored bool, err error) {
 	result, err = call(metadata.AppendToOutgoingContext(context.Background(), edge.IdempotencyKey, o.key), c, o.steps)
 	r := response{status.Code(err), status.Convert(err).Message()}
@@ -77,7 +81,8 @@ func (l *load) doKeyed(ctx context.Context, client int, rng *rand.Rand, key stri
 		time.Sleep(rest)
 		var retryErr error
 		result, stored, retryErr = l.send(l.edge(rng), o)
-		// A retry that had no effect says nothing about the earlier attempts.
+		// Keep the original error unless the retry's response is final or invalid. Even if the
+		// retry had no effect, an earlier attempt may have committed.
 		if _, unexpected = isolation.OutcomeOf(retryErr); stored || unexpected != nil {
 			err = retryErr
 		}
@@ -92,8 +97,9 @@ func (l *load) doKeyed(ctx context.Context, client int, rng *rand.Rand, key stri
 	return o, nil
 }
 
-// replay repeats keyed operations after the faults have ended, until each has a response. It
-// repeats every operation whose outcome was ever unknown, and a sample of the others.
+// replay resends operations that have an idempotency key, once the faults have ended, and retries
+// each until it gets a final response. It resends every operation whose outcome was unknown at some
+// point, and a sample of the others.
 func (l *load) replay(edges []*process) (replayed int) {
 	l.t.Helper()
 	var group errgroup.Group
@@ -124,7 +130,8 @@ func (l *load) replay(edges []*process) (replayed int) {
 	return replayed
 }
 
-// finalOutcome returns the outcome of an operation, taking replays into account.
+// finalOutcome returns the outcome of an operation. If the outcome was unknown at first, the
+// response that a later replay received determines it.
 func (o *operation) finalOutcome() isolation.Outcome {
 	switch {
 	case o.outcome != isolation.Unknown || len(o.responses) == 0:

@@ -79,7 +79,8 @@ func TestInbox(t *testing.T) {
 		}
 	}
 
-	// Each sale inserts a row into the program's own table, and a command for each of two Concerns.
+	// Simulate programs that record sales. Each sale is one database transaction that inserts a row
+	// into the program's own table, and two commands into the inbox.
 	const programs, kills = 4, 4
 	rng, undone := source(11), errors.New("undone")
 	var all sync.WaitGroup

@@ -78,16 +78,18 @@ func unguarded(t *testing.T) {
 			without := func(s *site) { s.Off = []failpoint.Switch{c.off} }
 			edge := a.launch("edge", edger)
 			steady := a.launch("steady", processor, without, func(s *site) { s.ClientID = "steady" }).await()
-			l := startKeylessLoad(t, edge) // keys could hide the duplicates that this scenario must find
+			l := startKeylessLoad(t, edge) // idempotency keys could hide the duplicates that this scenario must find
 			rng := source(6)
-			// Most rounds are harmless, because no message happens to be in transit between the
-			// processes.
+			// Repeat the fault until it causes a violation. Most rounds cause none, because no
+			// message happens to be in transit between the processes.
 			var f *feed
 			for rounds := 0; f == nil || len(f.faults) == 0 && rounds < 60; rounds++ {
 				victim := a.launch("victim", processor, without, func(s *site) {
-					// Client ids determine who gets partition 0. With seals disabled, that must be
-					// steady, which would otherwise fence the victim by acquiring its journal. The
-					// other cases alternate.
+					// The member whose client id sorts first is assigned partition 0. When seals
+					// are disabled, the steady process must own partition 0 from the start.
+					// Otherwise it would later acquire the victim's journal, which fences the
+					// victim even without a seal. In the other cases, the two processes take turns
+					// at owning partition 0.
 					if s.ClientID = "victim"; c.off != failpoint.JournalSeal && rounds%2 == 0 {
 						s.ClientID = "first-victim"
 					}

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// judge detects each kind of violation.
+// load.judge accepts a valid history, and detects each kind of violation in a corrupted one.
 func TestJudgeDetectsEachViolation(t *testing.T) {
 	at := func(c string) isolation.Object { return isolation.Object{Concern: c, Key: "k0"} }
 	world := func() (*load, *feed) {

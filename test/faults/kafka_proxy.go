@@ -15,14 +15,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// kafkaProxy sits between a process and all brokers. It has a listener per broker, and rewrites the
-// addresses in responses so that clients never bypass it. An optional rule decides the verdict for
-// each request.
+// kafkaProxy is a fault-injecting proxy between a process and all brokers. It listens on one port
+// per broker, and rewrites the broker addresses in responses so that clients never bypass it. A
+// test can install a rule (see judge) that decides whether each request is forwarded, dropped or
+// rejected.
 type kafkaProxy struct {
 	link *link
 
 	mu        sync.Mutex
-	listeners map[string]net.Listener // by broker
+	listeners map[string]net.Listener // keyed by the broker's real address
 	rule      func(*request) verdict
 	answered  func(*request)
 	closed    bool
@@ -30,13 +31,13 @@ type kafkaProxy struct {
 	first     []string
 }
 
-// verdict is the proxy's action on a request.
+// verdict tells the proxy what to do with a request.
 type verdict int
 
 const (
 	forward verdict = iota
-	// lose drops the request and closes the connection. The request can still be sent later with
-	// deliver.
+	// lose drops the request and closes the connection. The test can still send the request to the
+	// broker later by calling deliver.
 	lose
 	// loseAnswer forwards the request, then drops the response and closes the connection.
 	loseAnswer
@@ -44,7 +45,8 @@ const (
 	notLeader
 )
 
-// request is a client's request. frame holds its encoding, without the size prefix.
+// request is a Kafka request that the proxy has intercepted. frame holds the encoded request,
+// without the size prefix.
 type request struct {
 	key     kmsg.Key
 	version int16
@@ -74,8 +76,8 @@ func newKafkaProxy(bootstrap string) (*kafkaProxy, error) {
 // bootstrap returns the bootstrap addresses for the proxy's clients.
 func (p *kafkaProxy) bootstrap() string { return strings.Join(p.first, ",") }
 
-// judge sets the rule for future requests. answered is called for each response, before it is
-// forwarded to the client. Either may be nil.
+// judge installs two callbacks, either of which may be nil. The proxy calls rule to get the verdict
+// for each later request, and calls answered before it forwards each response to the client.
 func (p *kafkaProxy) judge(rule func(*request) verdict, answered func(*request)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -249,8 +251,9 @@ func (c *kafkaConn) answers() {
 	}
 }
 
-// placeholder returns a harmless request with the correlation id of r. Its response keeps the place
-// of r's response on the connection.
+// placeholder returns a harmless request with the same correlation id as r, to be sent to the
+// broker instead of r. The proxy later replaces the broker's response with a forged response to r,
+// so the responses on the connection stay in order.
 func placeholder(r *request) []byte {
 	return new(kmsg.RequestFormatter).AppendRequest(nil, &kmsg.ApiVersionsRequest{}, r.id)[4:] // without the size
 }

@@ -53,7 +53,8 @@ func killRoles(t *testing.T) {
 	l.verify(a, succeeded, running[3], running[4])
 }
 
-// killAtPoints makes a process kill itself at each failpoint, after a random number of hits.
+// killAtPoints tests every failpoint in turn, with a process that kills itself after reaching the
+// failpoint a random number of times.
 func killAtPoints(t *testing.T) {
 	a := shared(t)
 	steady := a.launch("processor", processor)
@@ -69,7 +70,8 @@ func killAtPoints(t *testing.T) {
 			s.KillAt = map[failpoint.Name]int{point: 5 + rng.IntN(20)}
 		})
 		if database {
-			// Leave all storage work to the victim.
+			// Kill the other storage worker, so that the victim does all the database writes and
+			// reaches the failpoint.
 			writer.kill()
 		}
 		select {
@@ -112,7 +114,8 @@ func zombie(t *testing.T) {
 			return nil
 		})
 		began := time.Now()
-		// Before it resumes, the other process must serve its partitions and write its rows.
+		// Before resuming the victim, wait until the other process has taken over its partitions
+		// and its database writes.
 		ownsAll(steady)
 		l.succeed(60)
 		logs := time.Since(began)

@@ -41,8 +41,9 @@ func replicated(t *testing.T) (*arena, cluster) {
 	return a, c
 }
 
-// leaderMover moves partition leaders in the background. Outside of bursts it waits for operations
-// to succeed between moves, so that it cannot keep a slow machine from recovering.
+// leaderMover moves partition leaders between brokers in the background. After each move it waits
+// until some operations have succeeded, so that a slow machine has time to recover. It skips that
+// wait during a burst (see the burst method).
 type leaderMover struct {
 	cluster cluster
 	arena   *arena
@@ -80,8 +81,9 @@ func startLeaderMover(a *arena, c cluster, l *load) *leaderMover {
 	return m
 }
 
-// burst makes leaders move for a while even if no operation succeeds. That is long enough for a
-// new process to take over the partitions of a dead one.
+// burst makes the mover keep moving leaders for slightly longer than the session timeout, even if
+// no operation succeeds. That is long enough for a new process to take over the partitions of a
+// dead one.
 func (m *leaderMover) burst() { m.burstEnd.Store(time.Now().Add(session + time.Second).UnixMilli()) }
 
 // move gives a quarter of the platform's partitions a new leader, and sometimes moves group coordinators too.
@@ -109,7 +111,7 @@ func (m *leaderMover) move(ctx context.Context) error {
 	return m.cluster.awaitMetadata(ctx, wanted[len(wanted)-1])
 }
 
-// awaitMove waits until more than before leaders have moved.
+// awaitMove waits until the total number of leader changes exceeds the given count.
 func (m *leaderMover) awaitMove(before int64) {
 	m.arena.t.Helper()
 	eventually(m.arena.t, "leaders move", func() error {
@@ -123,11 +125,13 @@ func (m *leaderMover) awaitMove(before int64) {
 	})
 }
 
-// leaders moves partition leaders continuously while it replaces, kills and freezes processes in a
-// seeded order, so that new producers make their first write during a move.
+// leaders is the scenario that moves partition leaders continuously while it replaces, kills and
+// freezes processes in a random order determined by the seed. The goal is that new producers make
+// their first write while a leader is moving.
 func leaders(t *testing.T) {
 	a, c := replicated(t)
-	// On a slow machine, a move can outlast the suite's short timeout. Each timeout costs a restore.
+	// Raise the send timeout. On a slow machine a leader move can take longer than the suite's
+	// default, and every timeout forces a worker to restore its partitions.
 	a.site.SendTimeout = 20 * time.Second
 	started := 0
 	launch := func(name string, roles node.Roles) *process {
@@ -195,17 +199,19 @@ func leaders(t *testing.T) {
 	l.verify(a, 40*injected, edges...)
 }
 
-// implicitAck makes librdkafka acknowledge messages between partitions that no broker wrote: the proxy
-// rejects a producer's first request for a partition, and the broker accepts the second. The
-// processor runs without FirstRecord, like one whose producers the brokers have forgotten.
+// implicitAck is the scenario in which librdkafka reports a message as delivered although no broker
+// wrote it. That happens when the proxy rejects a producer's first request for a partition and the
+// broker accepts the second. The processor runs with the safeguard failpoint.FirstRecord disabled,
+// so it behaves as if the brokers had forgotten its producers.
 func implicitAck(t *testing.T) {
 	a, c := replicated(t)
 	names := a.site.platform().Names()
 	isProcessTopic := func(topic string) bool {
 		return slices.ContainsFunc(concerns[:], func(c string) bool { return names.ProcessTopic(c) == topic })
 	}
-	// Responses on one connection come in order. The processor can only commit its next batch while the
-	// rejection is delayed if its journal is on another broker.
+	// Put the process topics and the journals on different brokers. Responses on one connection
+	// arrive in order, so on a shared broker the delayed rejection would also keep the processor
+	// from committing its next batch.
 	eventually(t, "process topics have a broker to themselves", func() error {
 		all, err := c.placements(t.Context(), a.owns)
 		if err != nil {
@@ -253,8 +259,9 @@ func implicitAck(t *testing.T) {
 	l.verify(a, 130, edge)
 }
 
-// rejectFirstRequests makes the proxy reject each producer's first request for each partition of the
-// matching topics. The rejection is delayed until the second request has passed, or for a second.
+// rejectFirstRequests makes the proxy reject each producer's first request for each partition of
+// the matching topics. The proxy delays the rejection until it has forwarded the producer's second
+// request, or for at most one second.
 func rejectFirstRequests(proxy *kafkaProxy, match func(topic string) bool) (rejected *atomic.Int64) {
 	type stream struct {
 		producer  int64

@@ -23,7 +23,8 @@ func lethal(t *testing.T) {
 	victim := a.launch("processor-0", processor).await()
 	l := startLoad(t, edge)
 	l.succeed(30)
-	// The second step is a local visit in another partition, and the first holds a lock by then.
+	// The first step takes a lock. The second step, which crashes the process, then visits another
+	// partition of the same worker.
 	in, err := json.Marshal([]step{{Concern: counter, Key: key(0), Command: commandLook}, {Concern: left, Key: key(1), Command: commandExit}})
 	if err != nil {
 		t.Fatal(err)

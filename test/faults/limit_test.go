@@ -109,7 +109,8 @@ func memoryLimit(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// limitMemory moves p to a control group that allows it to allocate more additional bytes.
+// limitMemory moves p to a new control group that limits how many additional bytes p can allocate.
+// The parameter "more" is that limit.
 func limitMemory(t *testing.T, p *process, more int64) {
 	t.Helper()
 	now := residentBytes(t, p.cmd.Process.Pid)
@@ -118,7 +119,7 @@ func limitMemory(t *testing.T, p *process, more int64) {
 	dir, limit := filepath.Join(v1, name), "memory.limit_in_bytes"
 	if _, err := os.Stat(filepath.Join(v1, "memory.limit_in_bytes")); err != nil {
 		dir, limit = filepath.Join(v2, name), "memory.max"
-		_ = os.WriteFile(filepath.Join(v2, "cgroup.subtree_control"), []byte("+memory"), 0o600) // may be on already
+		_ = os.WriteFile(filepath.Join(v2, "cgroup.subtree_control"), []byte("+memory"), 0o600) // ignore the error: the memory controller may already be enabled
 	}
 	if err := os.Mkdir(dir, 0o750); err != nil {
 		t.Skipf("cannot create a control group (needs root): %v", err)

@@ -12,7 +12,7 @@ import (
 type link struct {
 	mu      sync.Mutex
 	changed chan struct{}
-	// noRequests and noAnswers each block one direction.
+	// noRequests blocks traffic to the server, and noAnswers blocks traffic from the server.
 	noRequests, noAnswers bool
 	refuse                bool
 	delay                 time.Duration
@@ -38,7 +38,8 @@ func (l *link) cut(requests, answers bool) {
 // slow delays each chunk of data by d, in both directions.
 func (l *link) slow(d time.Duration) { l.set(func() { l.delay = d }) }
 
-// shut controls whether new connections are refused. Turning it on also closes existing ones.
+// shut(true) closes all existing connections and makes the link refuse new ones. shut(false) makes
+// it accept connections again.
 func (l *link) shut(on bool) {
 	l.set(func() { l.refuse = on })
 	if on {
@@ -60,7 +61,8 @@ func (l *link) reset() {
 	}
 }
 
-// admit registers a connection. It closes the connection and returns false if the link is shut.
+// admit registers a new connection with the link. If the link is refusing connections or is closed,
+// admit closes the connection and returns false.
 func (l *link) admit(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -28,8 +28,8 @@ const (
 	clients    = 16
 	// opTimeout is the timeout of an operation.
 	opTimeout = 8 * time.Second
-	// pace is a client's pause between operations. rest is the longer pause after an unknown
-	// outcome.
+	// pace is how long a client pauses between operations, and rest is how long it pauses after an
+	// operation whose outcome is unknown.
 	pace = 20 * time.Millisecond
 	rest = 150 * time.Millisecond
 )
@@ -136,7 +136,7 @@ func (l *load) create() {
 	}
 }
 
-// call runs a request.
+// call sends steps to an edge as one transaction, and returns the entries that each step returned.
 func call(ctx context.Context, c *grpc.ClientConn, steps []step) ([][]string, error) {
 	in, err := json.Marshal(steps)
 	if err != nil {
@@ -197,7 +197,8 @@ func (l *load) stop() {
 	}
 }
 
-// choose returns the steps of a random operation. begin adds the operation's number later.
+// choose returns the steps of a random operation. Their entries contain only an amount; load.begin
+// later prefixes the operation's number.
 func (l *load) choose(rng *rand.Rand) []step {
 	enter := func(concern string, amount int64) step {
 		return step{Concern: concern, Key: key(min(rng.IntN(perConcern), rng.IntN(perConcern))), Command: commandEnter, Entry: fmt.Sprint(amount)}
@@ -282,7 +283,8 @@ func (l *load) finish(o *operation, pending *isolation.Pending, answer [][]strin
 	return unexpectedError(o, err)
 }
 
-// unexpectedError returns an error if no fault can explain the error that a request returned.
+// unexpectedError checks the error that a request returned. It returns nil if the request succeeded
+// or an injected fault can explain the failure, and an error otherwise.
 func unexpectedError(o *operation, err error) error {
 	if status.Code(err) == codes.Unimplemented && strings.Contains(err.Error(), "unknown service "+serviceName) {
 		return nil // the edge was killed, and another program now listens on its port
@@ -293,7 +295,7 @@ func unexpectedError(o *operation, err error) error {
 	return nil
 }
 
-// recorded converts an operation to steps for package isolation.
+// recorded returns an operation's steps in the form that the isolation checker records.
 func recorded(o *operation) (out []isolation.Step) {
 	for _, s := range o.steps {
 		r := isolation.Step{Verb: isolation.ReadList, Object: isolation.Object{Concern: s.Concern, Key: s.Key}}
@@ -305,8 +307,8 @@ func recorded(o *operation) (out []isolation.Step) {
 	return out
 }
 
-// succeed waits until n more operations are acknowledged, and returns the time until the first of
-// them.
+// succeed waits until n more operations have succeeded, and returns how long it waited for the
+// first of them.
 func (l *load) succeed(n int) time.Duration {
 	l.t.Helper()
 	began := time.Now()

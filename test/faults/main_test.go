@@ -37,8 +37,8 @@ func TestMain(m *testing.M) {
 // common is the cluster shared by all scenarios that do not inject broker faults. Scenarios run one
 // at a time.
 var common struct {
-	at   string       // empty until the cluster is needed
-	stop func() error // nil if the suite did not start it
+	at   string       // bootstrap address; empty until a scenario needs the cluster
+	stop func() error // stops the cluster; nil if the suite did not start it
 }
 
 func onEmbeddedBroker() bool { return os.Getenv(EnvChaos) == "embedded" }
@@ -77,13 +77,14 @@ func startBroker(ctx context.Context) (at string, stop func() error, err error) 
 		return at, nil, nil
 	}
 	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{Brokers: 3, HeapMB: 384, Properties: map[string]string{
-		// No scenario injects faults into these brokers, so a busy machine must not make them time
-		// each other out.
+		// No scenario injects faults into these brokers. Use long timeouts, so that they do not
+		// declare each other dead when the machine is busy.
 		"broker.session.timeout.ms":            "60000",
 		"broker.heartbeat.interval.ms":         "2000",
 		"controller.quorum.fetch.timeout.ms":   "30000",
 		"controller.quorum.request.timeout.ms": "15000",
-		// A follower that fetches from a new leader too early delays every write for this long.
+		// A follower that fetches from a new leader before that leader is ready backs off for this
+		// long, which delays every write.
 		"replica.fetch.backoff.ms": "100",
 	}})
 	if err != nil {
@@ -127,7 +128,8 @@ func shared(t testing.TB) *arena {
 	t.Helper()
 	a := newArena(t, broker(t), devpostgres.Test(t).NewDatabase(t))
 	c := a.cluster()
-	// Replicating the partitions of earlier scenarios would slow down later ones.
+	// Delete the topics afterwards. Otherwise the brokers would keep replicating them, which slows
+	// down later scenarios.
 	t.Cleanup(func() {
 		if t.Failed() {
 			return
@@ -158,7 +160,8 @@ func startKeylessLoad(t testing.TB, edges ...*process) *load {
 	return l
 }
 
-// source returns the n-th random number generator for the current seed.
+// source returns a deterministic random number generator for the current seed. Each value of n
+// yields a different sequence.
 func source(n uint64) *rand.Rand { return rand.New(rand.NewPCG(*seed, n)) }
 
 // during calls fn repeatedly for about d.

@@ -15,8 +15,8 @@ func networks(t *testing.T) {
 	type way struct {
 		name string
 		link *link
-		// shared is true if the link belongs to a processor, which must own partitions before the
-		// fault.
+		// shared is true if the link belongs to a processor. The test must then wait until that
+		// processor owns some partitions before it injects the fault.
 		shared bool
 	}
 	var ways []way
@@ -39,7 +39,7 @@ func networks(t *testing.T) {
 	for _, w := range ways {
 		for i, direction := range []string{"both ways", "requests only", "answers only", "connections closed"} {
 			l.succeed(20)
-			if w.shared { // otherwise the fault would affect nothing
+			if w.shared { // cutting off a processor that owns no partitions would have no effect
 				shareOut(t, processors...)
 			}
 			switch i {
@@ -53,7 +53,7 @@ func networks(t *testing.T) {
 				w.link.shut(true)
 			}
 			began := time.Now()
-			l.succeed(30) // while it is cut
+			l.succeed(30) // operations must succeed while the link is down
 			meanwhile := time.Since(began)
 			wait := session + time.Duration(rng.IntN(2000))*time.Millisecond - meanwhile
 			if wait > 0 {

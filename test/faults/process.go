@@ -23,10 +23,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 )
 
-// patience is the timeout for every condition that must eventually hold.
+// patience is how long the suite waits for any expected condition before it fails the test.
 const patience = 2 * time.Minute
 
-// process is a child of the test.
+// process is a child process that the test has started.
 type process struct {
 	t       testing.TB
 	name    string
@@ -34,7 +34,8 @@ type process struct {
 	stdin   io.Closer
 	logFile string
 	started time.Time
-	// served is closed when the child has printed its address, and done when it has exited.
+	// served is closed when the child has printed its address. done is closed when the child has
+	// exited.
 	served, done chan struct{}
 	at           ready
 	conn         *grpc.ClientConn
@@ -143,7 +144,7 @@ func (p *process) stop() {
 // crashed matches log lines that report a crash or a data race.
 var crashed = regexp.MustCompile(`(?m)^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE)|Assertion .* failed`)
 
-// log returns the last most bytes of the process's log.
+// log returns the end of the process's log, truncated to the given number of bytes.
 func (p *process) log(most int) string {
 	text, err := os.ReadFile(p.logFile)
 	if err != nil {
@@ -180,7 +181,8 @@ func (p *process) cleanup() {
 	p.t.Logf("%s (pid %d): the last warnings:\n%s", p.name, p.cmd.Process.Pid, bytes.Join(kept[max(0, len(kept)-12):], nil))
 }
 
-// eventually calls check until it returns nil, and fails the test after patience.
+// eventually calls check repeatedly until it returns nil. It fails the test if that takes longer
+// than the patience timeout.
 func eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
 	tick := time.NewTicker(100 * time.Millisecond)

@@ -70,7 +70,8 @@ func TestCutLinkDelaysDataUntilHealed(t *testing.T) {
 	}
 }
 
-// proxied starts an embedded broker with a topic t of one partition, behind a proxy.
+// proxied starts an embedded broker and a proxy in front of it, and creates a single-partition
+// topic named "t".
 func proxied(t *testing.T) (*kafkaProxy, kafka.Config) {
 	t.Helper()
 	b, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{})
@@ -95,7 +96,8 @@ func proxied(t *testing.T) (*kafkaProxy, kafka.Config) {
 	return p, cfg
 }
 
-// Clients that bootstrap from the proxy never bypass it, and a rule sees all their requests.
+// A client that bootstraps from the proxy never bypasses it, so the proxy's rule sees all of the
+// client's requests.
 func TestKafkaProxyKeepsClients(t *testing.T) {
 	p, cfg := proxied(t)
 	seen := make(chan kmsg.Key, 10_000)

@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// scenarios are in the order of docs/faults.md.
+// scenarios returns all scenarios, in the order in which docs/faults.md lists them.
 func scenarios() []scenario {
 	return []scenario{
 		{"leaders", leaders},

@@ -33,10 +33,10 @@ const (
 	customers = 8
 )
 
-// shop runs examples/shop in two processes and kills them in turn, while the payment provider and
-// the mail service fail, hang and respond twice. Afterwards, each paid order must have exactly one
-// charge and a receipt, there must be no other charges, the stock must add up, and the report's
-// total must be exact.
+// shop is the scenario that runs examples/shop in two processes and kills them in turn, while the
+// payment provider and the mail service fail, hang and respond twice. Afterwards, each paid order
+// must have exactly one charge and a receipt, and no other charges may exist. The remaining stock
+// must match the quantities sold, and the total in the sales report must be exact.
 func shop(t *testing.T) {
 	kafka := broker(t)
 	partners := &partner.Fake{}
@@ -132,7 +132,7 @@ type shopper struct {
 	t      testing.TB
 	shop   shopv1.ShopServiceClient
 	mu     sync.Mutex
-	bought map[string]int64 // totals by order
+	bought map[string]int64 // maps an order id to the order's total price
 }
 
 func (c *shopper) within() context.Context {
@@ -193,7 +193,8 @@ func (c *shopper) sum() (sum int64) {
 	return sum
 }
 
-// report creates a report. Each call must pass a different number.
+// report creates a sales report. number determines the report's timestamp, and must differ in each
+// call.
 func (c *shopper) report(number int) *shopv1.Report {
 	at := timestamppb.New(time.Unix(int64(number), 0))
 	report, err := c.shop.MakeReport(c.within(), &shopv1.MakeReportRequest{At: at})
@@ -203,8 +204,8 @@ func (c *shopper) report(number int) *shopv1.Report {
 	return report
 }
 
-// audit compares the database with the partners' charges and emails, and returns the number of
-// orders.
+// audit checks the orders in the database against the charges and emails that the fake payment and
+// mail services recorded. It returns the number of orders.
 func (c *shopper) audit(dsn string, done map[string]partner.Done) (orders int, err error) {
 	db, err := pgx.Connect(c.t.Context(), dsn)
 	if err != nil {

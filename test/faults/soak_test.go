@@ -30,19 +30,21 @@ var (
 	profiles = flag.String("profiles", "", "directory for the soak's measurements, and for heap profiles taken early and at the end")
 )
 
-// soakResults is the size of the edge's response cache during a soak. It fills within a minute,
-// whereas the default of 16 MiB would take more than ten.
+// soakResults is the size in bytes of the edge's response cache during the soak test. A cache of
+// this size fills within a minute, whereas the default of 16 MiB would take more than ten minutes.
 const soakResults = 1 << 20
 
 // usage tracks a process's use of one resource over time.
 type usage struct {
 	what string
-	// The allowed growth is most, plus the fraction share of the mean.
+	// The measurement may grow by at most u.most + u.share*mean, where mean is the mean of the
+	// samples.
 	most, share float64
 	trend       trend
 }
 
-// check returns an error if the samples since from grew more than allowed.
+// check returns an error if the measurement grew by more than the allowed amount. It ignores
+// samples taken before the given time.
 func (u *usage) check(from float64) error {
 	t := u.trend.since(from)
 	slope, mean := t.line()
@@ -52,7 +54,7 @@ func (u *usage) check(from float64) error {
 	return nil
 }
 
-// Growth is detected, but noise and decline are accepted.
+// usage.check reports steady growth, but accepts noisy or declining measurements.
 func TestTrendFindsGrowth(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // to be repeatable
 	series := func(slope, noise float64) error {
@@ -90,16 +92,18 @@ func TestTrendFindsGrowth(t *testing.T) {
 	}
 }
 
-// soak transfers amounts between accounts of constant size, and samples the memory, goroutines and
-// open files of every process. The first half lets the bounded caches fill, such as the edge's
-// responses and submitted ids. In the second half, all measurements must stay level.
+// soak is the scenario that looks for leaks. It runs transfers between accounts whose size stays
+// constant, and samples the memory, goroutines and open files of every process. During the first
+// half of the run, bounded caches such as the edge's response cache are allowed to fill. During the
+// second half, no measurement may keep growing.
 //
 // The live heap is measured directly after a garbage collection, and may grow by 1 MiB. In a
-// 15-minute soak that is about 10 bytes per transfer, less than one leaked id.
+// 15-minute run that is about 10 bytes per transfer, so leaking even one id per transfer fails the
+// test.
 func soak(t *testing.T) {
 	a := shared(t)
-	// In a short soak the caches do not fill, and heaps are still growing to the collector's
-	// target.
+	// Allow more growth in a short run, in which the caches do not fill and the heaps are still
+	// growing toward the garbage collector's target size.
 	memory, live, results := 4.0, 1.0, int64(soakResults)
 	if *soakFor < 10*time.Minute {
 		memory, live, results = 48, 3, soakResults/16
@@ -212,8 +216,8 @@ func soak(t *testing.T) {
 // heapOf is the suffix of the names of live heap measurements.
 const heapOf = ": MiB of live heap"
 
-// keepProfiles makes every process write its n-th heap profile, and renames the file after the
-// process and when.
+// keepProfiles makes every process write its nth heap profile, and renames each file to "<process
+// name>-<when>.pprof".
 func keepProfiles(t *testing.T, of map[string]*process, when string, n int) {
 	t.Helper()
 	for _, p := range of {
@@ -303,7 +307,8 @@ var (
 	lastLive       = regexp.MustCompile(`live_bytes=(\d+)`)
 )
 
-// said returns the number that what captures in its last match in the process's log.
+// said finds the last match of the regular expression in the process's log, and returns the number
+// in its first capture group.
 func said(p *process, what *regexp.Regexp) (n float64, told bool) {
 	all := what.FindAllStringSubmatch(p.log(64<<10), -1)
 	if len(all) == 0 {

@@ -7,8 +7,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// failOver kills the primary database server during writes and promotes its standby. Both have all
-// committed rows, and the storage workers must find the new primary by themselves.
+// failOver is the scenario that kills the primary database server during writes and promotes its
+// standby, which has all committed rows. The storage workers must find the new primary without
+// being reconfigured.
 func failOver(t *testing.T) {
 	primary, err := devpostgres.Start(t.Context(), devpostgres.Config{})
 	if err != nil {
@@ -34,7 +35,7 @@ func failOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	l.succeed(50) // without a database
+	l.succeed(50) // operations must succeed while no database is available
 	without := time.Since(began)
 	if err := standby.Promote(t.Context()); err != nil {
 		t.Fatal(err)

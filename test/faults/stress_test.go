@@ -24,7 +24,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// storm makes a processor join or leave every 2 s, either gracefully or by being killed.
+// storm is the scenario that causes constant rebalances: every 2 s it starts a processor, stops one
+// gracefully, or kills one.
 func storm(t *testing.T, assignment string) {
 	a := shared(t)
 	a.site.Assignment = assignment
@@ -128,15 +129,16 @@ func poison(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// blocked runs a handler that never returns. Its worker must report it, and the other worker must
-// continue. A new process then takes over, after the transaction's deadline has passed.
+// blocked is the scenario in which a handler never returns. The affected worker must log the
+// blocked handler, and the other worker must keep running. After the transaction's deadline has
+// passed, a new process takes over.
 func blocked(t *testing.T) {
 	a := shared(t)
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
 	a.launch("processor-1", processor).await()
 	a.launch("processor-2", processor).await()
-	l := startKeylessLoad(t, edge) // retries would tie up the clients at the blocked partitions
+	l := startKeylessLoad(t, edge) // with idempotency keys, the clients would be stuck retrying requests to the blocked partitions
 	l.succeed(30)
 	var stuck *process
 	_, err := call(t.Context(), edge.connect(), []step{{Concern: counter, Key: key(0), Command: commandBlock}})
@@ -152,7 +154,7 @@ func blocked(t *testing.T) {
 		}
 		return fmt.Errorf("no report in any log")
 	})
-	l.succeed(10) // on the other processor's partitions
+	l.succeed(10) // operations still succeed on the other processor's partitions
 	began := time.Now()
 	stuck.kill()
 	a.launch("processor-3", processor).await()
@@ -210,7 +212,7 @@ func duplicates(t *testing.T) {
 					case outcome == isolation.Unknown && tries < 6:
 						tries++
 						left++
-						go send(tries) // the key makes that safe
+						go send(tries) // the idempotency key makes the retry safe
 					case outcome == isolation.Unknown:
 					case first == nil:
 						first = &r

@@ -32,7 +32,7 @@ func (t *trend) line() (slope, mean float64) {
 	return slope, sy / n
 }
 
-// growth returns the rise of the line from the first measurement to the last.
+// growth returns how much the fitted line rises between the first measurement and the last.
 func (t *trend) growth() float64 {
 	if len(t.x) == 0 {
 		return 0
@@ -52,7 +52,7 @@ func (t *trend) since(x float64) *trend {
 	return out
 }
 
-// some formats n evenly spaced measurements.
+// some formats a sample of up to n evenly spaced measurements as a space-separated list.
 func (t *trend) some(n int) string {
 	var out []string
 	for i := range min(n, len(t.y)) {

@@ -28,8 +28,8 @@ import (
 // envPrevious is the environment variable that overrides previousCommit.
 const envPrevious = "RKCY_CHAOS_PREVIOUS"
 
-// previousCommit is the commit of the last release. There is none yet, so the scenario upgrades
-// from HEAD.
+// previousCommit is the Git commit from which the upgrade scenario upgrades. It should be the last
+// release, but is HEAD because nothing has been released yet.
 const previousCommit = "HEAD"
 
 // previousProgram builds the suite's test binary from the previous commit.
@@ -118,8 +118,9 @@ func upgrade(t *testing.T) {
 	l.verify(a, 300, running["edge"])
 }
 
-// nextVersion submits a transaction of the next protocol version, which the current processors must
-// reject and dead-letter. It then calls upgrade and redrives the transaction.
+// nextVersion submits a transaction that uses the next protocol version, which the current
+// processors must reject and dead-letter. It then calls the upgrade function and redrives the
+// transaction.
 func (l *load) nextVersion(a *arena, upgrade func()) {
 	t := l.t
 	t.Helper()

@@ -63,7 +63,7 @@ func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 				f.fault("%s[%d]@%d: %v: version %d follows %d", r.Topic, r.Partition, r.Offset, o, now.version, before.version)
 			}
 			if before.version == 0 {
-				return nil // created
+				return nil // the first version creates the instance, so no operation appended to it
 			}
 			added, is := strings.CutPrefix(now.entries, before.entries+" ")
 			if !is || strings.Contains(added, " ") {
@@ -93,7 +93,8 @@ func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 
 func tail(s string) string { return s[max(0, len(s)-60):] }
 
-// judge compares the clients' outcomes with the feed, and returns all violations.
+// judge compares the outcomes that the clients saw with the change feed, and returns a description
+// of each violation.
 func (l *load) judge(f *feed) (wrong []string) {
 	wrong = append(wrong, f.faults...)
 	known := map[int64]bool{}
@@ -169,14 +170,14 @@ func settle(a *arena) {
 	})
 }
 
-// verify checks all invariants after a scenario. At least want operations must have succeeded.
-// edges lists the running edges.
+// verify checks all invariants after a scenario, and that the number of successful operations is at
+// least the given minimum. The edges passed to it must still be running.
 func (l *load) verify(a *arena, want int, edges ...*process) {
 	t := l.t
 	t.Helper()
 	replayed := l.replay(edges)
-	// Record a final read of every instance in the history. These reads also wait for transactions
-	// that are still running.
+	// Add a final read of every instance to the recorded history. Each read also blocks until any
+	// transaction that is still writing the instance has ended.
 	f := &feed{}
 	cache := map[isolation.Object]string{}
 	for _, o := range objects() {
