@@ -77,9 +77,9 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 	return out, s.End(ctx, op, fmt.Sprintf("%d done, %d failed", len(out.GetItems())-failed, failed))
 }
 
-// bulkItem applies do to one transaction of a bulk request. If the transaction does not end within
-// itemTimeout, for example because its partition is paused, bulkItem returns its current state so
-// that the others are not delayed.
+// bulkItem calls the function do for one transaction of a bulk request. If the transaction does not
+// end within itemTimeout, for example because its partition is paused, bulkItem returns its current
+// state so that the remaining transactions are not delayed.
 func (l *platformLog) bulkItem(ctx context.Context, id string, do transactionFunc) (adminv1.TransactionStatus_State, error) {
 	parsed, err := txn.ParseID(id)
 	if err != nil {

@@ -52,7 +52,8 @@ func (c catalog) checkInstance(concern, key string) error {
 	return nil
 }
 
-// checkScope returns an error if the scope names something that the platform does not have.
+// checkScope returns an error if the scope of a pause does not exist in the published
+// configuration.
 func (c catalog) checkScope(scope *rkcyv1.PauseScope) error {
 	p := c.router.Config()
 	if t := scope.GetTarget(); t != "" {
@@ -130,7 +131,8 @@ func (c catalog) topic(name string) (string, error) {
 	return "", invalid("topic", "%q is not a topic of this platform; use a full topic name, platform, config, response, or CONCERN.KIND with the kind process, state, storage or dead-letter", name)
 }
 
-// watched returns the partitions of the kinds of topics that a request selects.
+// watched returns the partitions to read for a watch request, based on the topic kinds that it
+// selects.
 func (c catalog) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartition {
 	var tps []record.TopicPartition
 	add := func(kind topology.Kind, topic string, partitions int32) {
@@ -152,7 +154,7 @@ func (c catalog) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartitio
 	return tps
 }
 
-// processPartition returns the process partition that corresponds to the state partition of a wait.
+// processPartition returns the process partition in which a transaction holds a lock or is waiting.
 func (c catalog) processPartition(at *adminv1.WaitingTransaction) record.TopicPartition {
 	return record.TopicPartition{Topic: c.router.Names().ProcessTopic(at.GetConcern()), Partition: at.GetPartition()}
 }

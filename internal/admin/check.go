@@ -40,7 +40,8 @@ func States() []string {
 	return []string{txnlog.StateRunning, txnlog.StateWaiting, txnlog.StateDelayed, txnlog.StateCalling, txnlog.StateStuck, txnlog.StateCommitted, txnlog.StateAborted}
 }
 
-// The kinds of topics that can be watched, and those that can be purged.
+// recordKinds lists the kinds of topics that can be watched, and purgeKinds the kinds that can be
+// purged.
 var (
 	recordKinds = []string{"process", "state", "storage", "dead-letter", "response"}
 	purgeKinds  = []string{"process", "dead-letter", "response"}
@@ -144,7 +145,8 @@ func Check(in proto.Message) error {
 	return nil
 }
 
-// checkOnce rejects a watch that stops at the current end of the log but has no earlier start.
+// checkOnce rejects a watch request that sets the once option without a starting point. Such a
+// watch would start and stop at the end of the log, and return nothing.
 func checkOnce(once, begins bool) error {
 	if once && !begins {
 		return invalid("since_ms", "once stops at the current end of the log, so it requires a start time")

@@ -21,8 +21,8 @@ import (
 const (
 	stateRedriven  = "redriven"
 	stateDiscarded = "discarded"
-	// stateRedriving means that a redrive has started, but no note confirms that it sent the
-	// record. If it was interrupted, the dead letter must be redriven again.
+	// stateRedriving means that a redrive has started, but has not yet recorded that it sent the
+	// dead letter. If the redrive was interrupted, the operator must repeat it.
 	stateRedriving = "redriving"
 )
 
@@ -57,7 +57,8 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 	defer reader.Close()
 	var all []*adminv1.DeadLetter
 	for tp, begin := range span.From {
-		own, err := newestDeadLetters(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1) // one more shows whether there is a next page
+		// Ask for one extra dead letter, to find out whether a next page exists.
+		own, err := newestDeadLetters(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1)
 		if err != nil {
 			return nil, err
 		}
@@ -79,17 +80,20 @@ func (e *Record) asDeadLetter() *adminv1.DeadLetter {
 	return &adminv1.DeadLetter{Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord()}
 }
 
-// applyRedriveState applies the state in a redrive note to a dead letter, which may be nil. The
-// first note decides; a later one can only confirm a redrive.
+// applyRedriveState updates a dead letter, which may be nil, with the state in a redrive note. (A
+// redrive note is a record in the dead-letter topic that marks a dead letter as redriven or
+// discarded.) The first note sets the state; a later note can only change it from redriving to
+// redriven.
 func applyRedriveState(on *adminv1.DeadLetter, what string) {
 	if on != nil && (on.GetRedriveState() == "" || on.GetRedriveState() == stateRedriving && what == stateRedriven) {
 		on.RedriveState = what
 	}
 }
 
-// newestDeadLetters returns at least the newest dead letters of one topic whose reason contains the
-// given text. It reads growing ranges from the end until it has enough. Redrive notes follow their
-// dead letters, so the range always includes them.
+// newestDeadLetters returns the most recent dead letters in tp whose reason contains the given
+// text. It reads ever larger ranges from the end of the partition until the number of matches
+// reaches the parameter newest, and may return more than that. A redrive note always follows its
+// dead letter, so the range that is read includes the notes too.
 func newestDeadLetters(ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
 		begin := max(from, until-back)

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Deferred registers gRPC services before the Service behind them exists. Until Start is called,
-// they reject every request. It is safe for concurrent use.
+// Deferred allows gRPC services to be registered before the Service that implements them has been
+// created. Until Start is called, they reject every request. It is safe for concurrent use.
 type Deferred struct {
 	// ErrStarting returns the error for a request that arrives before Start.
 	ErrStarting func() error
@@ -20,7 +20,8 @@ type Deferred struct {
 // Start makes the registered services use s. Only the first call has an effect.
 func (d *Deferred) Start(s *Service) { d.service.CompareAndSwap(nil, s) }
 
-// Service returns the Service, or ErrStarting.
+// Service returns the Service that was passed to Start. Before Start, it returns the error from
+// ErrStarting.
 func (d *Deferred) Service() (*Service, error) {
 	if s := d.service.Load(); s != nil {
 		return s, nil

@@ -17,7 +17,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// records counts what a watch sends, by kind of topic.
+// records is a fake watch stream that counts the records sent to it, by kind of topic.
 type records struct {
 	grpc.ServerStreamingServer[adminv1.WatchedRecord]
 	ctx   context.Context //nolint:containedctx // returned by Context
@@ -85,7 +85,8 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 		t.Errorf("dead letters: %v, %v", list, err)
 	}
 
-	// Stamp 3 releases a's lock. The late record with stamp 2 must not revive it.
+	// The record with sequence number 3 releases a's lock. Record 2 arrives after it, and must not
+	// restore the lock.
 	write(l.names.StateTopic("thing"), []uint64{1, 3, 2, 4}, func(n uint64) (string, proto.Message) {
 		switch n {
 		case 3:

@@ -14,14 +14,14 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// changeFeed reads the changes of single instances from the storage topics.
+// changeFeed reads the committed changes of individual instances from the storage topics.
 type changeFeed struct {
 	cfg     *Config
 	catalog catalog
 }
 
-// feedPartition is the storage partition that has an instance's changes in one generation of its
-// Concern.
+// feedPartition is the storage partition that contains an instance's changes in one generation of
+// its Concern.
 type feedPartition struct {
 	generation uint32
 	at         record.TopicPartition
@@ -79,9 +79,10 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 	return list, complete && list[0].low == 0, nil
 }
 
-// start returns the offset at which to read p, given a requested offset or kafka.OffsetBeginning.
-// whole is false if MaxFeed has shortened the range. MaxFeed does not apply to an explicit offset:
-// skipping changes that the database lacks would make an old row look like the committed state.
+// start returns the offset at which to start reading p. The parameter from is the requested offset
+// or kafka.OffsetBeginning. The result whole is false if MaxFeed has shortened the range. MaxFeed
+// does not apply to an explicit offset, because skipping changes that are not yet in the database
+// would make an outdated row look like the committed state.
 func (f changeFeed) start(p feedPartition, from int64) (begin int64, whole bool) {
 	begin = max(from, p.low)
 	if least := p.end - f.cfg.MaxFeed; f.cfg.MaxFeed > 0 && from == kafka.OffsetBeginning && least > begin {
@@ -94,7 +95,7 @@ func (f changeFeed) start(p feedPartition, from int64) (begin int64, whole bool)
 func readChanges(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64, visit func(record.Record, *rkcyv1.Change)) error {
 	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r record.Record) error {
 		change := &rkcyv1.Change{}
-		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // the storage workers report malformed changes
+		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // skip malformed changes, which the storage workers report
 			visit(r, change)
 		}
 		return nil
@@ -108,14 +109,14 @@ func readChanges(ctx context.Context, reader *kafka.Reader, tp record.TopicParti
 // latestChange is the newest change of an instance in the change feed.
 type latestChange struct {
 	partition int32
-	// offset is -1 if the range that was read has no change of the instance.
+	// offset is the offset of the change, or -1 if no change of the instance was found.
 	offset int64
 	txnID  string
 	// instance is the state after the change, or nil if the change is a deletion.
 	instance *rkcyv1.Instance
 }
 
-// lastChange returns an instance's newest change at or after the offset from. If from is
+// lastChange returns an instance's newest change at or after the given offset. If that offset is
 // kafka.OffsetBeginning, it also searches retired generations. It searches backward from the end,
 // so it finds recent changes quickly.
 func (f changeFeed) lastChange(ctx context.Context, concern, key string, from int64) (*latestChange, error) {

@@ -56,7 +56,7 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 			if !c.GetDeleted() {
 				c.value = s.Types.Value(in.GetConcern(), m.GetAfter())
 			}
-			if all = slices.Insert(all, n, c); len(all) > limit+2 { // one extra shows that a next page exists, and one is the base of its diff
+			if all = slices.Insert(all, n, c); len(all) > limit+2 { // keep two extra changes: one to detect a next page, and one to diff against
 				all = slices.Clone(all[1:])
 			}
 		})

@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// MaxFeed limits how far back the feed is read, and the response reports when it did. Within that
-// limit, an instance's last change is found at any offset.
+// MaxFeed limits how far back the storage topic is read, and the response says when the limit was
+// reached. Within the limit, an instance's last change is found at any offset.
 func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
 	l := newFixture(t)
 	changes := func(n int, key string) {

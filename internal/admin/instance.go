@@ -46,7 +46,7 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 }
 
 // fieldPaths matches the field paths in a filter. It also matches quoted strings, so that their
-// contents are not taken for fields.
+// contents are not mistaken for field paths.
 var fieldPaths = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[A-Za-z_][\w.]*`)
 
 // searchable returns an error if text names a masked field, because the results of filtering or
@@ -80,8 +80,9 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	if err := s.catalog.checkInstance(concern, key); err != nil {
 		return nil, err
 	}
-	// Read the applied offset, then the rows, then the feed. In this order, every change is either
-	// in the row or in the part of the feed that is read.
+	// Read the applied offset first, then the database rows, and then the storage topic from that
+	// offset. This order guarantees that no change is missed: each one is either in the row or in
+	// the part of the topic that is read.
 	from, err := s.feed.appliedOffset(ctx, concern, key)
 	if err != nil {
 		return nil, err
@@ -172,7 +173,8 @@ func diffTrees(a, b any, describe func(path, a, b string) string) []string {
 		x, okX := a.(map[string]any)
 		y, okY := b.(map[string]any)
 		if !okX || !okY {
-			// Different masked values have the same JSON text.
+			// All masked values have the same JSON text, so masksDiffer must compare them
+			// separately.
 			if s, t := canonical(a), canonical(b); s != t || masksDiffer(a, b) {
 				out = append(out, describe(path, s, t))
 			}

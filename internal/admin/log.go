@@ -18,10 +18,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// pollInterval is the interval at which conditions are rechecked that cannot be followed in the log.
+// pollInterval is the polling interval for conditions that cannot be detected by following the log.
 const pollInterval = 50 * time.Millisecond
 
-// platformLog is one request's access to the topics that have records about transactions.
+// platformLog gives a single request access to the topics that contain records about transactions.
 type platformLog struct {
 	cfg    *Config
 	topics *kafkalog.Log
@@ -39,9 +39,9 @@ func (c *Config) openLog() (*platformLog, error) {
 
 func (l *platformLog) close() { l.topics.Close() }
 
-// addHistory adds a transaction's responses in the history to o, unless o already proves a commit.
-// It must be called after the response topic was read, because responses move from the topic to the
-// history.
+// addHistory looks up a transaction's responses in the history and adds them to o, unless o already
+// shows that the transaction committed. Call it after reading the response topic: responses move
+// from the topic to the history, so the opposite order could miss one.
 func (l *platformLog) addHistory(ctx context.Context, id txn.ID, o *txnlog.Outcome) error {
 	if l.cfg.History == nil || o.Decision.Committed > 0 {
 		return nil
@@ -49,8 +49,8 @@ func (l *platformLog) addHistory(ctx context.Context, id txn.ID, o *txnlog.Outco
 	return l.cfg.History.AddResponses(ctx, map[txn.ID]*txnlog.Outcome{id: o})
 }
 
-// broadcast sends a record to every process partition, because it is unknown which one has the
-// transaction.
+// broadcast sends a record to every process partition, because the transaction could be in any of
+// them.
 func (l *platformLog) broadcast(ctx context.Context, id txn.ID, r *rkcyv1.ProcessRecord) error {
 	value, err := proto.Marshal(r)
 	if err != nil {
@@ -69,8 +69,9 @@ func (l *platformLog) broadcast(ctx context.Context, id txn.ID, r *rkcyv1.Proces
 	return nil
 }
 
-// broadcastCancel makes all partitions reject a transaction that is submitted at or before the given
-// time. The cancel outlives the transaction's deadline, after which they reject it anyway.
+// broadcastCancel makes all partitions reject a transaction that was submitted at or before the
+// given time. The cancellation expires only after the transaction's deadline, when the partitions
+// would reject the transaction anyway.
 func (l *platformLog) broadcastCancel(ctx context.Context, id txn.ID, submitted time.Time) error {
 	cancel := &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: submitted.Add(txn.MaxTimeout + txnlog.ClockSkew).UnixMilli()}
 	return l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: cancel}})

@@ -12,7 +12,7 @@ import (
 
 const remedySeparator = "; remedy: "
 
-// Problem returns an entry of PlatformStatus.problems.
+// Problem formats a cause and its remedy as an entry of PlatformStatus.problems.
 func Problem(cause, remedy string) string { return cause + remedySeparator + remedy }
 
 // SplitProblem is the inverse of Problem.
@@ -34,8 +34,9 @@ func (c *Config) startRemedy(args string) string {
 	return fmt.Sprintf("start %s or %s; if it is running, read its log", c.command(args), c.command("run"))
 }
 
-// stallProblems describes the stalls that live members have published. Several members can
-// observe that a partition makes no progress; that is reported once, and only if no member knows the cause.
+// stallProblems describes the stalls that live members have published. If several members observe
+// that the same partition makes no progress, it is reported once. It is not reported at all if a
+// member has published a more specific cause.
 func (l *statusCollector) stallProblems() (problems []string) {
 	type subject struct {
 		concern, target string
@@ -67,7 +68,9 @@ func (l *statusCollector) stallProblems() (problems []string) {
 	return problems
 }
 
-// hasHandlerError reports whether s belongs to a change handler whose error is already shown from its offset metadata.
+// hasHandlerError reports whether the stall s belongs to a change handler that has recorded an
+// error in its offset metadata. The status already shows that error, so the stall would be
+// redundant.
 func (l *statusCollector) hasHandlerError(s *rkcyv1.Stall) bool {
 	return s.GetTarget() != "" && len(l.positions.handlerErrors[l.service.Router.Names().StorageGroup(s.GetConcern(), s.GetTarget())]) > 0
 }

@@ -44,7 +44,8 @@ func (e *Record) Touches(concern, key string) bool {
 	return slices.ContainsFunc(e.instances, func(i instance) bool { return i.key == key && (concern == "" || concern == i.concern) })
 }
 
-// maxTrackedTransactions limits the transactions that a Decoder or a recordFilter remembers.
+// maxTrackedTransactions limits the number of transactions that a Decoder or a recordFilter
+// remembers.
 const maxTrackedTransactions = 10_000
 
 // Decoder decodes records for display. It remembers the steps of recent transactions, because a
@@ -53,7 +54,7 @@ type Decoder struct {
 	types Types
 	steps map[txn.ID][]*rkcyv1.Step
 	order []txn.ID
-	// brief omits the content of records.
+	// If brief is true, the content of records is not decoded.
 	brief bool
 }
 
@@ -259,7 +260,7 @@ func relatedText(r *rkcyv1.Related) string {
 	return t + " refers to it"
 }
 
-// visit sets the transaction, instances and commands of a visit in e.
+// visit fills in e with the transaction ID, the instances and the commands of v.
 func (d *Decoder) visit(e *Record, v *rkcyv1.Visit) {
 	d.remember(v.GetTxn())
 	e.TxnId = idText(v.GetTxn().GetId())

@@ -44,9 +44,9 @@ func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
 	return in
 }
 
-// selectDeadLetters returns the dead letters that a request selects, oldest first. Those that were
-// already redriven or discarded are included only if the request lists their offsets. An offset
-// without a dead letter is an error.
+// selectDeadLetters returns the dead letters that a request selects, oldest first. Dead letters
+// that were already redriven or discarded are included only if the request lists their offsets. It
+// returns an error if a listed offset is not that of a dead letter.
 func selectDeadLetters(in *adminv1.RedriveRequest, all []*deadLetter) ([]*deadLetter, error) {
 	var out []*deadLetter
 	missing := slices.Clone(in.GetOffsets())
@@ -261,9 +261,10 @@ func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveI
 	return item, id, err
 }
 
-// execute writes a note, sends the record, and writes a second note that confirms the send. The
-// first note on a dead letter decides which of several concurrent requests wins. The send in
-// between is safe to repeat; see docs/design/dead-letters.md.
+// execute appends a redrive note to the dead-letter topic, sends the record, and appends a second
+// note that confirms the send. If several requests handle the same dead letter concurrently, the
+// request whose note comes first in the topic wins. The send is safe to repeat; see
+// docs/design/dead-letters.md.
 func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (rejection *txn.Error, err error) {
 	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.lastSend); pause > 0 {
 		select {
@@ -273,7 +274,7 @@ func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redr
 		}
 	}
 	d.lastSend = time.Now()
-	// Once started, finish even if the caller has stopped waiting.
+	// Once the redrive has started, finish it even if the caller has stopped waiting.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), itemTimeout)
 	defer cancel()
 	failpoint.Hit(failpoint.RedriveBefore)
@@ -318,8 +319,8 @@ func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.R
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
 }
 
-// awaitPredecessors waits for the outcomes of older redriven dead letters that share an instance
-// with r. It returns a reason if r must be postponed.
+// awaitPredecessors waits for the outcomes of the older dead letters that share an instance with r
+// and have been redriven. If r must be postponed, it returns the reason.
 func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postponed *txn.Error, err error) {
 	for waited := map[*deadLetter]bool{}; ; {
 		after, postponed := d.planner().predecessors(d.log.all, r)
@@ -342,15 +343,15 @@ func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postpo
 		if !more {
 			return nil, nil
 		}
-		// A redriven transaction may have become a dead letter again.
+		// Read the new dead letters, because a redriven transaction may have failed again.
 		if err := d.log.read(ctx, d.reader); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// awaitPredecessor waits for the outcome of transaction id, which the dead letter earlier was
-// redriven as.
+// awaitPredecessor waits for the outcome of the transaction with the given ID, which was started by
+// the redrive of a dead letter older than r. If r must be postponed, it returns the reason.
 func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter, id txn.ID) (postponed *txn.Error, err error) {
 	state, _, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
 	switch old := time.Since(time.UnixMilli(earlier.updateMs)) > maxDeadline+itemTimeout; {

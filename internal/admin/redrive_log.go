@@ -23,8 +23,9 @@ type deadLetter struct {
 	concern string
 	offset  int64
 	message *rkcyv1.DeadLetter
-	// decision is the first redrive note, or nil. Its Sent field is set once a later note confirms
-	// it.
+	// decision is the first redrive note for this dead letter, which records whether it is redriven
+	// or discarded. It is nil if no note exists. Its Sent field is set once a later note confirms
+	// the send.
 	decision *rkcyv1.Redrive
 	// decisionOffset is the offset of the first note.
 	decisionOffset int64
@@ -32,14 +33,16 @@ type deadLetter struct {
 	// effect.
 	decisionMs, updateMs int64
 
-	// visit is the dead letter's visit, or nil if it has none that is valid.
+	// visit is the visit that the dead letter contains, or nil if it contains no valid visit.
 	visit *rkcyv1.Visit
-	// other is the dead letter's process record, if that is valid and not a visit.
+	// other is the process record that the dead letter contains, if the record is valid and is not
+	// a visit.
 	other *rkcyv1.ProcessRecord
 	// decodeErr is set if the record is malformed.
 	decodeErr error
 	age       protocol.Age
-	// instances lists the instances that determine the order of redrives.
+	// instances lists the instances that the dead letter affects. Dead letters that share an
+	// instance are redriven in order.
 	instances []instance
 }
 
@@ -55,7 +58,9 @@ func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLett
 	if r.visit == nil || r.decodeErr != nil {
 		r.visit = nil
 		if key := string(q.GetKey()); key != "" {
-			r.instances = []instance{{cmp.Or(q.GetSource(), concern), key}} // a source named like a Concern only causes extra waiting
+			// If a source has the same name as a Concern, their keys can collide, which only causes
+			// extra waiting.
+			r.instances = []instance{{cmp.Or(q.GetSource(), concern), key}}
 		}
 		return r
 	}
@@ -111,14 +116,15 @@ func (r *deadLetter) unconfirmed() bool {
 	return r.decision != nil && !r.decision.GetDiscarded() && !r.decision.GetSent()
 }
 
-// pending reports whether the dead letter may still be redriven, so that younger ones must wait for
-// it.
+// pending reports whether the dead letter may still be redriven. If so, newer dead letters for the
+// same instances must wait for it.
 func (r *deadLetter) pending() bool {
 	f := r.message.GetDisposition()
 	return (f == rkcyv1.Disposition_DISPOSITION_ABORTED || f == rkcyv1.Disposition_DISPOSITION_UNREADABLE) && (r.decision == nil || r.unconfirmed())
 }
 
-// applyNote applies a redrive note. The first note decides; a later one can only confirm a redrive.
+// applyNote applies a redrive note to r. The first note determines whether r is redriven or
+// discarded; a later note can only confirm that the redrive was sent.
 func (r *deadLetter) applyNote(n *rkcyv1.Redrive, offset, timeMs int64) {
 	switch {
 	case r.decision == nil:
@@ -228,7 +234,7 @@ func (l *deadLetterLog) read(ctx context.Context, reader *kafka.Reader) error {
 	return nil
 }
 
-// readPast reads one topic up to its high watermark, and at least up to the offset least.
+// readPast reads one topic up to its high watermark or the given offset, whichever is greater.
 func (l *deadLetterLog) readPast(ctx context.Context, reader *kafka.Reader, topic string, least int64) error {
 	from, begun := l.next[topic]
 	if !begun {

@@ -51,8 +51,8 @@ func RedrivenID(deadLetterTopic string, offset, timeMs int64) txn.ID {
 	return id
 }
 
-// withSequence returns out with the sequence number of r's redrive. Every attempt uses the same one, so
-// receivers accept the record once.
+// withSequence sets the writer ID and sequence number of a record that the redrive of r sends.
+// Every attempt uses the same values, so receivers drop duplicates.
 func (p redrivePlanner) withSequence(r *deadLetter, out record.Record) record.Record {
 	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.message.GetTimeMs())
 	return out
@@ -124,7 +124,7 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	t.Id, t.Idempotency, t.NotBeforeMs, t.SubmittedSteps = id[:], nil, 0, 0
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
 	t.Accepted = true
-	t.ReplyTo = &rkcyv1.ReplyTo{} // no edge waits, but the response can be looked up
+	t.ReplyTo = &rkcyv1.ReplyTo{} // no edge is waiting for the response, but it can be looked up by ID
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	concern, key := protocol.Instance(v)
 	topic, partition, err := p.router.Route(concern, key)
@@ -175,8 +175,8 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 			add(topic, r.message.GetPartition())
 			return out, nil
 		}
-		// The Concern has been repartitioned. Partitions that do not know the transaction are
-		// unaffected, so send the record to all of them.
+		// The Concern has been repartitioned, so the record's partition is unknown. Send it to all
+		// partitions; it has no effect on partitions that do not know the transaction.
 		for n := range p.router.Partitions(r.concern) {
 			add(topic, n)
 		}
@@ -190,10 +190,11 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 	return out, nil
 }
 
-// toSource returns a record to the source that failed to process it.
+// toSource prepares the redrive of a source's dead letter. The record goes to the topic of redriven
+// source records, from which the source processes it again.
 func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 	q := proto.CloneOf(r.message)
-	q.TimeMs = r.decisionMs // the source cannot have used its idempotency key before this time
+	q.TimeMs = r.decisionMs // the earliest time at which the source can have used the redrive's idempotency key
 	value, err := proto.Marshal(q)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)
@@ -201,9 +202,9 @@ func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 	return &delivery{records: []record.Record{p.withSequence(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
 }
 
-// predecessors examines the older dead letters that share an instance with r. It returns a reason
-// to postpone r if one of them is pending, and otherwise those that were redriven and must end
-// first.
+// predecessors examines the older dead letters that share an instance with r. If any of them is
+// still pending, it returns a reason to postpone r. Otherwise it returns the dead letters that were
+// redriven, whose transactions must end before r is sent.
 func (p redrivePlanner) predecessors(all []*deadLetter, r *deadLetter) (after []*deadLetter, postponed *txn.Error) {
 	for _, o := range all {
 		if o == r || !o.before(r) {
@@ -226,8 +227,8 @@ func (p redrivePlanner) predecessors(all []*deadLetter, r *deadLetter) (after []
 	return after, nil
 }
 
-// redrivenTransaction returns the transaction that a dead letter was redriven as. It returns false
-// if there is none whose outcome can be awaited.
+// redrivenTransaction returns the ID of the transaction that the redrive of r started or continued.
+// It returns false if there is no such transaction to wait for.
 func (r *deadLetter) redrivenTransaction() (txn.ID, bool) {
 	if id, err := protocol.IDFromBytes(r.decision.GetTxnId()); err == nil {
 		return id, true

@@ -31,8 +31,8 @@ func testPlan() redrivePlanner {
 	return redrivePlanner{router: topology.NewRouter(testConfig()), now: deadLetterTime.Add(time.Hour), timeout: time.Minute}
 }
 
-// transaction returns a transaction that visits each "concern/key". after is added to its submit
-// time, in milliseconds.
+// transaction returns a transaction that visits the given instances, each written as "concern/key".
+// The first argument delays its submit time by that many milliseconds.
 func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	id := txn.NewID()
 	t := &rkcyv1.Transaction{

@@ -166,7 +166,8 @@ func TestRedriveInterrupted(t *testing.T) {
 	}
 }
 
-// If two operators act on a dead letter concurrently, the first note decides.
+// If two operators act on a dead letter concurrently, the operator whose redrive note is written
+// first wins.
 func TestConcurrentRedriveAndDiscard(t *testing.T) {
 	w := newRedriveFixture(t)
 	defer failpoint.Reset()
@@ -216,7 +217,7 @@ func TestRedriveWaitsForOlderTransaction(t *testing.T) {
 			}
 		}
 	}
-	redrive(OutcomeRedriven, outcomePostponed) // there is no processor, so the first never ends
+	redrive(OutcomeRedriven, outcomePostponed) // no processor is running, so the first transaction never ends
 	w.send(names.ResponseTopic(), first.GetId(), marshal(t, &rkcyv1.Response{TxnId: first.GetId(), Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED}}))
 	redrive(OutcomeRedriven)
 }

@@ -20,7 +20,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Actions in the audit log. The first actionDecide of a transaction is binding.
+// Names of the actions in the audit log. If a transaction has several actionDecide entries, the
+// first one determines its outcome.
 const (
 	actionResolve = "resolve"
 	actionDecide  = "decide"
@@ -35,10 +36,10 @@ type resolution struct {
 	waits    []*adminv1.WaitingTransaction
 	decision txnlog.Decision
 	// change is a change that the transaction committed, or nil. It is looked up only if the
-	// decision is insufficient.
+	// decision field is not sufficient to resolve the transaction.
 	change *rkcyv1.Change
-	// retained is set if the response topic reaches back to the submission. It is looked up
-	// together with change.
+	// retained is true if the response topic still contains all responses since the transaction was
+	// submitted. Like change, it is looked up only if needed.
 	retained bool
 	evidence []string
 }
@@ -64,7 +65,7 @@ func (s *Service) ResolveTransaction(ctx context.Context, in *adminv1.ResolveTra
 	}
 	out, err := r.run(ctx, in)
 	if err != nil {
-		_ = s.End(ctx, op, err.Error()) // the caller needs the first error
+		_ = s.End(ctx, op, err.Error()) // return the original error, even if End fails too
 		return nil, err
 	}
 	return out, s.End(ctx, op, out.GetResult())
@@ -121,7 +122,7 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 	if err = r.readWaits(ctx); err != nil || len(r.waits) == 0 {
 		return err
 	}
-	// The whole topic is read, so that clock skew cannot hide a response.
+	// Read the whole response topic, so that clock skew cannot hide a response.
 	logged, err := r.log.reader.Outcomes(ctx, []txn.ID{r.id}, time.Time{})
 	if err != nil {
 		return err
@@ -161,7 +162,8 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 	return err
 }
 
-// readWaits sets r.waits.
+// readWaits reads the transaction's current locks and other waits from the state topics into
+// r.waits.
 func (r *resolution) readWaits(ctx context.Context) error {
 	waits, err := r.log.reader.WaitsOf(ctx, r.id)
 	r.waits = r.service.Types.describeWaits(waits)
@@ -175,11 +177,12 @@ func (r *resolution) recorded() bool {
 	})
 }
 
-// force sets the outcome to the operator's choice, unless the evidence contradicts it or a recorded
-// outcome turns up.
+// force sets the outcome to the operator's choice, unless the evidence contradicts that choice or a
+// recorded outcome is found.
 //
-// That no response was found proves nothing while a visit can still run. So the transaction is cancelled in all
-// partitions first. Once they have processed the cancel, it either has a response or can never commit.
+// A missing response proves nothing while one of the transaction's visits can still run. force
+// therefore first cancels the transaction in all partitions. Once they have processed the
+// cancellation, the transaction either has a response or can never commit.
 func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRequest) error {
 	all := r.log.topics.Layout().Partitions(txnlog.KindProcess)
 	recheck := func() error {
@@ -197,7 +200,7 @@ func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRe
 	if err := r.checkUnpaused(ctx); err != nil {
 		return err
 	}
-	if err := recheck(); err != nil || r.recorded() { // before the cancel, which would abort a transaction that is only slow
+	if err := recheck(); err != nil || r.recorded() { // check first, because canceling would abort a transaction that is merely slow
 		return err
 	}
 	if !in.GetDryRun() {
@@ -225,7 +228,8 @@ func (r *resolution) checkUnpaused(ctx context.Context) error {
 	return nil
 }
 
-// checkChoice returns an error if the evidence contradicts a commit or an abort.
+// checkChoice returns an error if the evidence contradicts the operator's choice to commit or
+// abort.
 func (r *resolution) checkChoice(commit bool) error {
 	for _, at := range r.waits {
 		if at.GetState() != txnlog.StatePrepared && at.GetState() != txnlog.StateKeyRunning {
@@ -242,8 +246,9 @@ func (r *resolution) checkChoice(commit bool) error {
 	return nil
 }
 
-// decide records the operator's choice in the audit log, and sets the outcome to it. The first decision
-// is binding, so a resolution that was interrupted, or runs twice at once, cannot send both kinds of markers.
+// decide records the operator's choice in the audit log, and makes it the transaction's outcome.
+// Only the first recorded choice counts. A resolution that is repeated after an interruption, or
+// that runs twice concurrently, therefore cannot send both commit and abort markers.
 func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionRequest) error {
 	const commitFormat = "commit attempt %d"
 	prefix, choice := "transaction "+r.id.String()+": ", "abort"
@@ -292,8 +297,9 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	return nil
 }
 
-// send sends the markers and then the outcome for the idempotency record, which answers waiting retries. It
-// returns the partitions that it has written to. r.recorded must be true.
+// send sends the markers, and then sends the outcome to the transaction's idempotency record, so
+// that waiting retries get their response. It returns the partitions that it wrote to. r.recorded
+// must be true.
 func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, err error) {
 	producer, err := kafka.NewProducer(r.service.Log)
 	if err != nil {
@@ -326,7 +332,7 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 	return sent, nil
 }
 
-// release returns the message that ends a lock or a running idempotency record.
+// release returns the message that releases a lock, or that completes a running idempotency record.
 func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessRecord {
 	if at.GetState() == txnlog.StatePrepared {
 		return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: r.decision.Marker(r.id, at.GetAttempt())}}
@@ -336,11 +342,12 @@ func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessReco
 	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: at.GetKey(), Response: response}}}
 }
 
-// ResolveLocks resolves the transactions that have locks in the given process partitions and whose outcome is
-// recorded. It is safe at any time, also in several processes at once.
+// ResolveLocks resolves the transactions that hold locks in the given process partitions and whose
+// outcome is recorded. It is safe to call at any time, even from several processes at once.
 //
-// It does not commit a lock on one of the parents, the Concerns that others refer to: an update about a child
-// has to arrive before that marker, and may have been lost with it.
+// parents lists the Concerns that relations refer to. ResolveLocks skips a committed transaction
+// that holds a lock in one of them: an update about a child must reach the parent before the commit
+// marker, and that update may have been lost along with the marker.
 func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition, parents []string) error {
 	log, err := s.openLog()
 	if err != nil {
@@ -364,7 +371,8 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 	if err != nil {
 		return err
 	}
-	// Markers are sent before their response. A lock that outlasts this wait has lost its marker.
+	// Markers are delivered before the transaction's response. If a lock still exists after the
+	// processors have caught up, its marker must have been lost.
 	if err := log.awaitProcessed(ctx, tps); err != nil {
 		return err
 	}
@@ -382,7 +390,8 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 	return errors.Join(errs...)
 }
 
-// runUnattended resolves the transaction if that needs no operator.
+// runUnattended resolves the transaction if its recorded outcome can be applied without an
+// operator's decision. Otherwise it does nothing.
 func (r *resolution) runUnattended(ctx context.Context, parents []string) (err error) {
 	if r.decision.Response == nil {
 		return nil

@@ -20,7 +20,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxSteps limits the steps that a list shows for each transaction.
+// maxSteps limits the number of steps that a list shows for each transaction.
 const maxSteps = 64
 
 // endedStates are the states that a transaction can have in the history.
@@ -119,8 +119,9 @@ func parsePageToken(token string) (p history.Place, err error) {
 	return p, nil
 }
 
-// commands returns the commands that match a Concern and a command name, ignoring the case of the
-// name. Either may be empty. It returns nil if the search needs no filter on commands.
+// commands returns the commands that match a Concern and a case-insensitive command name, either of
+// which may be empty. keyed indicates that the search already filters by key. It returns nil if the
+// search needs no filter on commands.
 func (s *Service) commands(concern, command string, keyed bool) (out []history.Command, err error) {
 	if command == "" && (concern == "" || keyed) {
 		return nil, nil
@@ -175,7 +176,7 @@ func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, result
 		failed = at - 1
 	}
 	kept := strings.Split(details[errdetail.Kept], ",")
-	reached := false // set once the step or visit at which the transaction stopped has been passed
+	reached := false // true once the loop has passed the step or visit at which the transaction stopped
 	for _, visit := range t.GetVisits() {
 		here := slices.ContainsFunc(visit.GetSteps(), func(i uint32) bool { return int(i) == failed || saga && int(i) == at-1 })
 		for _, n := range visit.GetSteps() {

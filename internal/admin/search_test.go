@@ -11,7 +11,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Outcomes reports each step, and Summary the whole transaction.
+// Outcomes reports the outcome of each step, and Summary describes the whole transaction.
 func TestStepOutcomesAndSummary(t *testing.T) {
 	steps := []*rkcyv1.Step{
 		{Concern: "order", Key: "1", Command: "Place", Compensation: "Withdraw"}, {Concern: "mail", Key: "2", Command: "Send"},

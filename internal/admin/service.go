@@ -19,7 +19,8 @@ import (
 // Config configures a Service. Log and Router are required.
 type Config struct {
 	Log kafka.Config
-	// Program is the name of the application's executable, for the commands in remedies.
+	// Program is the name of the application's executable. It appears in the command lines that
+	// errors and problems suggest.
 	Program string
 	// Router provides the published configuration. The caller keeps it up to date.
 	Router *topology.Router
@@ -39,15 +40,15 @@ type Config struct {
 	Now func() time.Time
 	// History holds the finished transactions. It is nil if the primary database is not configured.
 	History *history.Table
-	// Named returns the instances that a search key refers to, in one Concern or, if concern is
-	// empty, in all. It is required if History is set.
+	// Named returns the instances that a search key refers to. It searches the given Concern, or
+	// all Concerns if concern is empty. It is required if History is set.
 	Named func(ctx context.Context, concern, name string) ([]history.Instance, error)
-	// List calls each for every instance in one page from the primary database. It returns the next
-	// page token, and describes the index that the query lacks, if any. It is nil if the primary
-	// database is not configured.
+	// List reads one page of instances from the primary database, and passes every instance to the
+	// callback. It returns the next page token and, if the query needs an index that does not
+	// exist, a description of that index. List is nil if the primary database is not configured.
 	List func(ctx context.Context, in *adminv1.ListInstancesRequest, each func(key string, instance *rkcyv1.Instance)) (next, missingIndex string, err error)
-	// MaxFeed limits the offsets that one request reads from a storage partition. The default is no
-	// limit.
+	// MaxFeed limits the number of offsets that one request reads from a storage partition. The
+	// default is no limit.
 	MaxFeed int64
 }
 

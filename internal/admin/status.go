@@ -152,7 +152,7 @@ type positions struct {
 	committed map[string]map[record.TopicPartition]int64
 	// low and end hold the low and high watermarks.
 	low, end map[record.TopicPartition]int64
-	// handlerErrors holds the current errors of each change handler's group.
+	// handlerErrors holds the current errors of each change handler, by consumer group.
 	handlerErrors map[string][]string
 	// backlog holds the number of unprocessed records of each group, for lags up to countLimit.
 	backlog map[string]map[record.TopicPartition]int64
@@ -221,7 +221,7 @@ func (l *statusCollector) measure(ctx context.Context) error {
 	if l.positions.low, err = l.admin.LowWatermarks(ctx, all); err != nil {
 		return kafkalog.Unavailable(err)
 	}
-	// Fetch the end last, so that it is not below any other offset.
+	// Fetch the end offsets last, so that none of the offsets fetched above can exceed them.
 	if l.positions.end, err = l.admin.EndOffsets(ctx, all); err != nil {
 		return kafkalog.Unavailable(err)
 	}
@@ -242,7 +242,7 @@ func (l *statusCollector) readPositions(ctx context.Context, group string, tps [
 			metadata, _ = changehandler.ParseMetadata(at[tp].Metadata)
 		}
 		l.positions.committed[group][tp] = max(at[tp].Offset, metadata.Next)
-		if at[tp].Metadata != "" || !isHandler && at[tp].Offset < 0 { // a new target needs all changes
+		if at[tp].Metadata != "" || !isHandler && at[tp].Offset < 0 { // a new target has no offset, and must apply all changes
 			l.positions.appliedSequence[group][tp] = metadata.Sequence
 		}
 		if failure := metadata.Failure(); failure != "" {

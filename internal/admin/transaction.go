@@ -29,8 +29,9 @@ type TransactionService struct {
 type ResponseCache interface {
 	// Find returns nil if the response is not cached.
 	Find(ctx context.Context, id txn.ID) *rkcyv1.Response
-	// Wait waits for the response. It may call fallback; if that returns first, Wait returns a nil
-	// response and fallback's error. fallback has returned when Wait returns.
+	// Wait waits for the response to arrive in the cache. It may call fallback as another way to
+	// wait. If fallback returns first, Wait returns a nil response and fallback's error. Wait never
+	// returns while fallback is still running.
 	Wait(ctx context.Context, id txn.ID, fallback func(context.Context) error) (*rkcyv1.Response, error)
 }
 
@@ -85,7 +86,7 @@ type transactionRequest interface {
 }
 
 // serve calls find with the request's transaction ID, and converts the result to a status. If the
-// request asks for steps and they are unavailable, the status has the plain results instead.
+// request asks for the steps but they are unavailable, the status contains only their results.
 func (s *TransactionService) serve(ctx context.Context, in transactionRequest, find func(txn.ID) (*txnlog.Transaction, error)) (*adminv1.TransactionStatus, error) {
 	id, err := txn.ParseID(in.GetId())
 	if err != nil {
@@ -131,13 +132,13 @@ func (s *TransactionService) audited(ctx context.Context, id txn.ID, in interfac
 	}
 	t, err := s.withLog(ctx, id, fn)
 	if err != nil {
-		_ = s.Platform.End(ctx, op, err.Error()) // the caller needs the first error
+		_ = s.Platform.End(ctx, op, err.Error()) // return the original error, even if End fails too
 		return nil, err
 	}
 	return t, s.Platform.End(ctx, op, "it is "+StateText(statusState(t.State())))
 }
 
-// endedWith returns a transaction of which only the final response is known.
+// endedWith builds a finished transaction from its final response alone.
 func endedWith(id txn.ID, response *rkcyv1.Response) *txnlog.Transaction {
 	t := &txnlog.Transaction{ID: id}
 	t.Apply(&txnlog.Entry{ID: id, Response: response})

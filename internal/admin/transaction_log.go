@@ -20,8 +20,8 @@ const (
 	stuckRecordTimeout = 3 * time.Second
 )
 
-// find looks up a transaction in the log, and in the history if the log has no record of it. An
-// unavailable history leaves the state unknown.
+// find looks up a transaction in the log, and then in the history if the log has no record of it.
+// If the history is needed but unavailable, the transaction's state is reported as unknown.
 func (l *platformLog) find(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
@@ -37,8 +37,8 @@ func (l *platformLog) find(ctx context.Context, id txn.ID) (*txnlog.Transaction,
 	return t, err
 }
 
-// await waits until a transaction has ended or is stuck. Shortly before the deadline of ctx, it
-// returns the transaction in whatever state it is.
+// await waits until a transaction has ended or is stuck. If neither happens, it returns the
+// transaction in its current state shortly before the deadline of ctx.
 func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
@@ -49,7 +49,8 @@ func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction
 	return awaitEnd(ctx, wait, lookup)
 }
 
-// waitContext returns a context that ends early enough to read the state topics within ctx.
+// waitContext returns a context that expires before ctx, leaving enough time to read the state
+// topics afterward.
 func waitContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if at, ok := ctx.Deadline(); ok {
 		return context.WithDeadline(ctx, at.Add(-min(stateReadReserve, time.Until(at)/2)))
@@ -57,7 +58,8 @@ func waitContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithCancel(ctx)
 }
 
-// awaitEnd returns the transaction once it has ended or is stuck, or when wait is done.
+// awaitEnd returns the transaction once it has ended or is stuck, or when the context named wait is
+// done.
 func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transaction, error) {
 	if lookup.Outcome().Response == nil {
 		if err := lookup.Await(wait); err != nil {
@@ -76,7 +78,8 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 		if err != nil || last || t.Ended() || t.State() == txnlog.StateStuck {
 			return t, err
 		}
-		// The saga has a stuck response, but it is being retried or its state record is late.
+		// The response says that the saga is stuck, but the state topic does not. Either the saga
+		// is being retried or its state record has not been written yet, so check again shortly.
 		select {
 		case <-wait.Done():
 		case <-time.After(pollInterval):
@@ -94,7 +97,8 @@ func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transactio
 	if lookup.Outcome().Response != nil {
 		return lookup.Transaction(ctx)
 	}
-	// A delayed transaction is rejected at its timer. Any other has already started.
+	// A delayed transaction is rejected when its timer fires. Any other transaction has already
+	// been submitted, so the current time is an upper bound for its submit time.
 	if err := l.broadcastCancel(ctx, id, time.Now()); err != nil {
 		return nil, err
 	}

@@ -20,12 +20,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Messages creates the messages of one Concern, which records hold as bytes.
+// Messages creates empty messages of one Concern's types, into which the bytes in records are
+// decoded.
 type Messages struct {
 	// Instance returns an empty instance.
 	Instance func() proto.Message
-	// Payload and Result create an empty payload or result, by command name. They omit the built-in
-	// commands.
+	// Payload and Result map command names to functions that create an empty payload or result. The
+	// maps do not include the built-in commands.
 	Payload, Result map[string]func() proto.Message
 	// Revealed disables the masking of sensitive fields.
 	Revealed bool
@@ -118,14 +119,16 @@ func (t Types) instance(concern string) proto.Message {
 // holds as bytes.
 type expander struct {
 	types Types
-	// concern determines the type of instances.
+	// concern names the Concern whose message type is used to decode instances.
 	concern string
-	// steps determines the types of results. It is nil if the steps are unknown.
+	// steps holds the transaction's steps, which determine the types of the results. It is nil if
+	// they are unknown.
 	steps []*rkcyv1.Step
 }
 
-// bytes decodes value into the message to, which is nil if the type is unknown. If decoding fails,
-// it returns the error and the raw bytes, masked if the type has sensitive fields.
+// bytes decodes value into the given message, which is nil if the type is unknown. If decoding
+// fails, the result contains the error and the raw bytes. The bytes are masked if the type has
+// sensitive fields.
 func (x expander) bytes(value []byte, to proto.Message) any {
 	if to == nil {
 		return x.untyped(value)

@@ -82,7 +82,7 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 			t.Errorf("revealed: %v", err)
 		}
 	}
-	// Undecodable bytes may contain sensitive values.
+	// Undecodable bytes are masked, because they may contain sensitive values.
 	broken := &rkcyv1.Instance{Version: 1, Value: []byte("\x0a\xff4711")}
 	if text := shown(types.Value("thing", broken)); strings.Contains(text, "NDcxMQ") || strings.Contains(text, "base64") || !strings.Contains(text, "(masked)") {
 		t.Errorf("undecodable %s", text)
@@ -90,7 +90,7 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	if text := shown(types.Revealed().Value("thing", broken)); !strings.Contains(text, "base64") {
 		t.Errorf("undecodable, revealed %s", text)
 	}
-	// So may messages of unknown type: results without their steps, and payloads of unknown
+	// Messages of unknown type are masked too: results without their steps, and payloads of unknown
 	// commands.
 	names := topology.NewNames(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "thing", Generation: 1}}})
 	secret := value("4711").GetValue()

@@ -137,8 +137,8 @@ func (s *Service) RollbackPlatform(ctx context.Context, in *adminv1.RollbackPlat
 // ackTimeout is the default time to wait for processes to acknowledge a new version.
 const ackTimeout = 10 * time.Second
 
-// publish applies a prepared update and waits for its acknowledgements. expected is the version
-// that must be current, and ackMs the time to wait; either may be nil.
+// publish applies a prepared update and waits for the processes to acknowledge it. If expected is
+// not nil, it must equal the current version. If ackMs is not nil, it overrides ackTimeout.
 func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 	GetDryRun() bool
 	GetReason() string

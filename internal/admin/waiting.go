@@ -85,7 +85,7 @@ func (s *Service) listWaits(ctx context.Context, in *adminv1.ListTransactionsReq
 	return out, nil
 }
 
-// describeWait converts a wait for the API.
+// describeWait converts a lock or suspended visit to its API representation.
 func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 	out := &adminv1.WaitingTransaction{TxnId: w.ID.String(), State: w.State, Concern: w.Concern, Partition: w.Key.Partition}
 	switch k := w.Record.GetKind().(type) {

@@ -22,7 +22,7 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// errEnough stops a read that has found its records.
+// errEnough stops a read early, once enough records have been found.
 var errEnough = errors.New("enough")
 
 // ReadRecords implements adminv1.PlatformServiceServer.
@@ -103,7 +103,7 @@ func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, en
 	return lows[tp], ends[tp], nil
 }
 
-// recordFilter selects the records that match a request, and the later records of their
+// recordFilter selects the records that match a request, and all later records of the same
 // transactions.
 type recordFilter struct {
 	filter       *adminv1.WatchRecordsRequest
@@ -128,10 +128,10 @@ func (f *recordFilter) wants(e *Record) bool {
 	return own || f.transactions[e.GetTxnId()] && e.GetTxnId() != ""
 }
 
-// WatchRecords implements adminv1.PlatformServiceServer. It sends the response header once it is
-// certain to see all later records. Records are in order within each partition and roughly in time
-// order overall; with once, they are sorted by time. When a new version is published, the watch
-// continues with that version's topics.
+// WatchRecords implements adminv1.PlatformServiceServer. It sends the response header as soon as
+// the watch is guaranteed to see all later records. Records are in order within each partition, and
+// roughly in time order overall. If the request sets the once option, they are sorted by time. When
+// a new version is published, the watch continues with that version's topics.
 func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerStreamingServer[adminv1.WatchedRecord]) error {
 	if err := firstError(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return err
@@ -191,7 +191,7 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 	}
 }
 
-// maxSortedRecords limits the records that are buffered for sorting.
+// maxSortedRecords limits the number of records that are buffered for sorting.
 const maxSortedRecords = 50_000
 
 // inOrder returns a function that buffers records, and one that sends the buffer in time order. A
@@ -216,7 +216,7 @@ func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.Watched
 	}, flush
 }
 
-// watchRange returns the records that a watch sends before it waits for new ones.
+// watchRange returns the range of existing records that a watch sends before it waits for new ones.
 func watchRange(ctx context.Context, log txnlog.Log, tps []record.TopicPartition, in *adminv1.WatchRecordsRequest) (txnlog.Range, error) {
 	reader := txnlog.Reader{Log: log}
 	if in.GetSinceMs() > 0 {
@@ -229,8 +229,9 @@ func watchRange(ctx context.Context, log txnlog.Log, tps []record.TopicPartition
 	return txnlog.Range{From: all.Until, Until: all.Until}, err
 }
 
-// switchPartitions changes the offsets in next to the given partitions. It first reads the remaining
-// records of the partitions that it removes. New partitions start at their beginning.
+// switchPartitions updates the map of next offsets to cover exactly the partitions in tps. Before
+// it removes a partition, it reads that partition's remaining records. New partitions are read from
+// the beginning.
 func switchPartitions(ctx context.Context, log txnlog.Log, tps []record.TopicPartition, next txnlog.Offsets, take func([]record.Record) error) error {
 	retired := maps.Clone(next)
 	for _, tp := range tps {

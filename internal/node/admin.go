@@ -95,7 +95,7 @@ func (a Application) Types() admin.Types {
 }
 
 const (
-	// maxRejectedShown limits the rows that RejectedRowsText names.
+	// maxRejectedShown limits the number of rows that RejectedRowsText lists.
 	maxRejectedShown = 3
 	// databaseTimeout bounds the queries of databaseProblems.
 	databaseTimeout = 3 * time.Second
@@ -117,8 +117,8 @@ func RejectedRowsText(target string, rows []storage.RejectedRow) string {
 	return fmt.Sprintf("storage target %s has rejected rows: %s", target, strings.Join(names, "; "))
 }
 
-// databaseProblems reports the rows that a database has rejected and, for a primary, the retired
-// generations that it lacks.
+// databaseProblems reports the rows that a database has rejected. For the primary, it also reports
+// the retired generations whose changes the database has not fully applied.
 func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target, db Target, published *rkcyv1.PlatformConfig) (problems []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
@@ -139,8 +139,9 @@ func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target,
 	return problems, nil
 }
 
-// maxFeed limits the offsets, of up to 32 changes each, that one request reads from a partition of
-// the change feed, because portal pages poll. The command line has no limit.
+// maxFeed limits the number of offsets that one API request reads from a storage partition. Each
+// offset holds up to 32 changes. The limit is needed because portal pages repeat their requests
+// periodically; it does not apply to the command line.
 const maxFeed = 50_000
 
 // startAdmin starts the admin services of the edge and the portal.

@@ -24,9 +24,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Application has the same fields as platform.Application, which documents them and converts to
-// it. The conversion requires identical field types, so the types below are aliases of type
-// literals, as are their counterparts in package platform.
+// Application mirrors platform.Application; see that type for the documentation of the fields.
+// Package platform converts its type to this one, which requires identical field types. The types
+// below, like their counterparts in package platform, are therefore aliases of type literals.
 type Application struct {
 	Name           string
 	Concerns       []Concern
@@ -201,9 +201,9 @@ func (a Application) Mappings() []storage.Mapping {
 	return out
 }
 
-// Complete adds the entries that the application implies to a platform file: change handlers, event
-// topics, and the index Concerns of unique fields, each configured like the Concern that it indexes.
-// Call it on every platform file before publishing it.
+// Complete returns cfg with the entries that can be derived from the application: change handlers,
+// event topics, and the index Concerns of unique fields. An index Concern gets the settings of the
+// Concern that it indexes. Call Complete on every platform file before publishing it.
 func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	for _, c := range a.Concerns {
 		for _, u := range c.Definition.Unique {
@@ -223,8 +223,8 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	return cfg
 }
 
-// Fits returns an error that lists each Concern that is in only one of the application and the
-// published platform, and each change handler that is not published.
+// Fits checks that the application matches the published platform. The error lists each Concern
+// that is missing from one of the two, and each change handler that has not been published.
 func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 	var errs []error
 	known := map[string]bool{}

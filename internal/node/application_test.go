@@ -64,7 +64,7 @@ func application() node.Application {
 	}
 }
 
-// world is a published platform with topics and tables.
+// world is the test fixture: a published platform with its topics and tables, but no running nodes.
 type world struct {
 	cfg    platformfile.Config
 	stream kafka.Config

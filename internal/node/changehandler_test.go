@@ -22,15 +22,15 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// mails counts the changes of each character. They must arrive in order, and exactly once unless a
-// process dies.
+// mails is a change handler that tracks each character's version and gold. It fails the test unless
+// the changes arrive in order and exactly once.
 type mails struct {
 	*testing.T
 	mu    sync.Mutex
-	last  map[string]uint64 // versions
+	last  map[string]uint64 // last version seen, by key
 	gold  map[string]int64
 	ids   map[string]bool
-	fault error // returned for c0
+	fault error // if set, the handler returns this error for character c0
 }
 
 func (m *mails) take(_ context.Context, c platform.Change[*rpgv1.Character]) error {
@@ -169,8 +169,8 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	eventually(t, "the change is skipped", func() bool { return find() == nil })
 }
 
-// A published change handler gets offsets before any process runs it, and they keep its changes
-// from being deleted.
+// A published change handler gets committed offsets even before any process runs it. These offsets
+// keep the changes that it has yet to handle from being deleted.
 func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -185,7 +185,7 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, _ := w.start(t, node.AllRoles()) // without the change handler
+	n, _ := w.start(t, node.AllRoles()) // this node does not run the change handler
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -201,7 +201,8 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	})
 }
 
-// Maintenance must not move an idle change handler past the changes of a retired generation.
+// When maintenance renews the offsets of an idle change handler, it must not make the handler skip
+// the changes in a retired generation.
 func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
 	t.Parallel()
 	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}}
@@ -215,7 +216,7 @@ func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, _ := w.start(t, node.AllRoles()) // without the handler
+	n, _ := w.start(t, node.AllRoles()) // this node does not run the change handler
 	newBank(t, client(t, n), 1)
 	done, err := w.repartition(t, t.Context(), 3)
 	if err != nil {
@@ -227,8 +228,8 @@ func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
 	}
 	defer admin.Close()
 	worker := n.Maintenance(admin, topology.NewRouter(done.Version.GetConfig()))
-	worker.Round(t.Context(), 1) // finds the handler idle
-	worker.Round(t.Context(), 1) // renews its offsets
+	worker.Round(t.Context(), 1) // the first round notices that the handler is idle
+	worker.Round(t.Context(), 1) // the second round renews its offsets
 	w.startApplication(t, app, node.Roles{Storage: true})
 	eventually(t, "the handler gets the change from before the repartitioning", m.has("c0", startGold))
 }

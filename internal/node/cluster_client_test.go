@@ -15,8 +15,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// A client that reads directly from owners sees its own writes. After the owner stops, it falls
-// back to its edge.
+// A client that reads directly from partition owners sees its own writes. After the owner stops,
+// the client falls back to its edge.
 func TestClientReadsDirectlyFromOwners(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -32,7 +32,8 @@ func TestClientReadsDirectlyFromOwners(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	// The owner serves the read from its own cache, so the result names no other node.
+	// Wait until the client reads from the owner directly. The result then has an empty Node field,
+	// because the read was not forwarded.
 	becomes(t, func(ctx context.Context) string {
 		out, err := c.Read(ctx, "character", "c1")
 		if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() {

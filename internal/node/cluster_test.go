@@ -26,7 +26,8 @@ func clusterClient(t *testing.T, n *node.Node) adminv1.ClusterServiceClient {
 	return adminv1.NewClusterServiceClient(conn)
 }
 
-// becomes waits until ok reports no problem.
+// becomes polls the callback until it returns "". Any other result describes what is still wrong,
+// and becomes the failure message after a minute.
 func becomes(t *testing.T, ok func(context.Context) string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -53,7 +53,7 @@ func give(ctx context.Context, c rpgv1.RpgServiceClient, from, to string) (strin
 	return header.Get("rkcy-txn-id")[0], nil
 }
 
-// goldOf reads characters at a consistency level and returns their gold.
+// goldOf sends a read request for characters, and returns their gold and the response.
 func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequest) (gold []int64, out *edgev1.ReadResponse, err error) {
 	if out, err = c.Read(ctx, in); err != nil {
 		return nil, nil, err
@@ -124,7 +124,7 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.ID() || d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
 		t.Errorf("%v, %v", out, err)
 	}
-	// A stale owner advertises partitions that it does not own.
+	// Make a node advertise partitions that it does not own, as a former owner might.
 	liar, stopLiar := w.start(t, node.Roles{Edge: true})
 	defer stopLiar()
 	topic := w.cfg.Names().ProcessTopic("character")
@@ -152,7 +152,7 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 		}
 		return ""
 	})
-	// The tunnel is down, but gossip still advertises it.
+	// Close the owner's tunnel while gossip still advertises it. Reads must fall back to the log.
 	owner.CloseTunnel()
 	before = remote
 	for range 3 {
@@ -194,7 +194,7 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 				err = fmt.Errorf("after trade %d: %v", n, gold)
 			}
 			done()
-			if n == 99 { // return the gold
+			if n == 99 { // give the gold back before c1 runs out
 				n = -100
 				_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
 					Lhs: &rpgv1.TradeSide{CharacterId: "c2", Currency: &rpgv1.Currency{Gold: 199}}, Rhs: &rpgv1.TradeSide{CharacterId: "c1"},
@@ -239,8 +239,8 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 	busy.Wait()
 }
 
-// A client asks a second edge for the outcome of a transaction. It comes from the edge that
-// submitted the transaction, or from the log if that edge is unreachable.
+// A client asks one edge for the outcome of a transaction that another edge submitted. The outcome
+// comes from the submitting edge or, if that edge is unreachable, from the log.
 func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -283,7 +283,8 @@ func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
 		_, after := two.ClusterHits()
 		return after - before
 	}
-	// The outcome comes from the log if the other edge is too slow.
+	// Retry, because the outcome is read from the log whenever the submitting edge responds too
+	// slowly.
 	becomes(t, func(context.Context) string {
 		if near := check(); near != 2 {
 			return fmt.Sprintf("%d of 2 outcomes came from the edge", near)
@@ -309,8 +310,9 @@ func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
 	}
 }
 
-// An edge that restarts with its store still knows the outcomes of its transactions. If the store
-// is damaged or belongs to another edge, it reads the log.
+// An edge that restarts with its on-disk result cache still knows the outcomes of its transactions.
+// If the cache is damaged, the edge reads the log instead. If another edge is using the cache, it
+// does not start.
 func TestResultCacheSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -50,8 +50,8 @@ type Config struct {
 	// SessionTimeout is how long a group member may be silent before others take over. The default
 	// is 6 s.
 	SessionTimeout time.Duration
-	// StateRecords is the number of records in a state partition above which its owner shortens it.
-	// The default is 20,000.
+	// StateRecords is the number of records above which the owner of a state partition writes a
+	// snapshot and deletes the older records. The default is 20,000.
 	StateRecords int
 	// StartTimeout bounds how long Run waits for the brokers at startup. The default is 15 s.
 	StartTimeout time.Duration
@@ -60,7 +60,8 @@ type Config struct {
 	SendTimeout time.Duration
 	// OpenTarget opens a storage target. The default opens PostgreSQL at the target's DSN.
 	OpenTarget func(*platformv1.Target) (Target, error)
-	// Now is the clock of transactions, which tests can replace. The default is time.Now.
+	// Now returns the current time as transactions see it. Tests can replace it. The default is
+	// time.Now.
 	Now func() time.Time
 	// TracerProvider, if set, receives the spans of the node. The node does not close it.
 	TracerProvider trace.TracerProvider

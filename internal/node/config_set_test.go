@@ -21,14 +21,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// quota is a config Concern that reuses a message of the platform for its instances.
+// quota is a config Concern for tests. It borrows the ConcernConfig message as its instance type,
+// and stores its value in Partitions.
 var quota = concern.ConfigDefinition{
 	Name: "quota", New: func() proto.Message { return new(rkcyv1.ConcernConfig) },
 	KeyOf: func(m proto.Message) string { return m.(*rkcyv1.ConcernConfig).GetName() },
 }
 
-// observant reports the quotas that a handler sees: their common value in gold, and their version
-// in faction_0.
+// observant is a Character handler that exposes the config that it sees. Fund checks that both
+// quotas have the same value, and stores that value in Gold and the config version in Faction_0.
 type observant struct {
 	logic.Character
 	mixes atomic.Int64

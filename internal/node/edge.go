@@ -79,8 +79,8 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 	return submit.Open(cfg)
 }
 
-// runEdge serves until ctx is done and the accepted requests have finished. Responses are read until
-// core is done.
+// runEdge serves until ctx is done and the accepted requests have finished. It keeps reading the
+// response topic until the longer-lived context core is done.
 func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *components) error {
 	session, err := n.openEdgeSession(router)
 	if err != nil {
@@ -162,7 +162,8 @@ func newEdgeID() uint64 {
 	return binary.BigEndian.Uint64(seed[:])
 }
 
-// serviceRunner is the runner that the application's services receive. It also reads the database.
+// serviceRunner is the transaction runner that is passed to the application's services. It also
+// gives them read access to the primary database.
 type serviceRunner struct {
 	*submit.Runner
 	database *query.Database

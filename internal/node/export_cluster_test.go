@@ -1,6 +1,7 @@
 package node
 
-// Advertise makes the node advertise partitions as its own, by topic.
+// Advertise makes the node claim in its gossip that it owns the given partitions, which are listed
+// by topic.
 func (n *Node) Advertise(partitions map[string][]int32) { n.peers.Cluster().Own(partitions) }
 
 // ClusterHits returns the numbers of reads and of transaction outcomes that did not need the log.

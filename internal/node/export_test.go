@@ -26,14 +26,16 @@ func (n *Node) Maintenance(admin *kafka.Admin, router *topology.Router) *mainten
 // AppliedOffsets exposes appliedOffsets.
 func AppliedOffsets(t storage.Target) generation.AppliedOffsets { return appliedOffsets(t) }
 
-// RepartitionWithin repartitions, and carries over at most maxBytes.
+// RepartitionWithin runs a repartition that may copy at most maxBytes per Concern to the new
+// partitions.
 func RepartitionWithin(ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, maxBytes int64) (*repartition.Result, error) {
 	r := repartition.New(log, cfg, u, "test", func(string) {})
 	r.MaxBytes = maxBytes
 	return r.Run(ctx)
 }
 
-// RepartitionLate repartitions, and calls meanwhile just before the announcement.
+// RepartitionLate runs a repartition, and calls the callback after creating the new topics but
+// before announcing the change.
 func RepartitionLate(ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, meanwhile func()) (*repartition.Result, error) {
 	r := repartition.New(log, cfg, u, author, func(string) {})
 	if err := r.Open(ctx); err != nil {
@@ -53,7 +55,8 @@ func (n *Node) Knows(member string, version uint64) bool {
 // SetRecheckInterval sets generation.Follower.RecheckInterval. It must be called before Run.
 func (n *Node) SetRecheckInterval(d time.Duration) { n.storage.recheckInterval = d }
 
-// ProgressWatch returns a function that takes one sample, for a node that is not running.
+// ProgressWatch returns a function that samples the group offsets once and returns the stalls
+// found. The node must not be running.
 func (n *Node) ProgressWatch(t *testing.T, router *topology.Router, state *registry.State) func(context.Context, *kafka.Admin) []*rkcyv1.Stall {
 	t.Helper()
 	t.Cleanup(n.close)

@@ -139,8 +139,9 @@ func TestInvalidSessionTimeoutStopsNode(t *testing.T) {
 	}
 }
 
-// A processor that keeps working but no longer receives the platform topic is named in the next
-// update's report and fenced. It stops by itself, and others take over.
+// A processor keeps working but stops receiving the platform topic. The next update reports it as
+// missing and fences it. The processor stops by itself, and other processors take over its
+// partitions.
 func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -169,7 +170,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	eventually(t, "the other one has acknowledged", func() bool { // otherwise it is fenced too
+	eventually(t, "the other one has acknowledged", func() bool { // or AwaitAcks would fence the healthy node too
 		report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
 		return err == nil && len(report.Acknowledged) == 1
 	})
@@ -177,7 +178,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	named := len(report.Missing) == 1 // on a slow machine it may already have stopped
+	named := len(report.Missing) == 1 // on a slow machine, the child may have stopped before AwaitAcks ran
 	if len(report.Acknowledged) != 1 || len(report.Fenced) != len(report.Missing) || named && !slices.Equal(report.Missing[0].GetRoles(), []string{"process"}) {
 		t.Errorf("the report is %+v", report)
 	}
@@ -199,7 +200,8 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	}
 }
 
-// silent joins a member that acknowledges nothing, until leave is called.
+// silent adds a member that never acknowledges a version. It stays in the platform until leave is
+// called.
 func (w *world) silent(t *testing.T, role string) (id string, leave func()) {
 	t.Helper()
 	m := registry.NewMembership(w.stream, w.cfg.Names(), &rkcyv1.Member{Id: uuid.NewString(), Roles: []string{role}}, 6*time.Second)
@@ -217,8 +219,9 @@ func (w *world) silent(t *testing.T, role string) (id string, leave func()) {
 	return m.ID(), leave
 }
 
-// The maintenance leader fences a member that misses the same version in two of its rounds. It
-// spares a member that has just joined, or whose first miss was under another leader.
+// The maintenance leader fences a member that fails to acknowledge the same version in two
+// consecutive rounds. The count starts over if a new version is published, or if another member was
+// the leader in between.
 func TestMaintenanceFencesLateMembers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -277,8 +280,8 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 	see("the third look", true)
 }
 
-// A snapshot omits a member whose session has expired. The member announces itself again, so that
-// updates wait for it.
+// A snapshot of the platform topic omits a member whose session has expired. The member must then
+// announce itself again, so that later updates wait for its acknowledgement.
 func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

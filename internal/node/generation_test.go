@@ -50,8 +50,8 @@ func forgetOffsets(t *testing.T, bootstrap, group, topic string, partitions int3
 	})
 }
 
-// The topics of a retired generation are deleted even if the readers' offsets expired or were never
-// committed. A generation that must stay does not block the others.
+// The topics of a retired generation are eventually deleted even if the readers' offsets expired or
+// were never committed. A generation that must be kept does not prevent the deletion of the others.
 func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -69,7 +69,8 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	}
 	defer admin.Close()
 	feed := func(concern string) string { return names.Of(concern, topology.KindStorage, 1) }
-	// known reports whether the group offsets show that the target has passed the first generation.
+	// known reports whether the group offsets show that the target has applied all changes of the
+	// first generation.
 	known := func(concern string) bool {
 		t.Helper()
 		c, err := topology.ConcernOf(p, concern)
@@ -109,7 +110,8 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	stop()
 	forgetOffsets(t, w.stream.Bootstrap, names.StorageGroup("player", "main"), feed("player"), 2)
 
-	// A record from a late edge keeps the topics, however old, until a processor has forwarded it.
+	// Write to a retired process topic, as an outdated edge would. However old the topics are, they
+	// must be kept until a processor has forwarded that record.
 	producer, err := kafka.NewProducer(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -132,7 +134,8 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	eventually(t, "a starting worker recommits its offsets", func() bool { return known("player") })
 	stop()
 
-	// A running storage process checks them periodically.
+	// A running storage process periodically checks the offsets, and recommits them if they are
+	// missing.
 	again, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Storage: true}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	if err != nil {
 		t.Fatal(err)

@@ -26,7 +26,8 @@ func (n *Node) newRecorder(names topology.Names, table *history.Table) *history.
 	})
 }
 
-// keySearch returns the expander for the keys of history searches.
+// keySearch returns an Expander that resolves the key in a history search to the instances that it
+// refers to.
 func (a Application) keySearch(db Target) keysearch.Expander {
 	x := keysearch.Expander{Database: db}
 	for _, c := range a.AllConcerns() {

@@ -15,8 +15,9 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// A search by player name finds the transactions on a sword of one of the player's characters, even
-// when only the history still records them.
+// Searching by a player's name finds the transactions of that player's characters, such as the
+// trade of a sword, even after the portal has evicted them from memory and only the history
+// contains them.
 func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -17,7 +17,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// After a trade, a list at any edge shows the client both updated characters.
+// After a trade, a list request at any edge returns both characters with their updated gold.
 func TestListSeesOwnWritesAtEveryEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -28,8 +28,8 @@ func (r Roles) names() (names []string) {
 	return names
 }
 
-// newMember returns the node's membership, which passes each state of the platform topic on to the
-// components.
+// newMember creates the node's Member, which follows the platform topic and passes each new state
+// to the node's components.
 func (n *Node) newMember(router *topology.Router) *member.Member {
 	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr(), Edge: n.edgeID}
 	self.Host, _ = os.Hostname()
@@ -49,7 +49,8 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 	})
 }
 
-// runMaintenance takes part in maintenance until ctx is done.
+// runMaintenance runs the platform's maintenance tasks whenever this node is the maintenance
+// leader, until ctx is done.
 func (n *Node) runMaintenance(ctx context.Context, router *topology.Router) error {
 	if !await(ctx, n.member.Announced()) {
 		return nil

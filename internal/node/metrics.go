@@ -10,7 +10,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// monitorConfig describes the components of the node to its monitor.
+// monitorConfig returns the configuration of the monitor that observes the node's components.
 func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	cfg := monitor.Config{
 		Log: n.cfg.log(), Router: router, State: n.member.State, Processor: n.processors.current.Load, Readers: n.StorageStatus,

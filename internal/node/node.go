@@ -47,8 +47,8 @@ type Node struct {
 	admin    admin.Deferred
 	security security
 
-	// These belong to the edge role. Without it, they are zero.
-	edgeID   uint64 // identifies the responses to this edge
+	// The following fields belong to the edge role, and are zero on a node without it.
+	edgeID   uint64 // marks the responses that are addressed to this edge
 	server   *edge.Server
 	runner   submit.Runner
 	database *query.Database
@@ -185,8 +185,9 @@ func (c *components) supervise(ctx context.Context, name string, run func(contex
 	c.Go(func() { supervise.Run(ctx, c.logger, name, run) })
 }
 
-// wait waits for all components. The components of an evicted process may hang, so once evicted is
-// closed it waits only for grace, which must be long enough for their group sessions to expire.
+// wait waits for all components to stop. The components of an evicted process may hang, so once the
+// channel evicted is closed, wait gives up after the grace period. That period must be long enough
+// for the components' consumer group sessions to expire.
 func (c *components) wait(evicted <-chan struct{}, grace time.Duration) {
 	done := make(chan struct{})
 	go func() {
@@ -208,10 +209,11 @@ func (c *components) wait(evicted <-chan struct{}, grace time.Duration) {
 func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Monitor) error {
 	c := &components{logger: n.cfg.Logger}
 	defer c.wait(n.member.Evicted(), 2*n.cfg.SessionTimeout)
-	// core outlives ctx until the edge has drained, because accepted requests need these components.
+	// The core context stays alive after ctx is done, until the edge has drained. Requests that the
+	// edge has accepted still need the components that run under it.
 	core, stopCore := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopCore()
-	// front is done when ctx is, or when the edge stops.
+	// The front context is canceled as soon as ctx is done or the edge stops.
 	front, stopFront := context.WithCancel(ctx)
 	defer stopFront()
 
@@ -228,7 +230,7 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	if roles.Processor || roles.Storage || roles.Admin {
 		c.supervise(core, "maintenance", func(ctx context.Context) error { return n.runMaintenance(ctx, router) })
 	}
-	if roles.Processor || roles.Storage || roles.Edge { // an edge reports the stalls of its sources
+	if roles.Processor || roles.Storage || roles.Edge { // an edge needs this to report the stalls of its sources
 		c.supervise(core, "stall monitor", m.WatchStalls)
 	}
 	if roles.Processor || roles.Storage {

@@ -73,7 +73,7 @@ func TestHandlerPanicAbortsOnlyItsTransaction(t *testing.T) {
 	if a, b := gold(t, c, "c1"), gold(t, c, "c2"); a != 100 || b != 100 {
 		t.Errorf("after the panics c1 has %d and c2 %d, want 100 each", a, b)
 	}
-	// Neither instance is locked.
+	// The panics must not have left either instance locked.
 	if err := trade(40); err != nil {
 		t.Fatal(err)
 	}
@@ -125,8 +125,8 @@ func TestRolesRunInSeparateNodes(t *testing.T) {
 	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
-	// Without a processor, the request reaches its deadline. The next processor finds it in the
-	// log.
+	// Without a processor, the request times out. It stays in the log, where the next processor
+	// will find it.
 	stopProcessor()
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()

@@ -39,13 +39,13 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 		ID: n.id, Platform: n.cfg.Platform.GetName() + "." + n.cfg.Platform.GetEnvironment(), TopicID: topicID,
 		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(),
 	}
-	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // other roles have nothing to serve
+	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // the other roles accept no calls from peers
 		self.Handler = tunnelHandler{n.results.Cache, &n.processors}
 	}
 	return n.peers.Open(self)
 }
 
-// localState returns the sources of the node's gossip.
+// localState returns the providers of the local state that the node gossips to its peers.
 func (n *Node) localState() peers.Local {
 	local := peers.Local{Owned: n.processors.owned, Members: n.member.Members}
 	if n.cfg.Roles.Edge {

@@ -35,7 +35,8 @@ type PortalConfig struct {
 	TraceURL string
 	// Hosts are the host names under which a proxy on this machine serves the portal.
 	Hosts []string
-	// MaxTransactions limits the recent transactions that the portal keeps. The default is 20,000.
+	// MaxTransactions limits the number of recent transactions that the portal keeps. The default
+	// is 20,000.
 	MaxTransactions int
 }
 
@@ -93,8 +94,8 @@ func (n *Node) newPortal(addr string) (*edge.Server, error) {
 func (n *Node) portalServer(addr string) edge.Config {
 	host, _, _ := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
-	// With authentication, other websites lack the credentials, so the portal need not check host
-	// names.
+	// The host name check protects against requests from other websites. With authentication it is
+	// unnecessary, because those websites lack the credentials.
 	local := n.security.auth == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
 	pages := portal.Config{Local: local, Hosts: n.cfg.Portal.Hosts}
 	return edge.Config{
@@ -143,7 +144,7 @@ func (n *Node) servePortal(ctx context.Context, addr string, c *components) erro
 	failed := make(chan error, 1)
 	c.Go(func() {
 		err := server.Run(ctx)
-		if err != nil && ctx.Err() != nil { // a page was still watching a stream
+		if err != nil && ctx.Err() != nil { // the drain timed out because a page still had a stream open
 			n.cfg.Logger.Debug("the portal did not drain", "error", err)
 		}
 		failed <- err

@@ -190,7 +190,7 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		return committed == 4 && changes >= 5
 	})
 
-	// Errors carry their codes over both protocols.
+	// Errors keep their codes over both HTTP and gRPC.
 	var failed struct {
 		Code    codes.Code
 		Message string
@@ -218,8 +218,8 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 	}
 }
 
-// A portal can run without other roles. It drops its recent transactions while idle, and finds
-// older ones in the log.
+// A portal can run without other roles. It keeps only a limited number of transactions in memory,
+// and looks up older ones in the log.
 func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -250,7 +250,7 @@ func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 	if trace.GetState() != "committed" || trace.GetSteps()[0].GetKey() != "p0" || trace.GetSteps()[0].GetAfterVersion() != 1 {
 		t.Errorf("the first transaction: %v", trace)
 	}
-	// It also shows the databases.
+	// The portal also shows the instance's row in each database.
 	view := &adminv1.InstanceView{}
 	await(t, p, "/v1/platform/instances/player/p0", view, func(v *adminv1.InstanceView) bool { return v.GetDatabases()[0].GetVersion() == 1 })
 	state := &adminv1.PlatformStatus{}
@@ -259,19 +259,19 @@ func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 	})
 }
 
-// If the default address is in use, the portal picks a free port. It never replaces an explicit
-// address.
+// If the default address is in use, the portal picks a free port. If an explicitly configured
+// address is in use, it fails instead.
 func TestPortalFallsBackOnlyFromDefaultAddress(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	var l net.ListenConfig
 	usual := func(c *node.Config) { c.Roles, c.Portal.HTTP = node.Roles{Portal: true}, "" }
 	taken, err := l.Listen(t.Context(), "tcp", node.DefaultPortalAddr)
-	if err == nil { // otherwise another process has the port, which works as well
+	if err == nil { // if Listen fails, another process holds the port, which suits the test too
 		defer func() { _ = taken.Close() }()
 	}
 	n := w.withPortal(t, usual)
-	if err != nil && n.PortalAddr() == node.DefaultPortalAddr { // the other process has released the port to this node
+	if err != nil && n.PortalAddr() == node.DefaultPortalAddr { // the other process released the port, and this node took it
 		n = w.withPortal(t, usual)
 	}
 	if n.PortalAddr() == "" || n.PortalAddr() == node.DefaultPortalAddr {

@@ -15,9 +15,9 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// After a repartition, the new topics start with only the changes that the primary lacked. If a
-// lagging target then becomes the primary, processors must wait until it has applied the earlier
-// generation, or they would load and write back stale rows.
+// After a repartition, the new topics start with only the changes that the primary had not yet
+// applied. If a lagging target then becomes the primary, processors must wait until it has applied
+// the earlier generation. Otherwise they would load stale rows and write them back.
 func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -105,7 +105,8 @@ func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
 	b.client = client(t, next)
 	b.check(t, dsn)
 
-	// From now on, a processor can start while this database is unavailable.
+	// Once the group offsets show that the new primary has caught up, a processor can start even
+	// while that database is unavailable.
 	eventually(t, "the group offsets are at the end", func() bool {
 		lacks, err := generation.MissingByGroupOffsets(t.Context(), w.stream, "copy", done.Version.GetConfig())
 		return err == nil && len(lacks) == 0

@@ -27,8 +27,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// processorRole holds the node's processor, which is replaced after a repartition or a failure, and
-// the inputs that outlive it.
+// processorRole holds the node's current processor, which is replaced after a repartition or a
+// failure. It also holds the state that carries over to the next processor, such as pauses and
+// config Concerns.
 type processorRole struct {
 	cfg      *Config
 	targets  targetSet
@@ -130,14 +131,15 @@ func (r *processorRole) start(ctx context.Context, m *member.Member, names topol
 	}
 	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return r.versions.WatchRepartitions(ctx, r.cfg.log(), names) })
 	c.supervise(ctx, "processor", func(ctx context.Context) error {
-		if !await(ctx, configsLoaded) || !await(ctx, m.Announced()) { // pauses are unknown until then
+		if !await(ctx, configsLoaded) || !await(ctx, m.Announced()) { // wait for the announcement, since pauses are unknown before it
 			return nil
 		}
 		return r.versions.Run(ctx, r.cfg.Logger, func(ctx context.Context, v *rkcyv1.PlatformVersion) error { return r.run(ctx, m, v) })
 	})
 }
 
-// followConfigs gives the processor each version of the config Concerns, and calls loaded after each.
+// followConfigs passes each new version of the config Concerns to the processor, and then calls the
+// callback loaded.
 func (r *processorRole) followConfigs(ctx context.Context, names topology.Names, loaded func()) error {
 	var definitions []configset.Definition
 	for _, d := range r.cfg.Application.ConfigConcerns {

@@ -56,7 +56,8 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 		return stalled
 	}
 
-	// character[0] is idle, character[1] has a backlog, and player[0] has one but is paused.
+	// Partition 0 of character is idle, and partition 1 has a backlog. Partition 0 of player also
+	// has a backlog, but is paused.
 	send("character", 1)
 	send("player", 0)
 	for i := range monitor.ProgressSamples {
@@ -68,7 +69,8 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 		t.Fatalf("stalled: %q, want character[1]", got)
 	}
 
-	// A partition that has moved is healthy, although it has a backlog again.
+	// A partition whose offset has advanced is not reported as stalled, even if it has a new
+	// backlog.
 	_, stop := w.start(t, node.Roles{Processor: true})
 	tp := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: 1}
 	eventually(t, "the record is processed", func() bool {

@@ -101,8 +101,8 @@ func tradeOf(gold int64) *rpgv1.TradeRequest {
 	}
 }
 
-// Every edge returns the same events for a committed or aborted transaction, immediately and from
-// any cursor.
+// Every edge returns the same events for a finished transaction, whether the watch starts at the
+// beginning or resumes after any event.
 func TestWatchReplaysFinishedTransaction(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -160,7 +160,7 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 	n, stop := w.start(t, node.AllRoles())
 	defer stop()
 	old := txn.NewID()
-	old[1]-- // many days ago
+	old[1]-- // move the ID's timestamp many days into the past
 	future := txn.NewID()
 	future[1]++
 	for id, want := range map[string]struct {
@@ -204,7 +204,8 @@ func TestWatchFollowsRunningTransaction(t *testing.T) {
 	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || reasonOf(err) != errreason.Reconnect {
 		t.Fatalf("the edge stops: %v", err)
 	}
-	// No processor is running yet.
+	// Resume the watch at the other edge. No processor is running yet, so the transaction is still
+	// pending.
 	in.After = first.GetPosition()
 	rest, err := pushClient(t, n).Watch(t.Context(), in)
 	if err != nil {
@@ -275,7 +276,8 @@ func (ws wsClient) receive(t *testing.T) *edgev1.ServerFrame {
 }
 
 // Every edge delivers every change of an instance, including changes made through other edges. A
-// client that reconnects misses none.
+// client that reconnects gets a GAP event with the number of changes that it missed, followed by
+// the latest version.
 func TestSubscriptionMissesNoChangeAfterReconnect(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

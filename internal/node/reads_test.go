@@ -21,8 +21,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// After a trade, the client reads both characters: directly from the edge's own processor, and
-// through the log at an edge without peers.
+// After a trade, the client sees its writes to both characters. An edge with a local processor can
+// read them directly; an edge without peers reads them through the log.
 func TestReadServiceSeesOwnWrites(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -47,7 +47,8 @@ func TestReadServiceSeesOwnWrites(t *testing.T) {
 		}
 	}
 	direct := 0
-	// A node that has just started may not have its read lease yet.
+	// Keep going until at least one read is direct. A node that has just started may not have its
+	// read lease yet.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for i := 1; i <= 20 || direct == 0; i++ {

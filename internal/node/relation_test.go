@@ -30,7 +30,7 @@ func newCharacter(id, player string) *rpgv1.CreateCharacterRequest {
 	return &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: player, Fullname: "name of " + id}}
 }
 
-// detail returns a detail of a request's error.
+// detail returns the named metadata value from a gRPC error, or "" if it is absent.
 func detail(err error, name string) string {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
@@ -68,9 +68,9 @@ func (w *world) rows(t *testing.T, want, sql string) {
 	}
 }
 
-// When two players request the same name at two edges, one gets it and the other leaves no trace. A
-// name becomes free when its player is renamed or deleted. This also holds for processors that
-// restore from the log alone.
+// When two players request the same name at two edges, one gets the name and the other is not
+// created. A name becomes free when its player is renamed or deleted. All this still holds after
+// the processors have been restarted.
 func TestUniqueUsernames(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -113,7 +113,7 @@ func TestUniqueUsernames(t *testing.T) {
 		if _, err := c.CreatePlayer(t.Context(), newPlayer("q", names[0])); status.Code(err) != codes.AlreadyExists {
 			t.Fatalf("a name that is taken: %v", err)
 		}
-		// The old name is free, and the new one is taken.
+		// Renaming a player frees the old name and reserves the new one.
 		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: players[0], Username: "other"}, UpdateMask: mask("username")}); err != nil {
 			t.Fatal(err)
 		}
@@ -216,7 +216,8 @@ func TestParentKeepsCopyOfChildren(t *testing.T) {
 	}
 	first, _, _ := strings.Cut(want[0], ":")
 	second, _, _ := strings.Cut(want[1], ":")
-	// Creating an existing character reports that it exists, even at the limit.
+	// Creating a character that already exists fails with AlreadyExists, even if the player has
+	// reached the limit.
 	_, err = a.CreateCharacter(t.Context(), newCharacter(first, "p1"))
 	refused(err, codes.AlreadyExists, first)
 
@@ -224,7 +225,7 @@ func TestParentKeepsCopyOfChildren(t *testing.T) {
 	if got := seen(t, b, "p1"); !strings.HasPrefix(got, first+":Anna:true, ") {
 		t.Errorf("the player knows %q", got)
 	}
-	// A character can move only to a player that exists and has room.
+	// A character can move only to a player that exists and is below the character limit.
 	move := func(c rpgv1.RpgServiceClient, id, player string) error {
 		_, err := c.UpdateCharacter(t.Context(), &rpgv1.UpdateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: player}, UpdateMask: mask("player_id")})
 		return err
@@ -260,7 +261,7 @@ func TestParentKeepsCopyOfChildren(t *testing.T) {
 	must(nil, move(a, second, "p2"))
 	refused(move(a, strings.SplitN(want[2], ":", 2)[0], "p2"), codes.FailedPrecondition, "max_characters_per_player is 2")
 
-	// New processors find the same state in the log and in the database.
+	// After a restart, new processors must restore the same state from the log and the database.
 	w.rows(t, "p1 p2", "SELECT id FROM player WHERE rkcy_related IS NOT NULL ORDER BY id")
 	stopOne()
 	stopTwo()
@@ -290,8 +291,8 @@ func TestParentKeepsCopyOfChildren(t *testing.T) {
 
 func mask(paths ...string) *fieldmaskpb.FieldMask { return &fieldmaskpb.FieldMask{Paths: paths} }
 
-// A name in a row that predates the platform is reserved, in any spelling. Its player can release
-// it like any other name.
+// A username in a row that predates the platform is reserved, regardless of letter case. Renaming
+// its player frees it like any other name.
 func TestUniqueValuesOfExistingRowsAreReserved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -24,7 +24,8 @@ import (
 
 var everyPoint = flag.Bool("repartition.all", false, "kill who changes partitions at every point, not only at three")
 
-// childConfig configures a child process of a test. It is passed in envChild.
+// childConfig configures a child process of a test. It is passed as JSON in the environment
+// variable named by envChild.
 type childConfig struct {
 	Platform   platformfile.Config
 	Partitions int
@@ -32,11 +33,11 @@ type childConfig struct {
 	// Processor makes the child run a processor until it is killed.
 	Processor bool
 	// Deaf makes the child run a processor that stops reading the platform topic once it is ready.
-	// It exits with deafExit when it detects that.
+	// The child exits with deafExit when the node detects its own lag.
 	Deaf bool
 }
 
-// deafExit is the exit code of a deaf child.
+// deafExit is the exit code of a child that ran with Deaf set and stopped as expected.
 const deafExit = 42
 
 const envChild = "RKCY_TEST_REPARTITION"
@@ -45,7 +46,7 @@ const envChild = "RKCY_TEST_REPARTITION"
 func TestRepartitionChild(t *testing.T) {
 	text := os.Getenv(envChild)
 	if text == "" {
-		return // not a child
+		return // this is a normal test run, not a child process
 	}
 	var c childConfig
 	if err := json.Unmarshal([]byte(text), &c); err != nil {
@@ -56,7 +57,8 @@ func TestRepartitionChild(t *testing.T) {
 		beDeaf(t, w)
 	}
 	if c.Processor {
-		// Whatever the child leaves open expires well before the repartition times out.
+		// Use a short SendTimeout, so that any send in progress when the child is killed expires
+		// well before the repartition times out.
 		if _, _, err := w.startConfig(t, node.Config{
 			Application: application(), Platform: w.cfg, Roles: node.Roles{Processor: true}, SendTimeout: 3 * time.Second,
 		}); err != nil {
@@ -112,8 +114,9 @@ func (w *world) version(t *testing.T) uint64 {
 	return v.GetVersion()
 }
 
-// The repartitioning process is killed at several points. Before the switch, nothing has changed
-// and it can be repeated. After the switch, the repartition is complete.
+// The repartitioning process is killed at several points. If it dies before it publishes the new
+// version, nothing has changed and the repartition can be repeated. If it dies afterward, the
+// repartition is complete.
 func TestRepartitionKilled(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -143,7 +146,7 @@ func TestRepartitionKilled(t *testing.T) {
 		case !p.done && now != before:
 			t.Errorf("%s: version %d after %d", p.at, now, before)
 		case !p.done && i == 0:
-			// The processors resume without help.
+			// The processors must resume on their own, before the repartition is repeated.
 			b.progress(t, 20)
 		}
 		if !p.done {

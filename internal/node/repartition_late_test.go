@@ -25,7 +25,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// lateEdge is a transaction client that never updates its platform version.
+// lateEdge returns a transaction client that keeps routing by the given platform version, like an
+// edge that has missed later updates.
 func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclient.Client {
 	t.Helper()
 	router := topology.NewRouter(version.GetConfig())
@@ -57,8 +58,8 @@ func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclie
 	return c
 }
 
-// An edge that has missed a repartition is still served: its records in the retired topics are
-// forwarded with their idempotency keys.
+// An edge that has missed a repartition keeps working. Processors forward the requests that it
+// writes to the retired topics, and preserve their idempotency keys.
 func TestRepartitionForwardsRequestsOfOutdatedEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -90,7 +91,7 @@ func TestRepartitionForwardsRequestsOfOutdatedEdge(t *testing.T) {
 			}
 			b.funds[i].Add(1)
 		}
-		// A repeated request gets the result of the first.
+		// A request that is repeated with the same idempotency key takes effect only once.
 		for range 2 {
 			if _, err := fund(1, "once"); err != nil {
 				t.Fatal(err)
@@ -153,14 +154,15 @@ func TestRepartitionRejectsLargeBacklog(t *testing.T) {
 }
 
 // A version record that arrives after processors have resumed on the old partitions must be
-// ignored, because the new partitions lack the later transactions.
+// ignored, because the new partitions do not include the transactions that have run since then.
 func TestRepartitionIgnoresLateVersion(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
 	b := newBank(t, client(t, n), 12)
 	before, u := w.version(t), w.prepare(t, t.Context(), 5)
-	// The attempt ends after it has taken over the old partitions, without a version and without an abort.
+	// Cancel the repartition after it has taken over the old partitions, so that it neither
+	// publishes a version nor records an abort.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	_, err := repartition.Run(ctx, w.stream, w.cfg, u, "test", func(line string) {

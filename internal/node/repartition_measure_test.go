@@ -15,8 +15,9 @@ import (
 
 var repartitionInstances = flag.Int("repartition.instances", 0, "measure the pause with so many characters, by hand")
 
-// TestRepartitionPause logs the longest wait of a caller under load on all instances. It asserts
-// nothing about the result.
+// TestRepartitionPause is a manual measurement. It repartitions under a load that is spread over
+// all instances, and prints the longest time that a caller had to wait. It asserts nothing about
+// that time.
 func TestRepartitionPause(t *testing.T) {
 	if *repartitionInstances == 0 {
 		t.Log("by hand: -repartition.instances 100000")
@@ -25,7 +26,7 @@ func TestRepartitionPause(t *testing.T) {
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
 	c := client(t, n)
-	if _, err := w.repartition(t, t.Context(), 4); err != nil { // a world starts with two
+	if _, err := w.repartition(t, t.Context(), 4); err != nil { // start from four partitions instead of the fixture's two
 		t.Fatal(err)
 	}
 	var next atomic.Int64

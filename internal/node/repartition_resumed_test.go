@@ -19,8 +19,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The reported pause ends when processors have resumed every partition, including idle ones. Paused
-// partitions are not waited for.
+// A repartition returns, and stops measuring its downtime, only when the processors have resumed
+// every partition, including idle ones. It does not wait for partitions that an operator has
+// paused.
 func TestRepartitionWaitsForProcessorsToResume(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -30,7 +31,8 @@ func TestRepartitionWaitsForProcessorsToResume(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	// positions returns the number of a Concern's partitions that a processor has resumed.
+	// positions returns the number of a Concern's partitions that a processor has resumed, and the
+	// total number.
 	positions := func(p *rkcyv1.PlatformConfig, name string) (n, of int) {
 		t.Helper()
 		c, err := topology.ConcernOf(p, name)
@@ -108,7 +110,8 @@ func TestRepartitionPausedPartition(t *testing.T) {
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
 		t.Errorf("repartition with a paused partition: %v", err)
 	}
-	// An earlier repartition, or one that raced with a pause, can leave such pauses behind.
+	// An earlier repartition, or one that raced with a pause, can leave a pause whose partition or
+	// target no longer exists. It must still be possible to lift that pause.
 	less := proto.CloneOf(v.GetConfig())
 	less.StorageTargets = []string{"other"}
 	less.Concerns = slices.DeleteFunc(less.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return c.GetName() == "character" })

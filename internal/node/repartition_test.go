@@ -42,7 +42,7 @@ func (w *world) partitions(n int) {
 	w.concerns(func(c *platformv1.Concern) { c.Partitions = new(int32(n)) })
 }
 
-// prepare returns the update for a repartition.
+// prepare returns an update that changes every Concern to n partitions.
 func (w *world) prepare(t *testing.T, ctx context.Context, n int) *rollout.Update {
 	t.Helper()
 	w.partitions(n)
@@ -60,16 +60,16 @@ func (w *world) repartition(t *testing.T, ctx context.Context, n int) (*repartit
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return done, err
 		}
-		t.Logf("retrying on a slow machine: %v", err) // nothing was changed
+		t.Logf("retrying on a slow machine: %v", err) // retrying is safe, because the failed attempt changed nothing
 	}
 }
 
-// bank is a load whose effects can be verified: a trade preserves the total, and each fund adds
-// one.
+// bank generates a load whose effects can be verified: a trade leaves the total amount of gold
+// unchanged, and each FundCharacter request adds one gold.
 type bank struct {
 	client     rpgv1.RpgServiceClient
 	characters int
-	funds      []atomic.Int64 // acknowledged, by character
+	funds      []atomic.Int64 // number of acknowledged FundCharacter requests, by character
 	unknown    atomic.Int64
 	done       atomic.Int64
 	wg         sync.WaitGroup
@@ -133,15 +133,15 @@ func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 	}
 }
 
-// progress waits until the load has made progress.
+// progress waits until n more requests have succeeded.
 func (b *bank) progress(t *testing.T, n int64) {
 	t.Helper()
 	want := b.done.Load() + n
 	b.until(t, fmt.Sprint(n, " more transactions"), func() bool { return b.done.Load() >= want })
 }
 
-// until waits for a condition that the load brings about. It fails only if the load stalls, so a
-// slow machine is no problem.
+// until waits for a condition that the load will eventually make true. It fails the test only if no
+// request succeeds for a minute, so it tolerates slow machines.
 func (b *bank) until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	done, end := int64(-1), time.Time{}
@@ -156,8 +156,8 @@ func (b *bank) until(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// check compares each character's gold, at the edge and in the database, with the acknowledged
-// requests.
+// check verifies that the total gold matches the acknowledged requests, and that the database
+// eventually agrees with the edge on each character's gold.
 func (b *bank) check(t *testing.T, dsn string) {
 	t.Helper()
 	sum, want := int64(0), int64(b.characters*startGold)

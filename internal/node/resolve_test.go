@@ -31,8 +31,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// lossyWorld is a platform with two processors that can lose messages. A trade locks payer in one
-// of them and commits at payee in the other. Both start with 100 gold.
+// lossyWorld is a platform with two processors, in which a test can drop messages. A trade first
+// locks the payer in one processor, and then commits at the payee in the other. Both characters
+// start with 100 gold.
 type lossyWorld struct {
 	*world
 	t            *testing.T
@@ -102,7 +103,8 @@ func isMarker(r *rkcyv1.ProcessRecord) bool { return r.GetMarker() != nil }
 
 func isSecondVisit(r *rkcyv1.ProcessRecord) bool { return r.GetVisit().GetVisit() == 1 }
 
-// lose runs request while matching messages to a Concern are lost, and returns the transaction whose lock is left.
+// lose calls the request function while dropping the matching messages to a Concern. It returns the
+// ID of the transaction that is left holding a lock.
 func (w *lossyWorld) lose(concern string, match func(*rkcyv1.ProcessRecord) bool, request func()) (id string) {
 	w.t.Helper()
 	topic, lost := w.cfg.Names().ProcessTopic(concern), atomic.Pointer[txn.ID]{}
@@ -132,7 +134,8 @@ func (w *lossyWorld) lockHolders() (ids []string) {
 	return ids
 }
 
-// trade moves gold from payer to payee, and payee gives back gold.
+// trade moves the first amount of gold from the payer to the payee, and the second amount in the
+// opposite direction.
 func (w *lossyWorld) trade(ctx context.Context, gold, back int64) error {
 	_, err := w.client.Trade(ctx, &rpgv1.TradeRequest{
 		Lhs: &rpgv1.TradeSide{CharacterId: w.payer, Currency: &rpgv1.Currency{Gold: gold}},
@@ -141,7 +144,8 @@ func (w *lossyWorld) trade(ctx context.Context, gold, back int64) error {
 	return err
 }
 
-// loseCommitMarker leaves a committed payment of 10 gold with the payer still locked.
+// loseCommitMarker commits a payment of 10 gold but drops its commit marker, so the payer stays
+// locked. It returns the transaction ID.
 func (w *lossyWorld) loseCommitMarker() string {
 	return w.lose("character", isMarker, func() {
 		if err := w.trade(w.t.Context(), 10, 0); err != nil {
@@ -166,7 +170,8 @@ func (w *lossyWorld) problems() string {
 	return strings.Join(s.GetProblems(), "\n")
 }
 
-// awaitOverdue advances the clocks until the status names the lock of a transaction and the remedy.
+// awaitOverdue advances the processors' clocks until the status reports the transaction's lock as
+// overdue and suggests "txn resolve".
 func (w *lossyWorld) awaitOverdue(id string) {
 	w.t.Helper()
 	eventually(w.t, "the status reports the lock", func() bool {
@@ -185,7 +190,8 @@ func (w *lossyWorld) maintain() {
 	w.leader.Maintenance(w.kafka, w.operator.Router).Round(w.t.Context(), 1)
 }
 
-// resolve requires that a resolution has the given result, or is rejected with an error that contains it.
+// resolve calls ResolveTransaction with the given choice. It fails the test unless the result
+// equals want, or the request is rejected with an error that contains want.
 func (w *lossyWorld) resolve(id, choice, want string) {
 	w.t.Helper()
 	out, err := w.operator.ResolveTransaction(w.t.Context(), &adminv1.ResolveTransactionRequest{
@@ -246,7 +252,7 @@ func TestResolveAbortsLostVisitAndFreesItsKey(t *testing.T) {
 	<-done
 	w.awaitOverdue(id)
 	w.maintain()
-	w.resolve(id, "dry run", "no outcome is recorded") // so maintenance has left the lock
+	w.resolve(id, "dry run", "no outcome is recorded") // maintenance left the lock alone, since no outcome is known
 	w.resolve(id, "", "has no recorded outcome")
 	w.resolve(id, "commit", "has not committed")
 	w.resolve(id, "abort", "aborted")
@@ -259,7 +265,8 @@ func TestResolveAbortsLostVisitAndFreesItsKey(t *testing.T) {
 	w.resolve(id, "", "nothing to resolve")
 }
 
-// The second visit of a transaction is only late. It must not commit after an operator has aborted the first.
+// The second visit of a transaction is delayed rather than lost. If it arrives after an operator
+// has aborted the transaction, it must not commit.
 func TestResolveFencesLateVisit(t *testing.T) {
 	t.Parallel()
 	w := newLossyWorld(t)
@@ -329,7 +336,8 @@ func TestResolveUsesResponseHistoryAndChanges(t *testing.T) {
 	w.wantBalances(70, 130)
 }
 
-// An earlier resolution recorded its decision and was interrupted. It may have sent some of its markers.
+// An earlier resolution recorded its decision and was then interrupted. It may have sent some of
+// its markers, so a later resolution must not make the opposite choice.
 func TestResolveKeepsEarlierDecision(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a platform for one rare case")
@@ -351,7 +359,8 @@ func TestResolveKeepsEarlierDecision(t *testing.T) {
 	w.wantBalances(100, 100)
 }
 
-// An update about a child may have been lost with the marker, so only an operator commits a parent.
+// Maintenance must not commit a lock on a parent instance, because an update about a child may have
+// been lost along with the marker. Only an operator may do so.
 func TestMaintenanceLeavesParentToOperator(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a platform for one rare case")

@@ -123,8 +123,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	for _, spec := range topology.Topics(version.GetConfig()) {
 		small[spec.Name] = map[string]string{"segment.bytes": fmt.Sprint(segment), "segment.ms": "1000"}
 		if spec.Name == names.ResponseTopic() {
-			// A response's age counts from its creation, but it becomes readable only when its
-			// Kafka transaction ends, which takes seconds on a busy machine.
+			// Allow a generous retention. A response's age counts from its creation, but on a busy
+			// machine it can take seconds to become readable.
 			small[spec.Name]["retention.ms"] = "10000"
 		}
 	}
@@ -143,7 +143,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	edge, stopEdge := start(node.Roles{Edge: true})
 	_, stopMain := start(node.Roles{Storage: true}, "main")
 	_, stopCopy := start(node.Roles{Storage: true}, "copy")
-	// With two processors, markers go through the log.
+	// Start two processors, so that markers are sent through the log.
 	janitor, stopProcessor := start(node.Roles{Processor: true})
 	_, stopOther := start(node.Roles{Processor: true})
 	b := newBank(t, client(t, edge), 40)
@@ -151,7 +151,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	defer stop()
 	b.run(load, t, 48)
 
-	// Two days later.
+	// trim runs the retention task as if two days had passed.
 	trim := func() { janitor.Maintenance(admin, router).TrimTopics(t.Context(), time.Now().Add(48*time.Hour)) }
 	at := func(kind func(string) string) record.TopicPartition {
 		return record.TopicPartition{Topic: kind("character")}
@@ -190,8 +190,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		t.Logf("%s: %v", what, sizes)
 	}
 
-	// While a target is stopped, the changes that it lacks are kept and the other topics stay
-	// short.
+	// While a target is stopped, the changes that it has not applied must be kept, but the other
+	// topics must still be trimmed.
 	stopCopy()
 	copyAt := func() int64 {
 		t.Helper()
@@ -216,8 +216,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	stopOther()
 	b.progress(t, 500)
 
-	// Once the target has caught up, its records are deleted, except for the margin that a takeover
-	// reads.
+	// Once the target has caught up, the changes that were kept for it are deleted, except for the
+	// margin that a new partition owner reads.
 	_, stopCopy = start(node.Roles{Storage: true}, "copy")
 	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 5_000 })
 	eventually(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
@@ -325,8 +325,8 @@ func (b *bank) sameEverywhere(t *testing.T, w *world, router *topology.Router) {
 	}
 }
 
-// Settings that affect deletion are restored, with an audit entry. Other settings are left to
-// operators.
+// Maintenance restores the topic settings that affect deletion, and records that in the audit log.
+// It leaves other settings as the operator set them.
 func TestSettingsAreRestored(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -345,7 +345,7 @@ func TestSettingsAreRestored(t *testing.T) {
 	if err := admin.AlterTopics(t.Context(), map[string]map[string]string{topic: {"retention.ms": "1000", "segment.ms": "60000"}}); err != nil {
 		t.Fatal(err)
 	}
-	drifted := func(want map[string]string) { // brokers apply a change asynchronously
+	drifted := func(want map[string]string) { // poll, because brokers apply a change asynchronously
 		eventually(t, fmt.Sprintf("the drift is %v", want), func() bool {
 			drift, err := rollout.Drift(t.Context(), admin, v.GetConfig())
 			return err == nil && len(drift) == min(len(want), 1) && maps.Equal(drift[topic], want)
@@ -403,7 +403,8 @@ func TestGroupOffsetsExpire(t *testing.T) {
 	b.check(t, dsn)
 }
 
-// Journals are trimmed up to the checkpoints, also under load, and the next owner finds what it needs.
+// Journals are trimmed up to the checkpoints even under load, and the next owner can still restore
+// the partitions.
 func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

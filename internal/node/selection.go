@@ -105,7 +105,7 @@ func (c Config) checkServers() error {
 	return c.Platform.CheckServers(unused...)
 }
 
-// checkSelection returns an error if Concerns or Targets has an unknown name.
+// checkSelection returns an error if c.Concerns or c.Targets contains an unknown name.
 func (c Config) checkSelection() error {
 	var concerns, targets []string
 	for _, k := range c.Application.AllConcerns() {

@@ -36,7 +36,8 @@ func TestNodesServeDisjointConcerns(t *testing.T) {
 	if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
 		t.Fatal(err)
 	}
-	// Players have two partitions, and so does the index of their names.
+	// The player processor owns four partitions: two of player, and two of the index Concern for
+	// usernames.
 	for name, n := range map[string]struct {
 		node *node.Node
 		want int

@@ -177,7 +177,7 @@ func appliedOffsets(t storage.Target) generation.AppliedOffsets {
 
 // serveInbox serves the inbox of the primary database until ctx is done.
 func (n *Node) serveInbox(ctx context.Context, router *topology.Router, c *components) {
-	if !await(ctx, n.member.Announced()) { // pauses are unknown until then
+	if !await(ctx, n.member.Announced()) { // wait for the announcement, since pauses are unknown before it
 		return
 	}
 	primary := n.cfg.Platform.Primary().GetName()
@@ -193,8 +193,9 @@ func (n *Node) serveInbox(ctx context.Context, router *topology.Router, c *compo
 	inbox.Run(ctx, cfg)
 }
 
-// inboxClient returns the client of the edge. On a node without that role, it opens a session that
-// lasts until ctx is done.
+// inboxClient returns the client through which the inbox submits transactions. On a node with the
+// edge role, this is the edge's client. Otherwise inboxClient opens a session that lasts until ctx
+// is done.
 func (n *Node) inboxClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {
 	if n.cfg.Roles.Edge {
 		return n.runner.Client()

@@ -32,9 +32,10 @@ func (s targetSet) close() {
 	}
 }
 
-// check compares the tables of each used target with the mappings, and indexes the unique values
-// of rows that predate the platform. An unavailable database does not prevent the start: cached
-// instances can be served, and the storage workers wait for it.
+// check compares the tables of each target that the node uses with the mappings, and indexes the
+// unique values of rows that predate the platform. An unavailable database does not prevent the
+// node from starting: cached instances can still be served, and the storage workers wait for the
+// database.
 func (s targetSet) check(ctx context.Context, cfg *Config) error {
 	var schemaErrs, valueErrs []error
 	for _, used := range cfg.usedTargets() {

@@ -53,15 +53,16 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// Two databases receive the same changes independently. An unavailable one delays neither the other
-// nor the processors, and catches up completely. Cache misses are loaded from the primary.
+// Two databases receive the same changes independently. While one is down, the other database and
+// the processors keep working. After a restart, it catches up completely. Cache misses are loaded
+// from the primary.
 func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*devpostgres.Server{"main": devpostgres.Own(t), "copy": devpostgres.Own(t)}
 	w := newWorld(t)
 	dsn := map[string]string{}
 	w.cfg.Storage.Targets = nil
-	// The order in the file does not matter.
+	// List the secondary first, to check that the order in the platform file does not matter.
 	for _, name := range []string{"copy", "main"} {
 		dsn[name] = servers[name].NewDatabase(t)
 		if _, err := pg.Migrate(t.Context(), dsn[name], db.Migrations(), nil); err != nil {
@@ -72,7 +73,8 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 			role = "primary"
 		}
 		w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{Name: new(name), Type: new("postgres"), Role: new(role), Dsn: new(dsn[name])})
-		// This row was never in the log, so its value shows which database it was loaded from.
+		// Insert a row into the primary only. It is not in the log, so reading it proves that cache
+		// misses are loaded from the primary.
 		conn, err := pgx.Connect(t.Context(), dsn[name])
 		if err != nil {
 			t.Fatal(err)

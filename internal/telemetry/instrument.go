@@ -83,9 +83,9 @@ func (i *Instruments) Observe(name string, read func(Sample)) {
 	})
 }
 
-// Start registers the observed metrics with the provider, until stop is called. Each collection
-// first calls before, unless it is nil. Collections run one at a time, so before can take a
-// snapshot for the callbacks that follow.
+// Start registers the observed metrics with the provider, until stop is called. If the callback is
+// not nil, it runs at the start of each collection. Collections run one at a time, so the callback
+// can take a snapshot for the functions passed to Observe to read.
 func (i *Instruments) Start(before func()) (stop func() error, err error) {
 	if err := i.Err(); err != nil {
 		return nil, err

@@ -1,6 +1,6 @@
-// Package defaults holds the default settings that several packages share. A default used by only
-// one package is defined in that package. So are the defaults of package txn, which does not import
-// this package.
+// Package defaults holds the default settings that several packages share. A default that only one
+// package uses is defined in that package. Package txn also defines its own defaults, because it
+// does not import this package.
 package defaults
 
 import "time"

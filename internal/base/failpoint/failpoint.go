@@ -49,7 +49,8 @@ const (
 	PlatformRead Name = "platform-read"
 )
 
-// Switch identifies a safety mechanism that tests can disable.
+// Switch identifies a safety mechanism that tests can disable. The comment on each constant
+// describes what the mechanism does while it is enabled.
 type Switch string
 
 // Switches.
@@ -70,13 +71,13 @@ const (
 	FirstRecord Switch = "first-record"
 	// StorageSequence makes a storage worker apply each change once and in order.
 	StorageSequence Switch = "storage-sequence"
-	// ListSession makes a list wait until the database has the writes that were acknowledged to its
-	// caller.
+	// ListSession makes a list request wait until the database has applied the writes that were
+	// acknowledged to its caller.
 	ListSession Switch = "list-session"
 	// ReadEpochs makes workers adopt the read epochs in the messages they receive. A worker reads
 	// this switch when it takes over a partition.
 	ReadEpochs Switch = "read-epochs"
-	// SnapshotTail adds the changes that the database lacks to a snapshot.
+	// SnapshotTail completes a snapshot with the changes that the database has not applied yet.
 	SnapshotTail Switch = "snapshot-tail"
 	// WireCheck rejects a transaction that needs a later protocol version. Disabling it simulates a
 	// process that implements that version.

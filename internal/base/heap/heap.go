@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	// ballastBytes is the size of the ballast. With the default GOGC, the heap can grow to twice
-	// this size before a collection, however little live data it has.
+	// ballastBytes is the size of the ballast, an unused allocation that makes collections less
+	// frequent. With the default GOGC, the heap can grow to twice this size before a collection,
+	// however little live data it has.
 	ballastBytes = 64 << 20
 	// roomBytes is the headroom that the memory limit allows above the expected live data.
 	roomBytes = 128 << 20
@@ -23,8 +24,9 @@ var once sync.Once
 //
 // A process with little live data and a high allocation rate would collect many times per second,
 // so Tune adds a ballast that raises the heap target by 128 MiB. A process with a large cache would
-// accumulate as much garbage as live data, so Tune also sets a soft memory limit of 128 MiB above
-// keep, not counting the ballast. keep is the expected live data in bytes; 0 means no limit.
+// accumulate as much garbage as live data, so Tune also sets a soft memory limit. The argument is
+// the expected size of the live data in bytes, and the limit is 128 MiB above it, not counting the
+// ballast. If the argument is 0, no limit is set.
 func Tune(keep int64) {
 	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
 		return

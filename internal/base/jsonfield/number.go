@@ -75,16 +75,16 @@ func changesNumber(data []byte) bool {
 // asFloat parses text as a 32- or 64-bit float, and reports whether formatting the result with the
 // same precision gives the same digits.
 func asFloat(text string, bits int) (float64, bool) {
-	room := 15 // digits that a double always preserves
+	room := 15 // number of significant digits that a double always preserves
 	if bits == 32 {
-		room = 7 // digits of an integer that a float always preserves
+		room = 7 // number of digits of an integer that a float always preserves
 	}
 	if len(text) <= room && !strings.ContainsAny(text, "eE") {
 		return 0, true
 	}
 	f, err := strconv.ParseFloat(text, bits)
 	if err != nil {
-		return f, true // the decoder rejects it
+		return f, true // leave it to the decoder to reject this number
 	}
 	want := digits(text)
 	return f, want == digits(strconv.FormatFloat(f, 'e', max(len(want)-1, 0), 64))
@@ -114,7 +114,7 @@ func digits(text string) string {
 	return strings.Trim(strings.NewReplacer("-", "", ".", "").Replace(text), "0")
 }
 
-// changedIn checks the numbers in the decoded JSON of a message.
+// changedIn returns an error if a number in the decoded JSON of a message would be rounded.
 func changedIn(tree any, md protoreflect.MessageDescriptor, path string) error {
 	switch md.FullName() {
 	case "google.protobuf.Value", "google.protobuf.Struct", "google.protobuf.ListValue":
@@ -180,7 +180,8 @@ func changedNumber(n json.Number, path string, bits int) error {
 	return err
 }
 
-// changedValue checks the numbers in the decoded JSON of a google.protobuf.Value.
+// changedValue returns an error if a number in the decoded JSON of a google.protobuf.Value would be
+// rounded.
 func changedValue(value any, path string) error {
 	switch v := value.(type) {
 	case json.Number:

@@ -155,8 +155,8 @@ var (
 	invalidValue    = regexp.MustCompile(`^invalid value for (\w+) field \w+: (.*)$`)
 )
 
-// set decodes one value with protojson and merges it into m. If err is not nil, set reports it
-// instead.
+// set decodes one value with protojson and merges it into m. The err argument is the error, if any,
+// from converting the node to that value; if it is not nil, set only records it as a fault.
 func (f *File) set(n ast.Node, m protoreflect.Message, fd protoreflect.FieldDescriptor, value any, err error, path string) {
 	one := m.New().Interface()
 	var raw []byte

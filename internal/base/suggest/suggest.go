@@ -19,7 +19,8 @@ func Nearest(name string, candidates []string) string {
 	return best
 }
 
-// Hint returns ` (did you mean "x"?)`, with a leading space, or "".
+// Hint returns ` (did you mean "x"?)`, with a leading space, where x is the nearest candidate. It
+// returns "" if no candidate is close enough.
 func Hint(name string, candidates []string) string {
 	if n := Nearest(name, candidates); n != "" {
 		return fmt.Sprintf(" (did you mean %q?)", n)

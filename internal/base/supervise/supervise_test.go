@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A failing part is restarted until the context is canceled.
+// A failing component is restarted until the context is canceled.
 func TestRunRestartsUntilCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	runs := 0

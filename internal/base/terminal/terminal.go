@@ -23,7 +23,7 @@ func Fprintf(w io.Writer, format string, args ...any) (int, error) {
 	safe := make([]any, len(args))
 	for i, a := range args {
 		switch a.(type) {
-		case int, int32, int64, uint32, uint64, float64, bool: // must stay unwrapped to work as a * width
+		case int, int32, int64, uint32, uint64, float64, bool: // pass these through unwrapped, so that an integer can serve as a * width
 			safe[i] = a
 		default:
 			safe[i] = escaped{a}

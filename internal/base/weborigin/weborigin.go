@@ -16,9 +16,9 @@ func Valid(text string) bool {
 }
 
 // Local reports whether host, a Host header of the form name[:port], is a loopback name or address,
-// or is listed in others. An unauthenticated server on loopback must reject all other hosts to
-// prevent DNS rebinding, in which an attacker points a domain at 127.0.0.1 so that the browser
-// treats the attacker's page and the server as the same origin.
+// or is one of the additional names given. An unauthenticated server on loopback must reject all
+// other hosts to prevent DNS rebinding, in which an attacker points a domain at 127.0.0.1 so that
+// the browser treats the attacker's page and the server as the same origin.
 func Local(host string, others ...string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name

@@ -23,7 +23,8 @@ type chain struct {
 	latest uint64
 }
 
-// next returns the version in r, or nil if r is malformed or not the next version.
+// next returns the version in r, or nil if r is malformed or its version number does not follow the
+// previous one.
 func (c *chain) next(r record.Record) *rkcyv1.ConfigVersion {
 	v := &rkcyv1.ConfigVersion{}
 	if err := proto.Unmarshal(r.Value, v); err != nil {

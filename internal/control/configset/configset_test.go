@@ -150,8 +150,8 @@ add new: {"id":"new"}`
 	}
 }
 
-// Exactly one of several concurrent replacements wins, even if later versions are published before
-// a loser checks.
+// Exactly one of several concurrent replacements succeeds, even if later versions are published
+// before the others check their result.
 func TestConcurrentReplaceHasOneWinner(t *testing.T) {
 	log, names := world(t)
 	d := limits(t)

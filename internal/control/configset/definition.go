@@ -23,8 +23,8 @@ type Definition struct {
 // MaxBytes is the maximum serialized size of a set.
 const MaxBytes = 4 << 20
 
-// check validates a set and returns all its errors. at returns the source location of instance i,
-// as a Fault without a message.
+// check validates a set of instances and returns all errors. The callback at(i) returns the source
+// location of instance i, as a Fault without a message.
 func (d Definition) check(instances []proto.Message, at func(i int) protofile.Fault) protofile.Faults {
 	var faults protofile.Faults
 	fault := func(i int, format string, args ...any) {
@@ -72,7 +72,8 @@ func reason(err error) error {
 	return err
 }
 
-// numbered locates an instance by its index in the list.
+// numbered returns the location of instance i for error messages, when only its index in the list
+// is known.
 func numbered(i int) protofile.Fault { return protofile.Fault{Path: fmt.Sprintf("[%d]", i)} }
 
 // Parse decodes and validates the instances of a config Concern. data is a YAML or JSON list whose

@@ -11,12 +11,13 @@ import (
 )
 
 const (
-	// passedInterval is the interval between checks whether a reader has passed a retired generation.
+	// passedInterval is how often a Follower checks whether its reader has finished a retired
+	// generation.
 	passedInterval = 200 * time.Millisecond
 	// defaultRecheckInterval is the default of Follower.RecheckInterval.
 	defaultRecheckInterval = time.Hour
-	// recommitTimeout bounds the time for which recommitting the offsets of a retired generation
-	// delays newer changes.
+	// recommitTimeout limits the time spent restoring the group offsets of a retired generation,
+	// because newer changes are not read in the meantime.
 	recommitTimeout = 30 * time.Second
 )
 
@@ -40,8 +41,8 @@ type Follower struct {
 	Concern  string
 	// Name is the name of the storage target or change handler.
 	Name string
-	// Read consumes the storage topic of one generation until its context is done. It must commit
-	// its group offsets when it starts, if the brokers lack them.
+	// Read consumes the storage topic of one generation until its context is done. If its group has
+	// no committed offsets, it must commit them at startup.
 	Read func(ctx context.Context, topic string, generation uint32) error
 	// Database holds the applied offsets of a storage target. It is nil for a change handler, whose
 	// only position is its group offset.
@@ -84,7 +85,8 @@ func (f *Follower) awaitPaused(ctx context.Context, paused bool) {
 	}
 }
 
-// follow reads the oldest generation that the reader has not passed, until ctx is done.
+// follow runs the reader until ctx is done, always on the oldest generation that it has not
+// finished.
 func (f *Follower) follow(ctx context.Context) error {
 	for ctx.Err() == nil {
 		config := f.Versions.Version().GetConfig()
@@ -94,7 +96,8 @@ func (f *Follower) follow(ctx context.Context) error {
 		}
 		generation := c.GetGeneration()
 		for _, r := range c.GetRetired() {
-			// After an error, read r anyway: the reader waits for its database and reports the outage.
+			// If the check fails, read this generation anyway. The reader will wait for its
+			// database and report the outage.
 			if passed, err := f.passed(ctx, config, c, r); err != nil || !passed {
 				generation = r.GetGeneration()
 				break
@@ -112,7 +115,7 @@ func (f *Follower) follow(ctx context.Context) error {
 	return nil
 }
 
-// read runs the reader on one generation until the function until returns.
+// read runs the reader on one generation, and stops it when the callback named until returns.
 func (f *Follower) read(ctx context.Context, config *rkcyv1.PlatformConfig, generation uint32, until func(context.Context)) error {
 	topic := topology.NewNames(config).Of(f.Concern, topology.KindStorage, generation)
 	return runUntil(ctx, func(ctx context.Context) error { return f.Read(ctx, topic, generation) }, until)
@@ -129,8 +132,9 @@ func (f *Follower) passed(ctx context.Context, config *rkcyv1.PlatformConfig, c 
 	return passed, err
 }
 
-// awaitPassed returns when generation is retired and the reader has passed it, when the offsets of
-// an earlier generation must be recommitted, or when ctx is done.
+// awaitPassed blocks until the given generation is retired and the reader has applied all its
+// changes. It also returns if the offsets of an earlier generation must be recommitted, or if ctx
+// is done.
 func (f *Follower) awaitPassed(ctx context.Context, generation uint32) {
 	recheck := time.NewTicker(cmp.Or(f.RecheckInterval, defaultRecheckInterval))
 	defer recheck.Stop()
@@ -158,10 +162,10 @@ func (f *Follower) awaitPassed(ctx context.Context, generation uint32) {
 	}
 }
 
-// recommit restores the group offsets of retired generations that the reader has passed. Their
-// topics are deleted only when those offsets are at the end. An offset can be missing because a
-// process died before it committed, or because the brokers expired it after a week without a
-// subscriber.
+// recommit restores the group offsets of retired generations that the reader has finished. This is
+// necessary because maintenance deletes a retired topic only once those offsets have reached its
+// end. An offset can be missing because a process died before committing it, or because the brokers
+// expired it after a week without a subscriber.
 func (f *Follower) recommit(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig) error {
 	for _, r := range f.uncommitted(ctx, config, c, c.GetRetired()...) {
 		limited, cancel := context.WithTimeout(ctx, recommitTimeout)
@@ -181,8 +185,8 @@ func (f *Follower) recommit(ctx context.Context, config *rkcyv1.PlatformConfig, 
 	return nil
 }
 
-// uncommitted returns the generations in retired whose group offsets do not show that the reader has
-// passed them. It ignores errors, because recommitting is not urgent.
+// uncommitted returns the given retired generations that, according to the group offsets, the
+// reader has not finished. It ignores errors, because recommitting is not urgent.
 func (f *Follower) uncommitted(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, retired ...*rkcyv1.RetiredGeneration) (out []*rkcyv1.RetiredGeneration) {
 	if len(retired) == 0 {
 		return nil

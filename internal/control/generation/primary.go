@@ -14,9 +14,10 @@ import (
 const (
 	// lookupTimeout bounds a lookup of offsets.
 	lookupTimeout = 5 * time.Second
-	// primaryInterval is the interval between checks whether the primary is complete.
+	// primaryInterval is how often Await checks whether the primary has applied all retired
+	// generations.
 	primaryInterval = 500 * time.Millisecond
-	// primaryWarnInterval is the interval between warnings that it is not.
+	// primaryWarnInterval is how often Await logs a warning while it waits.
 	primaryWarnInterval = time.Minute
 )
 
@@ -24,7 +25,7 @@ const (
 // Concern's storage topic, it returns the offset of the next change to apply.
 type AppliedOffsets func(ctx context.Context, concern string, generation uint32, partitions int32) ([]int64, error)
 
-// Passed reports whether the database has passed a retired generation of a Concern.
+// Passed reports whether the database has applied all changes in a retired generation of a Concern.
 func (db AppliedOffsets) Passed(ctx context.Context, concern string, r *rkcyv1.RetiredGeneration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -43,9 +44,10 @@ func (db AppliedOffsets) Passed(ctx context.Context, concern string, r *rkcyv1.R
 	return true, nil
 }
 
-// Missing describes the retired generations that the storage target must still pass before it can
-// serve as the primary. A new generation starts with only the changes that the primary at the time
-// had not applied, so any other target needs all of the earlier generations.
+// Missing describes the retired generations that the storage target must still apply before it can
+// serve as the primary. A repartition copies into the new generation only the changes that the
+// primary had not yet applied. Any other target must therefore read the earlier generations to
+// their end.
 func (db AppliedOffsets) Missing(ctx context.Context, target string, config *rkcyv1.PlatformConfig) ([]string, error) {
 	return missing(target, config, func(concern string, r *rkcyv1.RetiredGeneration) (bool, error) { return db.Passed(ctx, concern, r) })
 }

@@ -9,7 +9,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Progress tells from group offsets how far consumers have read retired generations.
+// Progress uses consumer group offsets to determine how far retired generations have been read.
 type Progress struct {
 	admin *kafka.Admin
 	names topology.Names
@@ -46,9 +46,10 @@ func (p *Progress) Exists(topic string) bool {
 	return ok
 }
 
-// Passed reports whether all the named storage targets and change handlers have passed a retired
-// generation of c. It is true if the storage topic is gone, because only a passed generation is
-// deleted. Otherwise it is false if there are no readers.
+// Passed reports whether all the named storage targets and change handlers have applied every
+// change in a retired generation of c. If the storage topic no longer exists, it returns true,
+// because the topic is deleted only after that point. If the topic exists and no readers are named,
+// it returns false.
 func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, readers ...string) (bool, error) {
 	topic := p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())
 	if !p.Exists(topic) {
@@ -76,9 +77,10 @@ func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv
 	return len(readers) > 0, nil
 }
 
-// startedAfter reports whether a change handler does not need a retired generation, or has an offset
-// in a later one. Its offsets in the retired generation prove nothing then, because the brokers
-// expire the offsets of a topic without subscribers.
+// startedAfter reports whether a change handler is already beyond the retired generation r: either
+// it was added later and does not need old changes, or it has committed an offset in a later
+// generation. In both cases its offsets in r must be ignored, because the brokers expire the
+// offsets of a topic without subscribers.
 func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, handler *rkcyv1.ChangeHandlerConfig) (bool, error) {
 	if !handler.GetAll() && handler.GetSinceMs() > r.GetTimeMs() {
 		return true, nil
@@ -98,8 +100,9 @@ func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r 
 	return false, err
 }
 
-// Forwarded reports whether the processors have forwarded every request in a retired process topic.
-// Elapsed time proves nothing: they may have been down since the topic was retired.
+// Forwarded reports whether the processors have forwarded every request in a retired process topic
+// to the current one. The topic's age does not show this, because the processors may have been down
+// ever since it was retired.
 func (p *Progress) Forwarded(ctx context.Context, concern string, r *rkcyv1.RetiredGeneration) (bool, error) {
 	topic := p.names.Of(concern, topology.KindProcess, r.GetGeneration())
 	if !p.Exists(topic) {

@@ -42,7 +42,8 @@ func (t *Tracker) Version() *rkcyv1.PlatformVersion {
 	return v
 }
 
-// snapshot is like Current, and also returns the remaining lease of the repartition in progress.
+// snapshot is like Current, but also returns how much longer the processor must wait for the
+// repartition in progress.
 func (t *Tracker) snapshot() (v *rkcyv1.PlatformVersion, lease time.Duration, changed <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -133,8 +134,8 @@ func (t *Tracker) awaitRepartition(ctx context.Context, v *rkcyv1.PlatformVersio
 	}
 }
 
-// runUntil calls run, and cancels its context when until returns. until must return once its own
-// context is done.
+// runUntil calls both functions concurrently, and cancels the context of run(ctx) when until(ctx)
+// returns. until(ctx) must return once its own context is done.
 func runUntil(ctx context.Context, run func(context.Context) error, until func(context.Context)) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -30,7 +30,8 @@ const (
 	settingsRounds = 10
 	// taskTimeout bounds each task.
 	taskTimeout = 30 * time.Second
-	// maxPlatformRecords is the length at which the platform topic is replaced by a snapshot.
+	// maxPlatformRecords is the number of records at which the platform topic is compacted into a
+	// snapshot.
 	maxPlatformRecords = 1000
 	// maxAuditSubject limits the subject of an audit entry, in bytes.
 	maxAuditSubject = 1000
@@ -44,7 +45,7 @@ type Config struct {
 	Member string
 	// State returns the latest state of the platform topic. It must not return nil.
 	State func() *registry.State
-	// Author names this process in fences.
+	// Author is the name recorded in the fences that this process writes.
 	Author string
 	// Targets are the storage targets in the local platform file. Their changes are retained even if
 	// the published version does not list them.
@@ -70,12 +71,12 @@ type Operator interface {
 	Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error)
 	// End records its outcome.
 	End(ctx context.Context, op *rkcyv1.Operation, outcome string) error
-	// ResolveLocks releases the overdue locks in process partitions whose transactions have a
-	// recorded outcome.
+	// ResolveLocks releases the locks in the given process partitions that belong to transactions
+	// with a recorded outcome.
 	ResolveLocks(ctx context.Context, partitions []record.TopicPartition, parents []string) error
 }
 
-// Worker runs the maintenance tasks. One goroutine uses it.
+// Worker runs the maintenance tasks. It is not safe for concurrent use.
 type Worker struct {
 	cfg   Config
 	admin *kafka.Admin
@@ -117,7 +118,7 @@ func Run(ctx context.Context, cfg Config) error {
 // fails is logged, and does not stop the others.
 func (w *Worker) Round(ctx context.Context, round int) {
 	if !w.isLeader(ctx) {
-		w.late = nil // late members get a full round again when this process next leads
+		w.late = nil // if this process leads again, give late members a full round to acknowledge
 		return
 	}
 	w.try(ctx, "compact the platform topic", w.compactPlatformTopic)
@@ -183,9 +184,9 @@ func (w *Worker) resolveLocks(ctx context.Context) error {
 	return w.cfg.Operator.ResolveLocks(ctx, overdue, w.cfg.Parents)
 }
 
-// fenceLateMembers fences the members that have not acknowledged the published version in two
-// consecutive rounds. A single round would also catch members that have just started, or all members
-// if the version was published just before it.
+// fenceLateMembers fences the members that have failed to acknowledge the published version in two
+// consecutive rounds. Fencing after a single round would also hit members that have just started,
+// or even all members if the version was published just before the round.
 func (w *Worker) fenceLateMembers(ctx context.Context) error {
 	version, names := w.cfg.State().Current.GetVersion(), w.cfg.Router.Names()
 	report, err := registry.CheckAcks(ctx, w.admin, w.cfg.Log, names, registry.AckQuery{Version: version})
@@ -209,8 +210,8 @@ func (w *Worker) fenceLateMembers(ctx context.Context) error {
 	return registry.FenceMembers(ctx, w.cfg.Log, names, version, w.cfg.Author, fence)
 }
 
-// RestoreSettings resets the topic settings that decide when brokers delete records to their
-// published values, and records that in the audit log.
+// RestoreSettings resets the topics' retention and cleanup settings to their published values, and
+// records any correction in the audit log.
 func (w *Worker) RestoreSettings(ctx context.Context) error {
 	drift, err := rollout.Drift(ctx, w.admin, w.cfg.Router.Config())
 	if err != nil || len(drift) == 0 {

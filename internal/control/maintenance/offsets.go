@@ -17,8 +17,9 @@ import (
 // the offsets of a group after a week without members.
 const renewInterval = 24 * time.Hour
 
-// renewIdleOffsets keeps the offsets of published change handlers that no process runs, and gives a
-// new handler its first offsets.
+// renewIdleOffsets keeps the brokers from expiring the offsets of change handlers that are
+// published but not running in any process. If such a handler is new, it commits the handler's
+// initial offsets.
 func (w *Worker) renewIdleOffsets(ctx context.Context) error {
 	type handler struct {
 		concern *rkcyv1.ConcernConfig
@@ -46,7 +47,7 @@ func (w *Worker) renewIdleOffsets(ctx context.Context) error {
 		switch {
 		case len(groups[group].Members) > 0:
 			continue
-		case !wasIdle: // it may be starting, so wait until the next round
+		case !wasIdle: // the handler may be starting, so wait until the next round
 			last = now.Add(-renewInterval)
 		case now.Sub(last) >= renewInterval:
 			if err := w.renew(ctx, config, h.concern, h.name); err != nil {
@@ -61,8 +62,9 @@ func (w *Worker) renewIdleOffsets(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// renew renews the offsets of a change handler in the oldest generation that it has not passed. An
-// offset in a later generation would make the handler skip the rest of that one.
+// renew renews a change handler's offsets in the oldest generation that the handler has not
+// finished. Committing an offset in a later generation would make the handler skip the remaining
+// older changes.
 func (w *Worker) renew(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, handler string) error {
 	progress, err := generation.NewProgress(ctx, w.admin, config)
 	if err != nil {

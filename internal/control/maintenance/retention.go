@@ -18,8 +18,8 @@ const (
 	// takeoverMargin is the number of storage records kept before the applied offset, because a new
 	// owner of the partition reads them.
 	takeoverMargin = 10_000
-	// retiredGrace is how long the topics of a retired generation are kept at least, for edges that
-	// have not yet seen the new version.
+	// retiredGrace is the minimum time for which the topics of a retired generation are kept. Edges
+	// that have not yet seen the new version may still write to them.
 	retiredGrace = time.Hour
 )
 
@@ -27,7 +27,7 @@ const (
 type Checkpoints interface {
 	// Update reads the new checkpoints in the given state partitions.
 	Update(ctx context.Context, log kafka.Config, admin *kafka.Admin, states []record.TopicPartition) error
-	// JournalStarts returns the earliest offset of each journal that a checkpoint refers to.
+	// JournalStarts returns, for each journal, the earliest offset that any checkpoint refers to.
 	JournalStarts() map[record.TopicPartition]int64
 }
 
@@ -74,8 +74,8 @@ func (w *Worker) TrimJournals(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The limit is where the journals ended in the previous round. A checkpoint that was written
-	// since then, or is still in flight, refers to no earlier offset.
+	// Never trim beyond the end offsets of the previous round. This protects checkpoints that were
+	// written since then or are still in flight, because they cannot refer to an earlier offset.
 	ends := w.journalEnds
 	if w.journalEnds, err = w.admin.EndOffsets(ctx, journals); err != nil {
 		return err
@@ -131,9 +131,9 @@ func (w *Worker) journalPartitions(ctx context.Context) (journals, states []reco
 	return journals, states, nil
 }
 
-// DeleteRetired deletes the topics of each retired generation that all targets and change handlers
-// have passed and whose requests the processors have forwarded. A generation that must stay does not
-// block the others.
+// DeleteRetired deletes the topics of the retired generations that are no longer needed: all
+// targets and change handlers have applied their changes, and the processors have forwarded their
+// requests. A generation that must be kept does not prevent the deletion of the others.
 func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
 	progress, err := generation.NewProgress(ctx, w.admin, config)
 	if err != nil {
@@ -158,7 +158,8 @@ func (w *Worker) deleteGeneration(
 ) error {
 	var topics []string
 	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindJournal} {
-		// With unlimited retention the storage topic stays: a target that is added later starts there.
+		// If retention is unlimited, keep the storage topic, because a target that is added later
+		// must read it.
 		if topic := names.Of(c.GetName(), kind, r.GetGeneration()); progress.Exists(topic) && (kind != topology.KindStorage || c.GetStorageRetentionMs() > 0) {
 			topics = append(topics, topic)
 		}

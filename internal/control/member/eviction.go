@@ -10,7 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// minLagLimit is the least time for which a member may lag, however short its session timeout is.
+// minLagLimit is the minimum time that a member may lag before it is evicted, regardless of its
+// session timeout.
 const minLagLimit = 10 * time.Second
 
 func errFenced() error {
@@ -33,7 +34,7 @@ func (m *Member) Err() error {
 	return m.err
 }
 
-// evict keeps only the first reason.
+// evict evicts the member. If it is called more than once, the first reason is kept.
 func (m *Member) evict(reason error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -43,9 +44,10 @@ func (m *Member) evict(reason error) {
 	}
 }
 
-// WatchLag evicts the member if Watch stays behind the end of the platform topic for three session
-// timeouts, or for minLagLimit if that is longer. Such a process would never read its own fence, so
-// it has to detect the lag itself. WatchLag uses separate connections, and runs until ctx is done.
+// WatchLag evicts the member if Watch lags behind the end of the platform topic for three session
+// timeouts, or for minLagLimit if that is longer. A lagging process would never read the record
+// that fences it, so it must detect the lag itself. WatchLag uses separate connections, and runs
+// until ctx is done.
 func (m *Member) WatchLag(ctx context.Context) error {
 	select {
 	case <-m.announced:

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A reader that keeps catching up, or whose topic is idle, never lags.
+// A reader is not reported as lagging if it keeps catching up, or if its topic is idle.
 func TestLagDetectorFiresOnlyAfterLimit(t *testing.T) {
 	now := time.Unix(0, 0)
 	d := lagDetector{limit: 10 * time.Second}

@@ -142,8 +142,9 @@ func (c *Config) SetPrimaryDSN(dsn string) {
 	}
 }
 
-// WithConcernLike returns c with an additional Concern that has the same partition count and
-// retention as other. It returns c unchanged if name already exists or other does not.
+// WithConcernLike returns c with a new Concern of the given name, which copies its partition count
+// and retention from another Concern. It returns c unchanged if the new Concern already exists or
+// the Concern to copy does not.
 func (c Config) WithConcernLike(name, other string) Config {
 	at := -1
 	for i, k := range c.GetConcerns() {
@@ -164,7 +165,8 @@ func (c Config) WithConcernLike(name, other string) Config {
 	return c
 }
 
-// FromBeginning is the value of a change handler's from field that selects all changes in the log.
+// FromBeginning is the value of a change handler's "from" field that selects all changes in the
+// log.
 const FromBeginning = "beginning"
 
 // WithChangeHandler returns c with an additional change handler for a Concern. It returns c

@@ -28,8 +28,8 @@ import (
 // or embedded servers can supply them later; see CheckServers.
 func (c Config) Validate() error { return c.check().Err() }
 
-// CheckServers reports missing server addresses, in the same form as Validate. Storage targets
-// named in unused need no address.
+// CheckServers reports missing server addresses, in the same form as Validate. The storage targets
+// given as arguments are not used by this process, and need no address.
 func (c Config) CheckServers(unused ...string) error {
 	k := &checker{source: c.source}
 	if c.GetKafka().GetBootstrap() == "" {
@@ -44,8 +44,9 @@ func (c Config) CheckServers(unused ...string) error {
 	return k.errs.Err()
 }
 
-// CheckConcerns reports Concerns that are in the file but not in defined, or the reverse, in the
-// same form as Validate. Call it before publishing, because a published Concern cannot be removed.
+// CheckConcerns compares the Concerns in the file with the Concerns that the program defines, and
+// reports differences in the same form as Validate. Call it before publishing, because a published
+// Concern cannot be removed.
 func (c Config) CheckConcerns(program string, defined []string) error {
 	k := &checker{source: c.source}
 	has := map[string]bool{}
@@ -65,8 +66,9 @@ func (c Config) CheckConcerns(program string, defined []string) error {
 	return k.errs.Err()
 }
 
-// CheckCalls passes the method of each schedule and source to call, and reports its errors in the
-// same form as Validate. request is nil for a source.
+// CheckCalls validates the method of each schedule and source with the given callback, and reports
+// the callback's errors in the same form as Validate. For a source, the callback receives a nil
+// request.
 func (c Config) CheckCalls(call func(method string, request []byte) error) error {
 	k := &checker{source: c.source}
 	for i, s := range c.GetSchedules() {

@@ -14,15 +14,15 @@ import (
 // AckQuery selects the acknowledgements to check or wait for.
 type AckQuery struct {
 	Version uint64
-	// Phase selects one phase of a multi-phase change. If empty, it selects the acknowledgement
-	// that the member is using the version.
+	// Phase selects one phase of a multi-phase change. If it is empty, the query selects the plain
+	// acknowledgement, which says that the member is using the version.
 	Phase string
 	// Roles limits the query to members with any of these roles. If empty, all members are
 	// included.
 	Roles []string
 	// Timeout limits AwaitAcks. It defaults to 10 s.
 	Timeout time.Duration
-	// Author is recorded in the fence.
+	// Author is the name recorded in the fence, if AwaitAcks fences any members.
 	Author string
 }
 
@@ -74,8 +74,8 @@ func AwaitAcks(ctx context.Context, log kafka.Config, names topology.Names, q Ac
 
 // CheckAcks reports the acknowledgements so far, without waiting or fencing.
 func CheckAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names topology.Names, q AckQuery) (*AckReport, error) {
-	// List the sessions before reading the topic. A process that has no session yet reads the
-	// version before it starts serving, so it need not be waited for.
+	// List the sessions before reading the topic. There is no need to wait for a process that has
+	// no session yet, because it will read the new version before it starts serving.
 	alive, err := Alive(ctx, admin, names)
 	if err != nil {
 		return nil, err

@@ -40,12 +40,13 @@ func appendRecord(ctx context.Context, log kafka.Config, names topology.Names, k
 	return next - 1, nil
 }
 
-// isDecided reports whether the repartitioning that was announced at an offset has published its
-// version or can never do so.
+// isDecided reports whether the repartitioning announced at the given offset has either published
+// its version or been aborted.
 func (s *State) isDecided(announcement int64) bool { return announcement <= s.decided }
 
-// AbortRepartition aborts the repartitioning that was announced at an offset, and all earlier ones,
-// unless they have published their versions. The returned state shows which was the case.
+// AbortRepartition aborts the repartitioning announced at the given offset, and all earlier ones,
+// unless they have already published their versions. The caller can tell from the returned state
+// whether the version was published.
 func AbortRepartition(ctx context.Context, log kafka.Config, names topology.Names, announcement int64) (*State, error) {
 	abort := &rkcyv1.RepartitionAbort{Announcement: announcement}
 	offset, err := appendRecord(ctx, log, names, "abort", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_RepartitionAbort{RepartitionAbort: abort}})
@@ -67,8 +68,8 @@ type RepartitionFence struct {
 	aborted *State     // the result of the last abort
 }
 
-// Decide returns a state in which the repartitioning that was announced at an offset is published or
-// aborted. If the process knows of no such state, Decide aborts the repartitioning.
+// Decide returns a state in which the repartitioning announced at the given offset has been either
+// published or aborted. If it is still undecided in the latest known state, Decide aborts it.
 func (f *RepartitionFence) Decide(ctx context.Context, announcement int64) (*State, error) {
 	if s := f.State(); s.isDecided(announcement) {
 		return s, nil
@@ -85,9 +86,9 @@ func (f *RepartitionFence) Decide(ctx context.Context, announcement int64) (*Sta
 	return f.aborted, nil
 }
 
-// FollowRepartitions calls fn with the announcement and the outcome of each repartitioning,
-// starting with those younger than RepartitionLease, until ctx is done. It calls started once it is
-// following the end of the topic.
+// FollowRepartitions calls fn with the announcement and the outcome of each repartitioning, until
+// ctx is done. It starts with the records that are younger than RepartitionLease. The callback
+// named started is called once the reader is following the end of the topic.
 func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Names, started func(), fn func(*rkcyv1.Operation)) error {
 	reader, err := kafka.NewReader(log)
 	if err != nil {

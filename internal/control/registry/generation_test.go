@@ -28,7 +28,7 @@ func TestAbortAndVersionExcludeEachOther(t *testing.T) {
 		}
 		versions = append(versions, &rkcyv1.PlatformVersion{Version: 2, Config: before.Current.GetConfig(), Author: id, Announcement: offset})
 	}
-	// The fence's own state lags throughout.
+	// The fence sees only the outdated state from before the repartitioning.
 	fence := &registry.RepartitionFence{Log: log, Names: names, State: func() *registry.State { return before }}
 	if _, err := fence.Decide(t.Context(), versions[1].GetAnnouncement()); err != nil {
 		t.Fatal(err)

@@ -51,8 +51,9 @@ func NewMembership(log kafka.Config, names topology.Names, member *rkcyv1.Member
 }
 
 // Joined returns a channel that is closed once the member has a session and has announced itself.
-// Publishers of later versions wait for its acknowledgement, so the member must read the platform
-// topic after Joined to see all earlier ones.
+// From then on, the publisher of a new version waits for this member's acknowledgement. To be sure
+// of seeing all earlier versions, the member must read the platform topic after the channel is
+// closed.
 func (m *Membership) Joined() <-chan struct{} { return m.joined }
 
 // ID returns the member's ID.
@@ -125,7 +126,7 @@ func (m *Membership) append(ctx context.Context, key string, r *rkcyv1.PlatformR
 	return Append(ctx, m.log, m.names, key, r)
 }
 
-// joiner records that the member has joined its group.
+// joiner is a kafka.Listener that records when the member has joined its consumer group.
 type joiner struct{ joined bool }
 
 // Assigned implements kafka.Listener.

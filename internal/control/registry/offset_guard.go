@@ -15,18 +15,20 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// OffsetGuard protects a reader whose only position is its group offset: a source, a change handler
-// or an event publisher. The platform topic records the partitions that the reader has started, so
-// a lost or reset offset is not mistaken for a first start. See docs/design/retention.md.
+// OffsetGuard detects lost or reset offsets for a reader whose position is stored only in its
+// consumer group: a source, a change handler or an event publisher. The platform topic records
+// which partitions the reader has started, so that such an offset is not mistaken for a first
+// start. See docs/design/retention.md.
 //
-// Before it processes records of a partition, the reader must call Check, commit a position with
-// metadata unless the group has one, and call RecordStart, in that order.
+// Before it processes the records of a partition, the reader must do the following, in order: call
+// Check; commit a position with metadata, unless the group already has one; and call RecordStart.
 type OffsetGuard struct {
 	Log   kafka.Config
 	Names topology.Names
 	// State returns the latest state that the process has read. It may lag, or return nil.
 	State func() *State
-	// Reader is the scope that pauses the reader: a source or a target.
+	// Reader identifies the reader by the scope with which an operator pauses it: a source or a
+	// target.
 	Reader *rkcyv1.PauseScope
 	Group  string
 }
@@ -38,14 +40,16 @@ func (g *OffsetGuard) Check(ctx context.Context, committed map[record.TopicParti
 	if refusals := g.refusals(g.State(), suspect); len(refusals) == len(suspect) {
 		return refusals, nil
 	}
-	s, err := Read(ctx, g.Log, g.Names) // a state that lags may lack a start
+	s, err := Read(ctx, g.Log, g.Names) // reread the topic, since the cached state may be missing a recent start
 	if err != nil {
 		return nil, err
 	}
 	return g.refusals(s, suspect), nil
 }
 
-// refusals is Check for positions that are missing or were reset.
+// refusals takes positions that are missing or were reset, and returns an error for each partition
+// that the reader has started before. A reset position is accepted if an operator has since resumed
+// the reader.
 func (g *OffsetGuard) refusals(s *State, positions map[record.TopicPartition]kafka.Position) map[record.TopicPartition]error {
 	out := map[record.TopicPartition]error{}
 	for tp, at := range positions {
@@ -62,7 +66,7 @@ func (g *OffsetGuard) refusals(s *State, positions map[record.TopicPartition]kaf
 	return out
 }
 
-// Remedy tells an operator how to set the reader's offsets.
+// Remedy returns instructions for an operator on how to set the reader's offsets.
 func (g *OffsetGuard) Remedy() string {
 	flag := "--target " + g.Reader.GetTarget()
 	if g.Reader.GetSource() != "" {
@@ -126,7 +130,7 @@ func (s *State) resumeStarts(scope *rkcyv1.PauseScope) {
 	}
 }
 
-// pruneStarts drops the entries of readers that a configuration no longer has.
+// pruneStarts drops the entries of readers that have been removed from the configuration.
 func (s *State) pruneStarts(config *rkcyv1.PlatformConfig) {
 	names := topology.NewNames(config)
 	s.starts = slices.DeleteFunc(s.starts, func(r *rkcyv1.ReaderStart) bool {

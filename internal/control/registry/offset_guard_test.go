@@ -12,7 +12,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A start survives snapshots and versions, until a version no longer has its reader.
+// The record that a reader has started a partition survives snapshots and new versions, until a
+// version removes the reader.
 func TestStartLastsAsLongAsItsReader(t *testing.T) {
 	log := kafkatest.Config(t)
 	text := "name: " + kafkatest.Name("starts") + "\nconcerns:\n  - {name: player, partitions: 1}\n"

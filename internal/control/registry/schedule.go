@@ -31,7 +31,7 @@ func (s *State) Schedule(name string) *rkcyv1.ScheduleState {
 	return nil
 }
 
-// OpenRun returns the run of a schedule that has not ended, nil if there is none.
+// OpenRun returns a schedule's unfinished run, or nil if there is none.
 func OpenRun(s *rkcyv1.ScheduleState) *rkcyv1.ScheduleRun {
 	if n := len(s.GetRuns()); n > 0 && s.GetRuns()[n-1].GetEndedMs() == 0 {
 		return s.GetRuns()[n-1]

@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The first record of a run wins, a snapshot preserves the runs, and a schedule starts when it is
-// published.
+// If several records claim the same run, the first wins. A snapshot preserves the runs, and a
+// schedule starts at the time when it is published.
 func TestScheduleRecords(t *testing.T) {
 	j, offset := newStateBuilder(slog.New(slog.DiscardHandler)), int64(0)
 	at := func(text string) time.Time {

@@ -12,12 +12,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// StallNoProgress is the reason of a stall that was only seen in the offsets, so its cause is
-// unknown.
+// StallNoProgress is the reason given for a stall that was detected only because an offset stopped
+// advancing. Its cause is unknown.
 const StallNoProgress = "no_progress"
 
 const (
-	// maxStalls and maxStallCause (bytes) bound a member record.
+	// maxStalls limits the number of stalls in a member record, and maxStallCause the length of
+	// each cause in bytes.
 	maxStalls     = 32
 	maxStallCause = 1000
 	// stallRefresh is how often a member record is rewritten if only the text of a cause has changed.

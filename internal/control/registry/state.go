@@ -45,7 +45,8 @@ type State struct {
 	schedules []*rkcyv1.ScheduleState // in the order of the published configuration
 	// starts has one entry for each group and topic that an OffsetGuard protects.
 	starts []*rkcyv1.ReaderStart
-	// decided is the offset up to which every announced repartitioning is published or aborted.
+	// Every repartitioning announced at or before the offset in decided has been published or
+	// aborted.
 	decided int64
 	// base is the offset of the last snapshot.
 	base int64
@@ -313,8 +314,8 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	return s
 }
 
-// snapshot returns a snapshot of the state. It omits operations older than since, and members other
-// than edges for which lives returns false.
+// snapshot returns a snapshot of the state. It omits the operations that are older than the given
+// time, and the members for which isAlive returns false, unless they are edges.
 func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.PlatformSnapshot {
 	p := &rkcyv1.PlatformSnapshot{
 		Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules,

@@ -39,8 +39,8 @@ func Read(ctx context.Context, log kafka.Config, names topology.Names) (*State, 
 	return ReadPast(ctx, log, names, 0)
 }
 
-// ReadPast is like Read, but reads at least up to offset least. Use it after a write, because a
-// stale broker can report an earlier end.
+// ReadPast is like Read, but reads at least up to the given offset. Use it after a write, because a
+// stale broker can report an end offset that precedes the written record.
 func ReadPast(ctx context.Context, log kafka.Config, names topology.Names, least int64) (*State, error) {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
@@ -187,8 +187,8 @@ func Append(ctx context.Context, log kafka.Config, names topology.Names, key str
 	return producer.Send(ctx, names.PlatformTopic(), 0, []byte(key), value)
 }
 
-// Unavailable gives an error from the brokers the code Unavailable, unless it is an authentication
-// or authorization failure.
+// Unavailable wraps a broker error with the code Unavailable, unless it is an authentication or
+// authorization failure.
 func Unavailable(err error) error {
 	if kafka.IsDenied(err) || txn.CodeOf(err) == errcode.Unauthenticated {
 		return err

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// A follower's state reaches the end offset that the brokers report. Otherwise every process would
-// conclude that it has stopped receiving records.
+// The state that Follow reports must reach the end offset of the platform topic. Otherwise every
+// process would conclude that it has stopped receiving records.
 func TestFollowersReachTheEnd(t *testing.T) {
 	log := kafkatest.Config(t)
 	text := "name: " + kafkatest.Name("taken") + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2"

@@ -77,7 +77,7 @@ type Change struct {
 	owned         map[record.TopicPartition]bool
 	all           []record.TopicPartition         // every process partition
 	topics        map[string]engine.Topics        // by process topic
-	offsets       map[record.TopicPartition]int64 // where processors begin after the switch
+	offsets       map[record.TopicPartition]int64 // the offsets at which processors resume after the change
 	hadProcessors bool                            // processors were running, so the pause can be measured
 	start         time.Time
 }
@@ -162,8 +162,8 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	return done, r.awaitResume(ctx, done)
 }
 
-// checkSuperseded returns an error if another repartitioning was announced after this one and is
-// still open. The earlier of two concurrent changes gives up.
+// checkSuperseded returns an error if another repartitioning was announced after this one and has
+// not finished. Of two concurrent changes, the earlier one gives up.
 func (r *Change) checkSuperseded(ctx context.Context) error {
 	state, err := registry.Read(ctx, r.log, r.old)
 	if err != nil {
@@ -216,7 +216,7 @@ func (r *Change) prepare(ctx context.Context) error {
 		switch a.Kind {
 		case rollout.ActionCreateTopic:
 			specs = append(specs, a.Topic)
-		case rollout.ActionAlterTopic: // once the version is published
+		case rollout.ActionAlterTopic: // applied later, after the version is published
 		case rollout.ActionPublish:
 		}
 	}
@@ -224,11 +224,11 @@ func (r *Change) prepare(ctx context.Context) error {
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}
-	if len(made) < len(specs) { // the topics did not exist when the change was planned
+	if len(made) < len(specs) { // a topic already exists, so someone else created it after the change was planned
 		return errSuperseded("another operator")
 	}
-	// Use the member sessions, because processors leave their own group during a change, including
-	// one whose command was killed.
+	// Look for processors in the members group, not in the processor group. They leave the
+	// processor group during a repartitioning, even one whose command has since been killed.
 	alive, err := registry.Alive(ctx, r.admin, r.old)
 	if err != nil {
 		return err
@@ -364,7 +364,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		r.progress(fmt.Sprintf("%s: %d state records, %d changes that the primary target does not have yet, %d records that wait for a processor; after %v",
 			m.Concern, moved.State, moved.Changes, moved.Process, r.since()))
 	}
-	if err := r.group.CommitOffsets(offsets); err != nil { // fails if processors have come back
+	if err := r.group.CommitOffsets(offsets); err != nil { // fails if the processors have rejoined the group
 		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", err)
 	}
 	failpoint.Hit(failpoint.RepartitionRead)
@@ -387,7 +387,8 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 	if publishErr == nil || txn.CodeOf(publishErr) == errcode.Aborted {
 		return publishErr
 	}
-	// The record may still be in flight. An abort decides whether it takes effect.
+	// The version record may still be in flight. Append an abort record: whichever of the two comes
+	// first in the log wins.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
 	defer cancel()
 	state, err := registry.AbortRepartition(ctx, r.log, r.old, r.announcement)
@@ -426,8 +427,9 @@ func (r *Change) moveConcern(
 	for i, tp := range storage {
 		appliedOffsets[i] = applied[tp].AppliedOffset()
 	}
-	// Find the end of each partition by appending a probe. Everything that processors have sent
-	// precedes it, whereas a deposed leader could report a stale end.
+	// Find the end of each partition by appending a no-op record, which lands after everything that
+	// the processors have sent. Asking for the end offset is not safe, because a deposed leader
+	// could report a stale one.
 	ends, err := r.probe(ctx, process)
 	if err != nil {
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)

@@ -15,9 +15,9 @@ import (
 // resumeTimeout limits the wait for processors to resume.
 const resumeTimeout = 30 * time.Second
 
-// awaitResume waits until processing has resumed on every partition, and sets done.Pause. An
-// assignment is not enough, because a partition must be restored first, so awaitResume sends each
-// partition a probe and waits for its offset to advance.
+// awaitResume waits until processing has resumed on every partition, and sets done.Pause. A
+// partition that has been assigned may still be restoring, so awaitResume appends a no-op record to
+// each partition and waits for the group's offset to advance.
 func (r *Change) awaitResume(ctx context.Context, done *Result) error {
 	if !r.hadProcessors {
 		return nil

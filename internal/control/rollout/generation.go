@@ -53,9 +53,9 @@ func RepartitionTexts(list []Repartition) []string {
 	return out
 }
 
-// setGeneration sets the generation of c from its published configuration, have. If the partition
-// count changes, it picks the next generation for which no topics exist, skipping those left behind
-// by failed attempts.
+// setGeneration sets the generation of c, given the Concern's published configuration in the
+// parameter named have. If the partition count changes, it picks the next generation for which no
+// topics exist, and thus skips generations left behind by failed attempts.
 func setGeneration(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topics map[string]int) {
 	c.Generation, c.Retired = have.GetGeneration(), nil
 	for _, r := range have.GetRetired() {

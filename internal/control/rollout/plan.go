@@ -96,8 +96,9 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	return append(actions, alter...), nil
 }
 
-// changedSettings returns the settings of want whose values differ in have. Settings that have
-// lacks, such as all of an unpublished topic, are ignored.
+// changedSettings returns the wanted settings whose values differ from the current ones. It ignores
+// settings without a current value, which includes all settings of a topic that has not been
+// published.
 func changedSettings(have, want map[string]string) map[string]string {
 	out := map[string]string{}
 	for name, value := range want {
@@ -260,9 +261,9 @@ func addition(c *rkcyv1.ConcernConfig) string {
 	return fmt.Sprintf("add Concern %s with %d partitions", c.GetName(), c.GetPartitions())
 }
 
-// resolve completes wanted with the values that the file does not determine: the replication
-// defaults, the idempotency coordinator, the generations and the start times of change handlers. It
-// also checks the result against the cluster.
+// resolve returns the wanted configuration, completed with the values that the file does not
+// determine: the replication defaults, the idempotency coordinator, the generations and the start
+// times of change handlers. It also checks the result against the cluster.
 func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int) (*rkcyv1.PlatformConfig, error) {
 	p := proto.CloneOf(wanted)
 	if p.ReplicationFactor == 0 {
@@ -292,7 +293,7 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 				continue
 			}
 			own.SinceMs = time.Now().UnixMilli()
-			own.All = own.GetAll() || have == nil // a new Concern has no old changes, so avoid depending on clocks
+			own.All = own.GetAll() || have == nil // a new Concern has no old changes, so read all of them rather than rely on clocks
 		}
 	}
 	var errs []error

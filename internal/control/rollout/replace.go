@@ -28,8 +28,8 @@ type Removal struct {
 }
 
 // PrepareRemoval plans the deletion of a platform without changing anything. It returns a
-// FailedPrecondition error unless the published version has development set and no process is
-// running.
+// FailedPrecondition error unless the published version is marked as a development platform and no
+// process is running.
 func PrepareRemoval(ctx context.Context, log kafka.Config, names topology.Names) (*Removal, error) {
 	version, err := registry.Current(ctx, log, names)
 	if err != nil {

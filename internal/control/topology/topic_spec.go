@@ -18,8 +18,8 @@ const maxRecordBatch = 10 << 20
 // maxCommitBatch is max.message.bytes for journals, where one record holds all effects of a batch.
 const maxCommitBatch = 70 << 20
 
-// ResponseRetention is the minimum retention of responses. A response that is not in the history
-// yet is kept longer, until the brokers delete it after maxResponseRetention.
+// ResponseRetention is the minimum retention of responses. A response that has not yet been copied
+// to the history is kept longer, but the brokers delete it after maxResponseRetention.
 const (
 	ResponseRetention    = time.Hour
 	maxResponseRetention = 7 * quantity.Day

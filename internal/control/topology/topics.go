@@ -183,5 +183,5 @@ func (n Names) Of(concern string, kind Kind, generation uint32) string {
 // the process is running.
 func (n Names) MembersGroup() string { return n.Prefix() + ".members" }
 
-// ReservedConcern is used in the names of platform-wide topics.
+// ReservedConcern takes the place of the Concern name in the names of platform-wide topics.
 const ReservedConcern = "platform"

@@ -28,8 +28,9 @@ func IsSlowLoad(err error) bool {
 	return gateway.StatusOf(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database ")
 }
 
-// Retry calls try until its error does not satisfy IsSlowLoad, for up to a minute. Use it for
-// requests that create an instance or need an uncached instance, since both query the database.
+// Retry calls the given function, and repeats the call for up to a minute while it fails with an
+// error that satisfies IsSlowLoad. Use it for requests that create an instance or need an uncached
+// instance, since both query the database.
 func Retry(try func() error) error {
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
 		if err := try(); !IsSlowLoad(err) || time.Now().After(end) {
@@ -38,7 +39,7 @@ func Retry(try func() error) error {
 	}
 }
 
-// Call calls a gRPC method with the retries of Retry.
+// Call calls a gRPC method, and retries it as Retry does.
 func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (out Out, err error) {
 	err = Retry(func() (err error) { out, err = call(ctx, in); return err })
 	return out, err
@@ -73,8 +74,8 @@ func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int
 	return nil
 }
 
-// Lag returns the number of offsets in a process topic beyond the group's committed offsets. The
-// effects of all records before those offsets are in the log.
+// Lag returns the number of offsets in a process topic that the group has not committed yet. If it
+// is 0, the effects of all records in the topic have been written to the log.
 func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions int32) (int64, error) {
 	admin, err := kafka.NewAdmin(cfg)
 	if err != nil {

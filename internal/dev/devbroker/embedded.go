@@ -33,7 +33,7 @@ type EmbeddedConfig struct {
 	Links *Links
 }
 
-// properties returns the broker settings, with more overriding the defaults.
+// properties returns the default broker settings, merged with the given overrides.
 func properties(more map[string]string) map[string]string {
 	p := map[string]string{
 		"message.max.bytes": strconv.Itoa(10<<20 + 64<<10),
@@ -145,7 +145,7 @@ func (e *Embedded) Close() {
 		}
 		e.cluster.Close()
 		if e.dir != "" {
-			_ = os.Remove(filepath.Join(e.dir, openMark)) // a failure only causes an unnecessary recovery
+			_ = os.Remove(filepath.Join(e.dir, openMark)) // if this fails, the next start merely runs an unnecessary recovery
 			_ = e.lock.Close()
 		}
 	})

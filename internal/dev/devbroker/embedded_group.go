@@ -71,7 +71,7 @@ func (s *sessions) observe(r kmsg.Request) {
 	switch r := r.(type) {
 	case *kmsg.JoinGroupRequest:
 		s.timeouts[r.Group] = time.Duration(r.SessionTimeoutMillis) * time.Millisecond
-		if s.timeouts[r.Group] >= minSession { // otherwise let kfake reject it
+		if s.timeouts[r.Group] >= minSession { // leave a shorter timeout unchanged, so that kfake rejects it
 			r.SessionTimeoutMillis = max(r.SessionTimeoutMillis, int32(longSession.Milliseconds()))
 		}
 		r.RebalanceTimeoutMillis = min(r.RebalanceTimeoutMillis, int32(rebalanceTimeout.Milliseconds()))
@@ -105,7 +105,7 @@ func (s *sessions) end(group, member string) {
 	m := kmsg.NewLeaveGroupRequestMember()
 	m.MemberID = member
 	leave.Members = append(leave.Members, m)
-	_, _ = leave.RequestWith(ctx, s.client) // after a failure, kfake's own timeout removes it
+	_, _ = leave.RequestWith(ctx, s.client) // if this fails, kfake's own session timeout removes the member
 }
 
 func (s *sessions) close() {
@@ -170,7 +170,7 @@ func (c *joinConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// ended returns err once no JoinGroup request is pending.
+// ended blocks while a JoinGroup request is pending, and then returns the read error err.
 func (c *joinConn) ended(err error) error {
 	c.mu.Lock()
 	joinDone := c.joinDone
@@ -198,7 +198,7 @@ func (c *joinConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// stopTimer requires c.mu.
+// stopTimer stops the c.overdue timer. The caller must hold c.mu.
 func (c *joinConn) stopTimer() {
 	if c.overdue != nil {
 		c.overdue.Stop()

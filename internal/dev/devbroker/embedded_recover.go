@@ -124,7 +124,8 @@ func batches(raw []byte) iter.Seq[*kmsg.RecordBatch] {
 // indexEntry is the size of an index entry in bytes.
 const indexEntry = 15
 
-// truncateInvalid truncates a file to the length returned by valid. It ignores a missing file.
+// truncateInvalid truncates a file to its valid prefix, whose length the callback computes. It
+// ignores a missing file.
 func truncateInvalid(path string, valid func([]byte) int) error {
 	raw, err := os.ReadFile(path) //nolint:gosec // in the data directory
 	if errors.Is(err, os.ErrNotExist) {

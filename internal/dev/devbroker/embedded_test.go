@@ -190,7 +190,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 		}
 	}
 	check()
-	b.stop() // cleanly
+	b.stop() // this time, shut down cleanly
 	b = startEmbedded(ctx, t, dir, b.addr)
 	check()
 }

@@ -105,7 +105,7 @@ func loopback(addr string) error {
 type Kafka struct {
 	cfg       KafkaConfig
 	temporary bool
-	// lock is inherited by the brokers.
+	// lock is the lock file of the data directory. The broker processes inherit it.
 	lock *os.File
 
 	mu    sync.Mutex
@@ -180,7 +180,7 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 		k.nodes = append(k.nodes, n)
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, n.controller))
 	}
-	// Format in parallel. It takes two seconds, mostly for starting the JVM.
+	// Format the data directories in parallel. Each takes two seconds, mostly to start the JVM.
 	group, gctx := errgroup.WithContext(ctx)
 	for _, n := range k.nodes {
 		group.Go(func() error {
@@ -209,7 +209,7 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 }
 
 // ready waits until the cluster has the given number of brokers and serves consumer groups. It
-// fails if any of nodes exits.
+// fails if any of the given nodes exits.
 func (k *Kafka) ready(ctx context.Context, nodes []*node, brokers int) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -288,7 +288,7 @@ func (k *Kafka) clusterID() (string, error) {
 	var raw [16]byte
 	_, _ = rand.Read(raw[:]) // never fails
 	id := base64.RawURLEncoding.EncodeToString(raw[:])
-	if strings.HasPrefix(id, "-") { // would look like an option
+	if strings.HasPrefix(id, "-") { // the Kafka tools would take it for a command-line option
 		id = "A" + id[1:]
 	}
 	return id, os.WriteFile(file, []byte(id), 0o600)

@@ -21,8 +21,8 @@ type DetachedKafka struct {
 
 func stateFile(dataDir string) string { return filepath.Join(dataDir, "kafka.json") }
 
-// StartDetachedKafka starts a cluster that outlives this process. If one is already running in
-// cfg.DataDir, it returns that cluster and fresh is false. cfg.DataDir must be set.
+// StartDetachedKafka starts a cluster that outlives this process. If a cluster is already running
+// in cfg.DataDir, it returns that cluster and false. cfg.DataDir must be set.
 func StartDetachedKafka(ctx context.Context, cfg KafkaConfig) (running DetachedKafka, fresh bool, err error) {
 	if cfg.DataDir == "" {
 		return DetachedKafka{}, false, errors.New("kafka: a detached cluster needs a data directory")
@@ -77,7 +77,7 @@ func isBroker(pid int, dataDir string) bool {
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if errors.Is(err, os.ErrNotExist) {
 		_, err := os.Stat("/proc/self")
-		return err != nil // no /proc on this system
+		return err != nil // without /proc, assume that the process is the broker
 	}
 	return bytes.Contains(line, []byte(abs+string(filepath.Separator)))
 }

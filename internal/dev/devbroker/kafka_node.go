@@ -62,7 +62,8 @@ rootLogger.level = info
 rootLogger.appenderRef.file.ref = file
 `
 
-// properties returns the node's server.properties, with more overriding the defaults.
+// properties returns the default contents of the node's server.properties, merged with the given
+// overrides.
 func (n *node) properties(voters string, brokers int, more map[string]string) map[string]string {
 	replicas := strconv.Itoa(min(brokers, 3))
 	inSync := strconv.Itoa(min(brokers, 3)/2 + 1)

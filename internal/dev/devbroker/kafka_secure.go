@@ -41,7 +41,8 @@ func (k *Kafka) addressesOf(of func(*node) string) string {
 	return strings.Join(out, ",")
 }
 
-// addTo assigns the secure listeners to n, and returns their settings merged with more.
+// addTo assigns the addresses of the secure listeners to n. It returns the broker settings for
+// those listeners, merged with the given overrides.
 func (s *Secure) addTo(n *node, addrs []string, more map[string]string) (map[string]string, error) {
 	var store bytes.Buffer
 	for _, file := range []string{s.Key, s.Cert} {

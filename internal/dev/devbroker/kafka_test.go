@@ -112,7 +112,7 @@ func TestKafkaKeepsDataAcrossRestarts(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("start on a port in use: %v", err)
 	}
-	// So does starting in a directory that is in use, which two brokers would corrupt.
+	// Starting in a directory that is in use also fails, because two brokers would corrupt it.
 	_, err = devbroker.StartKafka(ctx, cfg)
 	if err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("start in a directory in use: %v", err)

@@ -8,8 +8,9 @@ import (
 	"sync"
 )
 
-// Links lets a test freeze the connections of an embedded broker. While a client's link is held, no
-// requests reach the broker and no responses reach the client. It is safe for concurrent use.
+// Links lets a test freeze the connections of an embedded broker. While a client's connections are
+// frozen ("held"), no requests reach the broker and no responses reach the client. It is safe for
+// concurrent use.
 type Links struct {
 	mu      sync.Mutex
 	held    map[string]bool
@@ -19,8 +20,8 @@ type Links struct {
 // NewLinks returns a Links that holds no connections.
 func NewLinks() *Links { return &Links{held: map[string]bool{}, changed: make(chan struct{})} }
 
-// Hold freezes all current and future connections of clients whose id starts with client. An empty
-// prefix matches every client.
+// Hold freezes all current and future connections of the clients whose id starts with the given
+// prefix. An empty prefix matches every client.
 func (l *Links) Hold(client string) { l.set(client, true) }
 
 // Release undoes a call of Hold with the same prefix.
@@ -79,7 +80,7 @@ type linkConn struct {
 	once  sync.Once
 
 	closed chan struct{}
-	// client is the client id. It is valid once known is closed, which happens before the first
+	// client is the client id. It is valid once c.known is closed, which happens before the first
 	// write.
 	client string
 	known  chan struct{}

@@ -143,7 +143,7 @@ func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binari
 	if err := fetch(ctx, unfinished); err != nil {
 		return binaries{}, fmt.Errorf("PostgreSQL is not installed and could not be fetched: %w; install version %d or newer, or name one with --postgres", err, oldest)
 	}
-	if err := os.RemoveAll(home); err != nil { // it failed inspection above
+	if err := os.RemoveAll(home); err != nil { // remove any cached copy, which failed the inspection above
 		return binaries{}, err
 	}
 	if err := os.Rename(filepath.Join(unfinished, "home"), home); err != nil {
@@ -163,7 +163,8 @@ func cacheDir(o *owner) (string, error) {
 			continue // not created yet; check its parent
 		}
 		if o.blockedAt(dir) != "" {
-			// Other users cannot enter root's home directory.
+			// Use a system-wide cache, because the PostgreSQL user cannot enter root's home
+			// directory.
 			base = "/var/cache"
 		}
 		break

@@ -9,7 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// The PostgreSQL user cannot enter root's home, where a new user may well start the server.
+// The PostgreSQL user cannot enter root's home directory, where a developer may well start the
+// server. The data then goes to the fallback directory.
 func TestUnreachableDataDirUsesFallback(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("not root: PostgreSQL runs as this user, so there is nothing to test")

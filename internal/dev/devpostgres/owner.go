@@ -107,7 +107,7 @@ func sweep(parent string) {
 	for _, dir := range dirs {
 		path := filepath.Join(dir, "lock")
 		if info, err := os.Stat(path); err != nil || time.Since(info.ModTime()) < time.Minute {
-			continue // new: its creator may not have locked it yet
+			continue // the directory is new, so its creator may not have locked it yet
 		}
 		lock, err := lockFile(path)
 		if err != nil {

@@ -238,8 +238,9 @@ func (p *process) resume() error {
 	return p.cmd.Process.Signal(syscall.SIGCONT)
 }
 
-// awaitEnd waits for an orphaned server on the data directory to exit, and removes a stale
-// postmaster.pid. The caller holds the directory lock, so no live process of ours owns that server.
+// awaitEnd waits for an orphaned server in the data directory to exit, and removes a stale
+// postmaster.pid. The caller must hold the directory lock, which proves that the process that
+// started that server is gone.
 func awaitEnd(ctx context.Context, dataDir string) error {
 	ready := time.Now().Add(3 * time.Second)
 	for {

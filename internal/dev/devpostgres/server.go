@@ -175,7 +175,8 @@ func (s *Server) prepare() error {
 	return nil
 }
 
-// moveOut creates and returns a substitute for dir, which the owner cannot reach.
+// moveOut creates and returns a fallback data directory, for use when the PostgreSQL user cannot
+// reach dir.
 func (s *Server) moveOut(dir, blocked string) (string, error) {
 	sum := sha256.Sum256([]byte(dir))
 	out := filepath.Join(s.cfg.Elsewhere, fmt.Sprintf("%x", sum[:8]))
@@ -204,7 +205,7 @@ func (s *Server) initialize(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, l := range leftovers { // from an interrupted start
+	for _, l := range leftovers { // left behind by an interrupted start
 		if err := os.RemoveAll(l); err != nil {
 			return err
 		}

@@ -104,7 +104,7 @@ func (s *Server) NewDatabase(t testing.TB) string {
 	}
 	t.Cleanup(func() {
 		if s.given == nil && s.running() == nil {
-			return // stopped or killed by the test, and temporary
+			return // the test stopped this temporary server, so there is nothing to drop
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		defer cancel()

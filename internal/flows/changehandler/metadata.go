@@ -9,20 +9,22 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Metadata is committed with a handler's offset, which is that of its first pending change: one
-// that has been read but not yet handled. The status command reads it too.
+// Metadata is the state that a change handler stores with its committed offset. That offset points
+// to the first pending change, where "pending" means read but not yet handled. The status command
+// also reads the metadata.
 type Metadata struct {
-	// Sequence is the sequence number of the change before the first pending one. The two may share
-	// an offset.
+	// Sequence is the sequence number of the change that precedes the first pending change. Both
+	// changes may be at the same offset, in one aggregated record.
 	Sequence uint64 `json:"n"`
-	// Next is the offset after the last change that was read, if any are pending. Every change
-	// before Next that is not in Pending has been handled.
+	// Next is the offset after the last change that was read. It is set only if some changes are
+	// pending. Every change before Next that is not listed in Pending has been handled.
 	Next int64 `json:"next,omitempty"`
 	// Pending holds the sequence numbers of the pending changes, as varint deltas that start from
 	// Sequence.
 	Pending []byte `json:"open,omitempty"`
 	last    uint64
-	// Failing is the number of instances whose change fails. Key, ID and Error describe the first.
+	// Failing is the number of instances that are blocked by a failing change. Key, ID and Error
+	// describe the first such change.
 	Failing int    `json:"failing,omitempty"`
 	Key     string `json:"key,omitempty"`
 	ID      string `json:"id,omitempty"`

@@ -72,7 +72,7 @@ func TestLostOrResetOffsetIsRejected(t *testing.T) {
 				f.gets("a 1", "a 2", "a 3")
 			}
 			kafkatest.ResetOffset(t, f.log, cfg.Group, tp, 0)
-			refuses("was reset to 0") // a resume confirms one start only
+			refuses("was reset to 0") // resuming the reader permits only one start from a reset offset
 		})
 	}
 }

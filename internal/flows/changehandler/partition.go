@@ -79,7 +79,7 @@ func (p *partition) drain(limit time.Duration) {
 	}
 }
 
-// begin positions the partition at a committed offset.
+// begin sets the partition's read position to a committed offset and its metadata.
 func (p *partition) begin(offset int64, at Metadata) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -107,7 +107,7 @@ func (p *partition) add(r record.Record) {
 	if c.Change, c.decodeErr = wire.Change(bytes.Clone(r.Value)); c.decodeErr != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if len(c.GetTxnId()) == 0 {
-		return // idempotency records, or a parent's copy of its children
+		return // internal change: idempotency records, or a parent's copy of its children
 	}
 	p.pending, p.bytes = append(p.pending, c), p.bytes+c.size
 	key := c.GetKey()
@@ -229,12 +229,13 @@ type cursor struct {
 	order    record.Sequence
 	read     int64  // offset of the next record
 	sequence uint64 // sequence number of the last change that was read
-	// The previous owner read up to the offset until, and handled every change except those whose
-	// sequence numbers are in remaining.
+	// These two fields describe the previous owner's progress. The first is the offset up to which
+	// it had read. The second holds the sequence numbers of the changes before that offset that it
+	// had not handled.
 	until     int64
 	remaining map[uint64]bool
-	// highest is the highest sequence number seen. If it is greater than sequence, a change is
-	// missing.
+	// highest is the highest sequence number seen. If it exceeds c.sequence, an earlier change has
+	// not arrived yet.
 	highest uint64
 }
 
@@ -267,7 +268,8 @@ func (c *cursor) advance(r *record.Record) bool {
 	if r.Sequence != 0 {
 		c.sequence = r.Sequence
 	}
-	// A record that a repartition copied was already handled in the previous generation.
+	// Skip the copies that a repartition made; the originals were handled in the previous
+	// generation.
 	copied := slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == record.Again })
 	return !copied && (r.Offset >= c.until || c.remaining[c.sequence])
 }

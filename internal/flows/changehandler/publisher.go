@@ -27,9 +27,9 @@ type Publisher struct {
 	parts      map[record.TopicPartition]*cursor
 	committed  map[record.TopicPartition]kafka.Position
 	lastCommit time.Time
-	// rejections has the reasons why partitions in assigned cannot be started.
+	// rejections holds the reasons why some of the assigned partitions cannot be started.
 	rejections []string
-	// retry is when to try those partitions again.
+	// retry is the time of the next attempt to start those partitions.
 	retry time.Time
 
 	sent    atomic.Uint64
@@ -37,9 +37,10 @@ type Publisher struct {
 }
 
 const (
-	// maxPublishRecords limits the changes that are read for one transaction.
+	// maxPublishRecords limits the number of changes that are read for one Kafka transaction.
 	maxPublishRecords = 1000
-	// publishTimeout bounds a transaction, which may outlive the context of Run.
+	// publishTimeout bounds a Kafka transaction, which is completed even if the context of Run is
+	// canceled.
 	publishTimeout = 10 * time.Second
 )
 
@@ -48,7 +49,7 @@ func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]re
 	return &Publisher{cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{}, committed: map[record.TopicPartition]kafka.Position{}}
 }
 
-// Status is like Worker.Status, but counts events and leaves oldest zero.
+// Status is like Worker.Status, but it counts the events sent, and always returns the zero time.
 func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 	if f := p.failing.Load(); f != nil {
 		failing = *f
@@ -59,7 +60,8 @@ func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 // Assigned implements kafka.Listener.
 func (p *Publisher) Assigned(tps []record.TopicPartition) { p.assigned = append(p.assigned, tps...) }
 
-// Revoked implements kafka.Listener. No transaction is open, because Run calls it from Poll.
+// Revoked implements kafka.Listener. It is called from within Poll, when no Kafka transaction is
+// open.
 func (p *Publisher) Revoked([]record.TopicPartition, bool) {
 	p.assigned, p.rejections, p.retry = nil, nil, time.Time{}
 	clear(p.parts)
@@ -103,7 +105,7 @@ func (p *Publisher) fail(err error) {
 		if metadata, bad := ParseMetadata(told.Metadata); bad == nil {
 			metadata.Error = text
 			at[tp] = kafka.Position{Offset: told.Offset, Metadata: metadata.String()}
-			break // one partition is enough
+			break // recording the error in one partition is enough
 		}
 	}
 	if err := p.group.Commit(at); err != nil {

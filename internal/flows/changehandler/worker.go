@@ -32,12 +32,13 @@ type Config struct {
 	Group string
 	// Topic is the storage topic to read.
 	Topic string
-	// Concern is the name of the Concern, for messages.
+	// Concern is the name of the Concern. It appears in log and error messages.
 	Concern string
 	// Primary is the consumer group of the primary's storage workers. A new handler derives the
 	// sequence number at its first offset from that group's position.
 	Primary string
-	// Since is when the handler was published. A new handler starts with the changes after that.
+	// Since is the time at which the handler was published. A new handler starts with the first
+	// change after that time.
 	Since time.Time
 	// All makes a new handler start with the oldest change in the log instead.
 	All bool
@@ -57,10 +58,12 @@ const (
 	maxCalls = 16
 	// callTimeout bounds each call.
 	callTimeout = 30 * time.Second
-	// maxPending and maxPendingBytes limit the unhandled changes of a partition; at either limit
-	// the partition is paused. The list of pending changes must fit in the offset metadata.
+	// maxPending and maxPendingBytes limit the number and size of a partition's unhandled changes.
+	// The partition is paused when it reaches either limit. maxPending must be small enough for the
+	// list of pending changes to fit in the offset metadata.
 	maxPending, maxPendingBytes = 400, 16 << 20
-	// maxPollRecords limits the records of one poll, by which maxPending can be exceeded.
+	// maxPollRecords limits the number of records in one poll. A partition can exceed maxPending by
+	// up to this many changes.
 	maxPollRecords = 100
 	// minBackoff and maxBackoff bound the delay before a failed call is retried.
 	minBackoff, maxBackoff = 100 * time.Millisecond, time.Minute
@@ -243,8 +246,8 @@ func (s start) position() kafka.Position {
 	return kafka.Position{Offset: s.offset, Metadata: s.metadata.String()}
 }
 
-// locate returns the start of each partition, and commits it if the group has no position of its
-// own there.
+// locate returns the position at which each partition starts. If the handler has not committed a
+// position in a partition itself, locate commits the start position.
 func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
 	committed, err := group.Committed(ctx, tps)
 	if err != nil {
@@ -290,8 +293,9 @@ func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Grou
 	return starts, nil
 }
 
-// resolve completes a committed position. A new handler has none, and a position that an operator
-// has set has no metadata.
+// resolve turns a committed position into a start offset and its metadata. It computes whatever is
+// missing: a new handler has no committed position, and a position set by an operator has no
+// metadata.
 func (c Config) resolve(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position) (kafka.Position, Metadata, error) {
 	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
@@ -323,8 +327,9 @@ func (c Config) resolve(ctx context.Context, admin *kafka.Admin, tp record.Topic
 	return at, metadata, err
 }
 
-// startAtOffset returns the position from which to handle the changes at offset and later. The log
-// can contain duplicates, so the position needs the sequence number of the preceding change.
+// startAtOffset returns the position at which to start reading in order to handle all changes from
+// the given offset on. The position includes the sequence number of the preceding change, which is
+// needed to recognize duplicates in the log.
 func (c Config) startAtOffset(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, offset int64) (int64, Metadata, error) {
 	if offset == 0 {
 		return 0, Metadata{}, nil

@@ -198,8 +198,8 @@ func TestFailingInstanceBlocksOnlyItself(t *testing.T) {
 	stop()
 }
 
-// A new handler starts with the changes after its publication, or with all changes. It must find
-// the sequence number there, to recognize duplicates.
+// A new handler starts with the changes after its publication or, if All is set, with all changes.
+// To recognize duplicates, it must determine the sequence number at its starting point.
 func TestNewHandlerFindsItsStart(t *testing.T) {
 	f := newFeed(t)
 	f.write("a 1", "a 2", "a 1", "a 2", "a 3 copied")
@@ -208,13 +208,13 @@ func TestNewHandlerFindsItsStart(t *testing.T) {
 	later.All, later.Since = false, time.Now()
 	time.Sleep(2 * time.Millisecond)
 	f.write("a 2", "b 4")
-	_, stop := f.run(later) // the database has nothing yet
+	_, stop := f.run(later) // the primary has not applied any changes yet
 	f.gets("b 4")
 	stop()
 	_, stop = f.run(f.config("all"))
 	f.gets("a 1", "a 2", "b 4")
 	stop()
-	// The database has everything.
+	// Repeat the test after the primary has applied all changes.
 	f.written(record.AppliedOffset{Next: 7, Number: 4})
 	since := later.Since
 	later = f.config("later.2")
@@ -307,8 +307,8 @@ func TestAggregatedRecordRedeliversOnlyPendingChanges(t *testing.T) {
 	_, stop = f.run(f.config("mails"))
 	f.gets("b 2", "b 5", "a 7", "b 8", "c 9")
 	stop()
-	// A new handler gets all of its first aggregated record, although the database has applied only
-	// part of it.
+	// A new handler receives every change in its first aggregated record, even though the database
+	// has applied only part of that record.
 	f.written(record.AppliedOffset{Next: 2, Number: 8})
 	_, stop = f.run(later)
 	f.gets("a 7", "b 8", "c 9")

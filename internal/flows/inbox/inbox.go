@@ -26,8 +26,8 @@ import (
 const (
 	// pollInterval is the interval between queries while the inbox is empty.
 	pollInterval = 250 * time.Millisecond
-	// roundTimeout limits both the time during which a round starts transactions and its wait for
-	// each one. The next round resumes the unfinished transactions.
+	// roundTimeout limits how long a round keeps starting transactions, and also how long it waits
+	// for each of them. The next round resumes the unfinished transactions.
 	roundTimeout = time.Second
 	// maxConcurrent limits the transactions that run at once.
 	maxConcurrent = 100
@@ -97,7 +97,8 @@ func (in *inbox) poll(ctx context.Context) int {
 // task is one transaction of a round.
 type task struct {
 	requests []storage.InboxRequest
-	// predecessors are the earlier tasks that last used one of the same instances.
+	// predecessors holds, for each instance that this task uses, the most recent earlier task that
+	// uses it too.
 	predecessors []*task
 	// done is closed when the task has finished or was skipped.
 	done chan struct{}
@@ -162,8 +163,9 @@ func (in *inbox) runRound(ctx context.Context, requests []storage.InboxRequest) 
 	return answers
 }
 
-// postpone returns answers without a code, which record that the requests have had no effect. It
-// omits requests that an earlier round started, because those may have had one.
+// postpone returns responses without a code, which record that the requests have had no effect and
+// must run later. It omits the requests that an earlier round started, because they may already
+// have taken effect.
 func postpone(requests []storage.InboxRequest) (out []storage.InboxResponse) {
 	for _, r := range requests {
 		if r.Begun.IsZero() {
@@ -173,10 +175,11 @@ func postpone(requests []storage.InboxRequest) (out []storage.InboxResponse) {
 	return out
 }
 
-// runTransaction runs requests as one transaction. It returns no answers if the outcome is not known
-// yet.
+// runTransaction runs requests as one transaction. It returns no responses if the outcome is not
+// known yet.
 func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxRequest) []storage.InboxResponse {
-	// The margin covers the time until the command reaches its idempotency record.
+	// Stop retrying shortly before the idempotency key expires. The margin allows for the time that
+	// the command takes to reach its idempotency record.
 	window := in.cfg.IdempotencyWindow()
 	if start := requests[0].Begun; !start.IsZero() && time.Since(start) > window-window/24 {
 		return in.fail(requests, txn.Errorf(errcode.DeadlineExceeded,
@@ -219,7 +222,8 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxReq
 	return out
 }
 
-// fail answers every request with err. The cause of an internal error goes only to the log.
+// fail returns a response with err for every request. The details of an internal error are only
+// logged.
 func (in *inbox) fail(requests []storage.InboxRequest, err error) []storage.InboxResponse {
 	public, id := txn.Redact(err)
 	if id != "" {
@@ -238,7 +242,7 @@ func retryable(err *txn.Error) bool {
 	case errcode.Unavailable, errcode.Aborted, errcode.DeadlineExceeded:
 		return true
 	case errcode.ResourceExhausted:
-		return err.Details[errdetail.LimitBytes] == "" // a size limit is permanent
+		return err.Details[errdetail.LimitBytes] == "" // a retry cannot get past a size limit
 	default:
 		return false
 	}

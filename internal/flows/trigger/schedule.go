@@ -20,20 +20,22 @@ import (
 const (
 	// scheduleInterval is the interval between checks of the schedules and sources.
 	scheduleInterval = 250 * time.Millisecond
-	// standbyDelay is how long the other edges leave a run to the oldest edge.
+	// standbyDelay is how long an edge waits before requesting a due run, to let the oldest edge
+	// take it first.
 	standbyDelay = 2 * time.Second
-	// leaseTimeout is how long an edge waits to read its own lease before it requests it again.
+	// leaseTimeout is how long an edge waits for its lease request to appear in the platform topic
+	// before it sends the request again.
 	leaseTimeout = 10 * time.Second
 )
 
-// schedules calls methods of this edge at the times of the published schedules. An edge leases a
-// run by appending a record to the platform topic; the first record for an attempt wins.
+// schedules runs the published schedules by calling methods of this edge when they are due. An edge
+// leases a run by appending a record to the platform topic; the first record for an attempt wins.
 type schedules struct {
 	runner *Runner
 	log    kafka.Config
 	// state is the latest state that was checked.
 	state *registry.State
-	// next holds when each schedule is next due according to state.
+	// next holds the time at which each schedule is next due, computed from the state field.
 	next map[string]time.Time
 	// leases holds the lease that this edge has requested or is about to request, by schedule.
 	leases  map[string]lease
@@ -108,7 +110,7 @@ func (s *schedules) check(ctx context.Context, c *platformv1.Schedule) {
 			request.from = request.from.Add(standbyDelay)
 		}
 	}
-	// An older program that lacks the method leaves the run to other edges.
+	// If this program is too old to have the method, leave the run to other edges.
 	if !time.Now().Before(request.from) && gateway.CheckCall(c.GetMethod(), nil) == nil {
 		request.from = time.Now().Add(leaseTimeout)
 		if err := s.append(ctx, run); err != nil && ctx.Err() == nil {

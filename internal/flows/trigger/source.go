@@ -36,8 +36,8 @@ const (
 	maxInFlight = 256
 	// commitInterval is the interval between offset commits while no records arrive.
 	commitInterval = time.Second
-	// idleMetadata is the metadata of a position after which no record is in progress. A position without
-	// metadata was reset by a tool.
+	// idleMetadata is committed with an offset when no later record is in progress. It
+	// distinguishes such an offset from one that an external tool has reset, which has no metadata.
 	idleMetadata = "idle"
 )
 
@@ -64,7 +64,7 @@ func (r *Runner) ServeSources(ctx context.Context) {
 		}
 		last = state
 		for _, c := range state.Current.GetConfig().GetSources() {
-			// An older program that lacks the method leaves the source to other edges.
+			// If this program is too old to have the method, leave the source to other edges.
 			if state.SourcePaused(c.GetName()) == nil && gateway.CheckCall(c.GetMethod(), nil) == nil {
 				wanted[c.GetName()] = c
 			}
@@ -101,7 +101,7 @@ type source struct {
 	full bool
 	// guard protects the offsets in the source's own topic.
 	guard *registry.OffsetGuard
-	// retry is when to try again to start the partitions in assigned.
+	// retry is the time of the next attempt to start the assigned partitions.
 	retry time.Time
 
 	calls sync.WaitGroup
@@ -119,10 +119,10 @@ type partition struct {
 	stop context.CancelFunc
 	// next is the offset of the next record to read.
 	next int64
-	// jobs are the uncommitted records before next, in order.
+	// jobs holds the records that have been read but whose offsets are not committed yet, in order.
 	jobs []*job
-	// Records before the offset until may have been submitted by a previous owner, at firstAttempt
-	// or later.
+	// These two fields describe the records that a previous owner may already have submitted: the
+	// offset at which those records end, and the earliest time at which any of them was submitted.
 	until        int64
 	firstAttempt time.Time
 	committed    kafka.Position
@@ -136,8 +136,9 @@ type job struct {
 	done         bool
 }
 
-// position returns the offset at which the next owner must start. Its metadata says up to which
-// offset records may already have been submitted, and since when.
+// position returns the position to commit, at which the next owner must start. If records after
+// that position may already have been submitted, the metadata holds the offset at which they end
+// and the time of the earliest attempt.
 func (p *partition) position() kafka.Position {
 	at, firstAttempt := kafka.Position{Offset: p.next, Metadata: idleMetadata}, time.Time{}
 	if len(p.jobs) > 0 {
@@ -189,8 +190,9 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 		}
 		next = append(next, s.admit(records)...)
 		if len(next) > 0 || time.Since(committed) > commitInterval {
-			// Commit the time of the first attempt before making it. After an outage longer than
-			// the idempotency window, that keeps the next owner from submitting the records again.
+			// Commit the time of the first attempt before submitting the records. If an outage then
+			// outlasts the idempotency window, the next owner can tell that the keys may have
+			// expired, and does not submit the records again.
 			switch err := s.commit(); {
 			case err == nil:
 				committed = time.Now()
@@ -343,7 +345,7 @@ func (s *source) call(t *job) {
 		if proto.Unmarshal(t.Value, letter) != nil || letter.GetSource() != s.GetName() || t.Sequence == 0 {
 			return
 		}
-		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Sequence) // unchanged if the redrive wrote the record twice
+		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Sequence) // the key stays the same even if the redrive wrote the record twice
 		if sent := time.UnixMilli(letter.GetTimeMs()); sent.Before(firstAttempt) {
 			firstAttempt = sent
 		}
@@ -383,20 +385,20 @@ func (s *source) call(t *job) {
 	}
 }
 
-// deadLetterConcern returns the Concern whose dead-letter topic also receives the records of
+// deadLetterConcern returns the Concern whose dead-letter topic also receives the dead letters of
 // sources.
 func (r *Runner) deadLetterConcern() string {
 	return r.State().Current.GetConfig().GetIdempotencyCoordinator()
 }
 
-// dispositionOf classifies the effects of a failed request, which may have run several
-// transactions.
+// dispositionOf returns the disposition for the dead letter of a failed request, which says whether
+// the request may have taken effect. A request may have run several transactions.
 func dispositionOf(err error, txnIDs string) rkcyv1.Disposition {
 	for _, d := range status.Convert(err).Details() {
 		info, ok := d.(*errdetails.ErrorInfo)
 		switch {
 		case ok && (info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown ||
-			info.GetMetadata()[errdetail.Field] == "idempotency_key"): // the key was used while the source had another method
+			info.GetMetadata()[errdetail.Field] == "idempotency_key"): // the key was first used when the source called a different method
 			return rkcyv1.Disposition_DISPOSITION_UNCERTAIN
 		case ok && errdetail.KeptEffects(info.GetMetadata()):
 			return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE

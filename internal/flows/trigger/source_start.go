@@ -15,7 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// stallOffsetLost is the reason of a stall of a source that does not know where to continue.
+// stallOffsetLost is the stall reason for a source that cannot determine the offset at which to
+// continue.
 const stallOffsetLost = "offset_lost"
 
 // Stalls returns the stalls of this edge's sources. It is safe for concurrent use.
@@ -78,8 +79,8 @@ func (s *source) start(ctx context.Context) error {
 // locate returns, for each partition in s.assigned, either its start position or the reason why it
 // must not start.
 //
-// The redrive topic needs no guard. Its records carry their idempotency keys and the time of their
-// first attempt, so reading it again from the beginning repeats no effect.
+// The topic of redriven records needs no OffsetGuard. Its records carry their idempotency keys and
+// the time of their first attempt, so rereading it from the beginning cannot apply a request twice.
 func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partition, map[record.TopicPartition]error, error) {
 	committed, err := s.group.Committed(ctx, s.assigned)
 	if err != nil {
@@ -135,7 +136,8 @@ func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicP
 	return lows, ends, err
 }
 
-// report sets the stall of the source, or clears it if there are no rejections.
+// report records a stall for the source if any partition was rejected, and clears the stall
+// otherwise.
 func (s *source) report(rejections map[record.TopicPartition]error) {
 	if len(rejections) == 0 {
 		s.runner.stalls.Delete(s)

@@ -1,5 +1,6 @@
-// Package trigger calls the methods of an edge on behalf of schedules and of sources, which are
-// Kafka topics of other systems. See docs/design/schedules-and-sources.md.
+// Package trigger calls the methods of an edge when a schedule is due or a record arrives from a
+// source. A source is a Kafka topic that another system writes. See
+// docs/design/schedules-and-sources.md.
 package trigger
 
 import (
@@ -28,7 +29,8 @@ import (
 // gives up with an unknown outcome.
 func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON bool, firstAttempt time.Time, e *edgev1.Envelope) (txnIDs string, err error) {
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
-		// The last attempt must end within the window: by default, attempts take up to 1 h and start for 22 h.
+		// The last attempt must end before the idempotency key expires. With the default window of
+		// 24 h, each attempt may take up to 1 h, and no attempt starts after 22 h.
 		window := topology.IdempotencyWindow(r.State().Current.GetConfig())
 		timeout := min(window/24, time.Hour)
 		e.Timeout = durationpb.New(timeout)
@@ -66,5 +68,5 @@ type Runner struct {
 	Now            func() time.Time
 	Logger         *slog.Logger
 
-	stalls sync.Map // *source to *rkcyv1.Stall
+	stalls sync.Map // maps each stalled *source to its *rkcyv1.Stall
 }

@@ -8,13 +8,13 @@ import (
 )
 
 const (
-	// maxPlaces limits the record locations kept per transaction.
+	// maxPlaces limits the number of record locations kept per transaction.
 	maxPlaces = 200
-	// maxSteps limits the steps kept per transaction.
+	// maxSteps limits the number of steps kept per transaction.
 	maxSteps = 64
 )
 
-// step is the summary of a step that lists display.
+// step summarizes a transaction step for display in lists.
 type step struct{ concern, key, command string }
 
 // entry summarizes a transaction. It omits payloads and results; a trace rereads the records to get
@@ -22,14 +22,14 @@ type step struct{ concern, key, command string }
 type entry struct {
 	txnlog.Transaction
 	submitted time.Time
-	// steps holds the first maxSteps of the stepCount steps. It is empty until a visit has been
-	// read.
+	// steps holds the transaction's first maxSteps steps, and stepCount is the total number. Both
+	// are unset until a visit has been read.
 	steps     []step
 	stepCount int
 	saga      bool
 	// request and caller identify the request that submitted the transaction, and its sender.
 	request, caller string
-	resumed         bool // a wait ended after memory.before, so a response would have been seen
+	resumed         bool // the transaction stopped waiting after memory.before, so its response cannot be missed
 	places          []txnlog.Location
 	lost            bool // some locations were dropped because of maxPlaces
 	// frozen is the transaction's state when the entry was copied for a trace.

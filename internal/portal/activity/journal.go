@@ -68,7 +68,7 @@ func (j *Journal) wanted() bool {
 	return time.Since(j.used) < j.cfg.Idle
 }
 
-// maxCatchUpWait is the longest that a request waits for the journal to catch up.
+// maxCatchUpWait is the maximum time that a request waits for the journal to catch up.
 const maxCatchUpWait = 2 * time.Second
 
 // ask wakes the journal and waits up to maxCatchUpWait for it to catch up with the log.
@@ -186,9 +186,9 @@ func (j *Journal) openLog() (*kafkalog.Log, error) {
 	return kafkalog.Open(kafkalog.Config{Kafka: j.cfg.Log, Router: j.cfg.Router, Batch: true})
 }
 
-// catchUpRange returns the range that the journal must read to catch up. cut marks the response
-// partitions whose range was shortened to MaxRecords. State topics are read in full: they are short,
-// and they include transactions that have been waiting for longer than Config.History.
+// catchUpRange returns the range that the journal must read to catch up, and the set of response
+// partitions whose range was shortened to MaxRecords. State topics are read in full: they are
+// short, and they include transactions that have been waiting for longer than Config.History.
 func (j *Journal) catchUpRange(ctx context.Context, log txnlog.Log, layout *txnlog.Layout) (s txnlog.Range, cut map[record.TopicPartition]bool, err error) {
 	s, err = txnlog.Reader{Log: log}.Since(ctx, layout.Partitions(), time.Now().Add(-j.cfg.History))
 	if err != nil {
@@ -210,13 +210,13 @@ func (j *Journal) catchUpRange(ctx context.Context, log txnlog.Log, layout *txnl
 // not in the history.
 const lookupAhead = 5_000
 
-// lookupMargin is the margin before a transaction's start and after its end within which lookup scans for
-// its records.
+// lookupMargin widens the time range that lookup scans, both before the transaction's start and
+// after its end.
 const lookupMargin = 5 * time.Second
 
 // lookup scans the log for a transaction that is not in memory, and returns nil if it finds no
-// record. It uses the partitions and end time in past if the history has the transaction, and
-// otherwise only the timestamp in its ID.
+// record. If the history contains the transaction, lookup uses that entry to choose the partitions
+// and the time range to scan. Otherwise it has only the timestamp in the transaction's ID to go by.
 func (j *Journal) lookup(ctx context.Context, id txn.ID, reader txnlog.Reader, past *history.Ended) (*entry, error) {
 	layout := reader.Log.Layout()
 	s, err := j.lookupRange(ctx, id, reader, layout, past)

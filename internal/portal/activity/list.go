@@ -51,7 +51,7 @@ func newFilter(in *adminv1.ListActivityRequest, now time.Time) (*filter, error) 
 	return f, nil
 }
 
-// matches reports whether e satisfies every condition except states.
+// matches reports whether e satisfies every condition of the filter except f.states.
 func (f *filter) matches(e *entry) bool {
 	if f.notAfter != nil && bytes.Compare(e.ID[:], f.notAfter[:]) > 0 {
 		return false
@@ -125,7 +125,8 @@ func activityOf(e *entry, state string) *adminv1.Activity {
 	return a
 }
 
-// throughput returns the counts of the buckets up to now.
+// throughput returns the event counts per time bucket, ending with the bucket that contains the
+// given time.
 func (m *memory) throughput(now time.Time) *adminv1.Throughput {
 	from := max(number(now)-buckets+1, 0)
 	out := &adminv1.Throughput{

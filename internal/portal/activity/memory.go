@@ -20,8 +20,9 @@ type memory struct {
 	layout  *txnlog.Layout
 	decoder *txnlog.Decoder
 	rates   *rates
-	// before is the time since which all responses have been read. An older transaction with no
-	// response and no live state record may have finished unobserved.
+	// before is the start of the period for which all responses have been read. A transaction that
+	// was submitted earlier, and has neither a response nor a live state record, may have finished
+	// without being observed.
 	before time.Time
 	// newestEvicted is the submit time of the newest evicted transaction.
 	newestEvicted time.Time
@@ -31,8 +32,8 @@ type memory struct {
 	evictedOrder []txn.ID
 	// nextOffset is the next offset of each partition.
 	nextOffset map[record.TopicPartition]int64
-	// cut marks the response partitions that were limited to MaxRecords, until their first record
-	// is read.
+	// cut marks the response partitions whose older records were skipped because of MaxRecords. A
+	// partition is unmarked when its first response is read.
 	cut   map[record.TopicPartition]bool
 	words map[string]string
 	// watchers are notified of every change.
@@ -46,7 +47,7 @@ func newMemory(layout *txnlog.Layout, limit int, since time.Time, cut map[record
 	}
 }
 
-// intern interns s.
+// intern returns a shared copy of s, so that entries do not store the same name repeatedly.
 func (m *memory) intern(s string) string {
 	if known, ok := m.words[s]; ok {
 		return known
@@ -68,7 +69,7 @@ func (m *memory) take(r record.Record) {
 	m.decoder.Decode(&r, func(in *txnlog.Entry) {
 		m.count(in)
 		if e := m.entryFor(in); e != nil {
-			if in.Released == nil || len(r.Value) == 0 { // else the record is about another wait
+			if in.Released == nil || len(r.Value) == 0 { // skip a record that ends this wait only implicitly
 				e.addPlace(in.Location)
 			}
 			m.apply(e, in)
@@ -76,7 +77,8 @@ func (m *memory) take(r record.Record) {
 	})
 }
 
-// count updates the throughput, and the time since which all responses have been read.
+// count adds a log entry to the throughput counters. If older responses in its partition were
+// skipped, it also advances m.before.
 func (m *memory) count(in *txnlog.Entry) {
 	switch topic := m.layout.Topic(in.Topic); {
 	case topic.Kind == txnlog.KindProcess:
@@ -92,8 +94,9 @@ func (m *memory) count(in *txnlog.Entry) {
 	}
 }
 
-// entryFor returns the entry of in's transaction. It creates the entry if in shows that the
-// transaction exists, unless the transaction has ended and was evicted. Otherwise it returns nil.
+// entryFor returns the index entry for the transaction that a log entry belongs to. It creates the
+// index entry if the log entry proves that the transaction exists, unless the transaction has ended
+// and was evicted. Otherwise it returns nil.
 func (m *memory) entryFor(in *txnlog.Entry) *entry {
 	if e := m.entries[in.ID]; e != nil {
 		return e
@@ -107,7 +110,8 @@ func (m *memory) entryFor(in *txnlog.Entry) *entry {
 	return e
 }
 
-// apply applies in to e. It drops the payloads and results from in, so that e does not retain them.
+// apply updates e with a log entry. It removes the payloads and results from the log entry, so that
+// e does not retain them.
 func (m *memory) apply(e *entry, in *txnlog.Entry) {
 	switch {
 	case in.Visit != nil:
@@ -146,8 +150,8 @@ func (m *memory) submitted(e *entry, ms int64) {
 	}
 }
 
-// lost reports whether a transaction has probably finished with a response that is older than the
-// range read.
+// lost reports whether a transaction has probably finished, but its response was missed because it
+// precedes the range that was read.
 func (m *memory) lost(e *entry) bool {
 	return e.Outcome.Response == nil && e.submitted.Before(m.before) && len(e.Waits) == 0 && !e.resumed
 }
@@ -185,7 +189,7 @@ func (m *memory) forget() {
 	m.sorted = nil
 }
 
-// leave adds a finished transaction to evicted.
+// leave records the ID of an evicted, finished transaction in m.evicted.
 func (m *memory) leave(id txn.ID) {
 	if len(m.evictedOrder) >= 10*m.max {
 		delete(m.evicted, m.evictedOrder[0])

@@ -83,7 +83,7 @@ func visitRecord(t *rkcyv1.Transaction, attempt uint32) *rkcyv1.ProcessRecord {
 	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: t, Attempt: attempt}}}
 }
 
-// id returns a transaction ID with the timestamp at. n orders IDs with the same timestamp.
+// id returns a transaction ID with the given timestamp. n orders IDs with the same timestamp.
 func id(at time.Time, n int) txn.ID {
 	var out txn.ID
 	ms := at.UnixMilli()
@@ -167,7 +167,7 @@ func TestStatesInAnyOrder(t *testing.T) {
 		for _, r := range mixed(l.records, random) {
 			m.take(r)
 		}
-		for _, r := range l.records { // once more
+		for _, r := range l.records { // apply every record again, as a duplicate
 			m.take(r)
 		}
 		got := list(t, m, &adminv1.ListActivityRequest{})
@@ -295,8 +295,9 @@ func TestSkippedResponsesAreNotListedAsRunning(t *testing.T) {
 	}
 }
 
-// Under steady load, the process topics are read from further back than the responses. Transactions
-// whose responses were skipped are evicted before those with a response.
+// Under steady load, the records read from the process topics reach further back in time than the
+// responses read. Transactions whose responses were skipped are evicted before transactions with a
+// response.
 func TestEvictionPrefersSkippedResponses(t *testing.T) {
 	const most = 100
 	l := newLogbook()

@@ -10,8 +10,8 @@ const (
 	buckets = 60
 )
 
-// ring counts events per bucket. round holds the bucket number in each slot, which identifies stale
-// counts.
+// ring is a circular buffer of event counts, one per time bucket. The round field holds the number
+// of the bucket in each slot, so that stale counts can be recognized.
 type ring struct {
 	counts [buckets]uint32
 	round  [buckets]int64
@@ -28,7 +28,7 @@ func (r *ring) add(at int64) {
 	r.counts[i]++
 }
 
-// series returns the counts of consecutive buckets, starting at bucket number from.
+// series returns the counts of consecutive buckets, starting at the given bucket number.
 func (r *ring) series(from int64) []uint32 {
 	out := make([]uint32, buckets)
 	for n := range out {
@@ -54,7 +54,7 @@ type rates struct {
 
 func newRates() *rates { return &rates{partitions: map[rateKey]*partitionRates{}} }
 
-// number returns the number of the bucket that contains at.
+// number returns the number of the bucket that contains the given time.
 func number(at time.Time) int64 { return max(at.UnixMilli()/bucket.Milliseconds(), 0) }
 
 func (r *rates) of(concern string, partition int32) *partitionRates {

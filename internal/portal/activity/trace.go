@@ -80,8 +80,9 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 	return t.result(), nil
 }
 
-// past returns the transaction's entry in the history, or the argument nothing if there is none.
-// Database errors are only logged, so that the trace can still show the log records.
+// past returns the transaction's entry in the history. If there is none, it returns the default
+// value given as its last argument. Database errors are only logged, so that the trace can still
+// show the log records.
 func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.Ended) (*history.Ended, error) {
 	if cfg.History == nil {
 		return nothing, nil
@@ -98,7 +99,7 @@ func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.
 	return &e, nil
 }
 
-// recall fills in e from the history.
+// recall fills in e from the transaction's entry in the history.
 func (e *entry) recall(past *history.Ended) {
 	e.Outcome.Add(past.Answer, past.Ended)
 	e.submitted, e.Attempt, e.saga, e.frozen = e.ID.Time(), past.Answer.GetAttempts(), txnplan.IsSaga(past.Txn), e.State()
@@ -290,7 +291,8 @@ func (t *tracer) steps() []*adminv1.TracedStep {
 	return out
 }
 
-// compare sets the instance's values before and after the change, and their differences, in s.
+// compare fills in s with the instance's values before and after the change, and the differences
+// between them.
 func (t *tracer) compare(s *adminv1.TracedStep, c *change) {
 	types := t.cfg.Types
 	s.Changed, s.BeforeVersion, s.AfterVersion, s.BeforeUnknown = true, c.before.GetVersion(), c.after.GetVersion(), c.unknown

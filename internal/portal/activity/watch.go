@@ -23,10 +23,10 @@ type watcher struct {
 	// changed holds the transactions with new records since the last poll. Their entries stay valid
 	// even if memory evicts them.
 	changed map[txn.ID]*entry
-	// missed counts the transactions dropped from changed because it overflowed.
+	// missed counts the transactions that were not reported because the changed map was full.
 	missed int
-	// reported holds the last state reported for each transaction. When it is full, it replaces older,
-	// which bounds the size of both.
+	// reported and older hold the last state reported for each transaction. When the first map is
+	// full, it replaces the second and starts again empty, which bounds the size of both.
 	reported, older map[txn.ID]string
 	// awaited holds the transactions whose steps are not known yet, because their first visit is in
 	// a partition that has not been read that far. They are held back for one poll.
@@ -63,7 +63,7 @@ func (m *memory) mark(e *entry) {
 // time or, if they are still running, by submit time.
 func (w *watcher) next(m *memory) (out []*adminv1.Activity) {
 	list := slices.Collect(maps.Values(w.changed))
-	begun := !m.watchers[w] // first poll of this memory
+	begun := !m.watchers[w] // true on the first poll since the journal started reading
 	if begun {
 		m.watchers[w] = true
 		list = slices.Clone(m.all())

@@ -3,5 +3,5 @@
   try {
     var theme = localStorage.getItem('theme');
     if (theme === 'light' || theme === 'dark') document.documentElement.dataset.theme = theme;
-  } catch { /* storage may be forbidden; the system's choice is taken */ }
+  } catch { /* storage may be blocked; fall back to the system theme */ }
 })();

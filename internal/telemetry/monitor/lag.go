@@ -145,7 +145,7 @@ func groupLag(ctx context.Context, admin *kafka.Admin, group string, tps []recor
 	if len(tps) == 0 {
 		return nil, nil
 	}
-	committed, err := admin.GroupOffsets(ctx, group, tps) // first, so that no offset is past its end
+	committed, err := admin.GroupOffsets(ctx, group, tps) // read these before the end offsets, so that the lag is never negative
 	if err != nil {
 		return nil, err
 	}

@@ -17,7 +17,8 @@ import (
 )
 
 // Observe registers the metrics of the platform and of the node's processor, readers and flows. It
-// returns the function to pass to i.Start. now is the clock of schedules.
+// returns the function to pass to i.Start. The function argument provides the current time for the
+// metrics of schedules.
 func (m *Monitor) Observe(i *telemetry.Instruments, now func() time.Time) (refresh func()) {
 	i.Observe("rkcy.platform.partitions", func(s telemetry.Sample) {
 		for _, c := range m.cfg.Router.Config().GetConcerns() {

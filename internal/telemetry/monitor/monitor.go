@@ -52,10 +52,10 @@ type Monitor struct {
 	cfg      Config
 	progress *Progress
 
-	// failingSince holds when each current condition of a reader was first seen. It belongs to
-	// WatchStalls.
+	// failingSince holds the time at which each ongoing problem of a reader was first seen. Only
+	// WatchStalls accesses it.
 	failingSince map[readerCondition]time.Time
-	// unmoved is the latest result of WatchProgress.
+	// unmoved holds the stalls that WatchProgress found in its latest sample.
 	unmoved atomic.Pointer[[]*rkcyv1.Stall]
 	// stalls is the latest result of WatchStalls.
 	stalls atomic.Pointer[[]*rkcyv1.Stall]

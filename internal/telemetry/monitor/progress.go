@@ -14,13 +14,15 @@ import (
 const (
 	// progressInterval is the interval between samples of the offsets.
 	progressInterval = 10 * time.Second
-	// ProgressSamples is how many consecutive samples must repeat a position before it is reported.
+	// ProgressSamples is the number of consecutive samples in which an offset must stay unchanged
+	// before a stall is reported.
 	ProgressSamples = 6
 )
 
-// Progress finds partitions whose committed offset does not move although records are waiting. It
-// catches the causes that no component reports. It uses only offsets from the brokers and counts
-// samples, so neither clock skew nor a broker outage can make it fire. One goroutine uses it.
+// Progress finds partitions whose committed offset does not advance although records are waiting.
+// It thus detects stalls that no component reports. It uses only offsets from the brokers, and
+// counts samples instead of measuring time, so neither clock skew nor a broker outage can cause a
+// false alarm. It is not safe for concurrent use.
 type Progress struct {
 	cfg Config
 	// waiting holds the partitions that had a backlog in the latest sample.
@@ -67,7 +69,8 @@ func (m *Monitor) WatchProgress(ctx context.Context) error {
 	}
 }
 
-// groups returns the groups that the node's roles take part in, and therefore may describe.
+// groups returns the consumer groups to watch. It includes only the groups that the node's roles
+// belong to, because the node may lack permission to describe the others.
 func (w *Progress) groups() (out []watchedGroup) {
 	names := w.cfg.Router.Names()
 	for _, name := range w.cfg.Concerns {

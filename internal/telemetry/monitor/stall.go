@@ -50,7 +50,8 @@ func (m *Monitor) collect(now time.Time) []*rkcyv1.Stall {
 	return append(stalls, latest(&m.unmoved)...)
 }
 
-// processorStalls returns the stalls of the processor. Partitions with the same cause share one.
+// processorStalls returns the stalls of the processor. Partitions that are stalled for the same
+// cause are combined into one stall.
 func (m *Monitor) processorStalls() (out []*rkcyv1.Stall) {
 	for _, s := range m.cfg.processorStatus().Stalls {
 		i := slices.IndexFunc(out, func(o *rkcyv1.Stall) bool {
@@ -65,7 +66,8 @@ func (m *Monitor) processorStalls() (out []*rkcyv1.Stall) {
 	return out
 }
 
-// readerStalls returns the conditions of storage workers and change handlers that have lasted for readerGrace.
+// readerStalls returns a stall for each problem of a storage worker or change handler that has
+// lasted for readerGrace.
 func (m *Monitor) readerStalls(readers []ReaderStatus, now time.Time) (out []*rkcyv1.Stall) {
 	failing := map[readerCondition]time.Time{}
 	for _, w := range readers {
@@ -82,7 +84,7 @@ func (m *Monitor) readerStalls(readers []ReaderStatus, now time.Time) (out []*rk
 		if m.cfg.targetPaused(w.Target) {
 			continue
 		}
-		if w.Unavailable { // the error may contain the address, which callers of the API must not see
+		if w.Unavailable { // the error may contain the database address, which API callers must not see
 			add("database_unavailable", "the storage worker cannot write to its database", "start the database, or fix the error in the log of that process")
 		}
 		if w.Stopped != "" {

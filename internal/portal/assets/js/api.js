@@ -43,7 +43,7 @@ async function send(method, path, { query, body, signal, timeout } = {}) {
   }
   if (res.ok) return res;
   let failed = {};
-  try { failed = await res.json(); } catch { /* not JSON: the status says enough */ }
+  try { failed = await res.json(); } catch { /* the body is not JSON, so report only the HTTP status */ }
   if (res.status === 401) dispatchEvent(new CustomEvent('signin'));
   throw new ApiError(res.status, failed);
 }
@@ -51,7 +51,7 @@ async function send(method, path, { query, body, signal, timeout } = {}) {
 export async function get(path, query, options) { return (await send('GET', path, { query, ...options })).json(); }
 export async function post(path, body, options) { return (await send('POST', path, { body: body ?? {}, ...options })).json(); }
 
-// stream calls each for every message of a streaming response, until the stream ends.
+// stream passes every message of a streaming response to a callback, until the stream ends.
 export async function stream(path, query, { signal, each }) {
   const res = await send('GET', path, { query, signal, timeout: '24H' });
   const reader = res.body.pipeThrough(new TextDecoderStream()).getReader();

@@ -55,7 +55,7 @@ async function show() {
   if (seeking) { seeking = false; search(); }
 }
 
-// Theme: the system's, unless one was chosen.
+// Use the system theme unless the user has chosen one.
 const themes = [['system', 'System default', 'system'], ['light', 'Light', 'sun'], ['dark', 'Dark', 'moon']];
 const theme = () => document.documentElement.dataset.theme ?? 'system';
 function setTheme(name) {
@@ -109,7 +109,7 @@ function help() {
   dialog('Keyboard', h('dl', { class: 'keys' }, rows.map(([k, text]) => h('div', null, h('dt', null, k.split('  ').map((x) => h('kbd', null, x))), h('dd', null, text)))));
 }
 
-// search focuses the page's search box. seeking requests the same for the next page shown.
+// search focuses the page's search box. If seeking is set, the next page shown focuses its search box.
 let seeking = false;
 function search() {
   const box = main.querySelector('[data-search]');

@@ -13,7 +13,7 @@ export async function load() {
 }
 export const may = (role) => !portal?.role || order.indexOf(portal.role) >= order.indexOf(role);
 
-// act returns an action button, which is disabled if the user lacks the role or why is set.
+// act returns an action button, which is disabled if the user lacks the role or a reason is given.
 export function act(label, role, onclick, { tone = '', icon, small, why } = {}) {
   const allowed = may(role) && !why;
   const b = h('button', {

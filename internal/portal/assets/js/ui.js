@@ -64,7 +64,7 @@ export function callout(tone, title, ...body) {
     h('div', null, h('strong', null, title), body.length ? h('div', null, body) : null));
 }
 
-// stale shows a warning that the content dates from at, because refreshing it failed with err.
+// stale shows a warning that the content could not be refreshed, with the time of its last update and the error.
 // Without err, it removes the warning.
 export function stale(place, err, at) {
   place.querySelector(':scope > .stale')?.remove();

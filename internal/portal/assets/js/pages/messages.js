@@ -17,7 +17,7 @@ export function messages(root, r) {
   let count = 0, records = [], pending = [], controller, running = true, dropped = 0, failed = null, chosen = null, opened = false, timer = 0;
   const detail = h('section', { class: 'detail', 'aria-label': 'Record' });
   const list = new VirtualList({
-    name: 'rec', height: 32, label: 'Records', class: 'recs', id: (e) => numbers.get(e), // several can share an offset
+    name: 'rec', height: 32, label: 'Records', class: 'recs', id: (e) => numbers.get(e), // several records can share an offset
     head: [{ text: 'Time' }, { text: 'Topic' }, { text: 'What' }, { text: 'Key' }, { text: '' }],
     render: (e) => [h('div', { role: 'cell', class: 'mono muted' }, clock(e.time_ms)), h('div', { role: 'cell', class: 'mono place' }, h('i', { class: `dot ${tones[e.kind] ?? ''}`, 'aria-hidden': 'true' }), `${e.kind} ${e.concern || 'platform'}[${e.partition}]@${e.offset}`), h('div', { role: 'cell' }, h('b', null, e.what)), h('div', { role: 'cell', class: 'mono clip' }, e.key), h('div', { role: 'cell', class: 'muted clip' }, e.text)],
     open: (e) => { chosen = e; drawDetail(); }, chosen: (e) => { chosen = e; drawDetail(); },
@@ -35,7 +35,7 @@ export function messages(root, r) {
     h('div', { class: 'split' }, h('div', { class: 'listbox' }, list.el), detail));
   drawKinds(); drawToggle(); drawDetail();
 
-  // earlier offers a longer period if a short one has no records.
+  // earlier offers to show a longer period if the selected period contains no records.
   function earlier() {
     return ['', '60000', '600000'].includes(filter.since) ? h('button', { type: 'button', onclick: () => { times.value = filter.since = '3600000'; begin(); } }, 'Show the last hour') : null;
   }

@@ -148,7 +148,7 @@ export function transactions(root, r) {
       const t = await get('/v1/activity/throughput', {}, { signal });
       put(committed, h('small', null, 'committed'), spark(t.committed, { bucketMs: t.bucket_ms, tone: 'good', label: 'committed per second' }));
       put(aborted, h('small', null, 'aborted'), spark(t.aborted, { bucketMs: t.bucket_ms, tone: 'bad', label: 'aborted per second' }));
-    } catch { /* the list says what is wrong */ }
+    } catch { /* the list already displays the error */ }
   }
 
   // many previews and then cancels or retries all transactions that match the filter.
