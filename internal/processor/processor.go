@@ -150,6 +150,9 @@ func (c Config) WithDefaults() Config {
 	if c.Pauses == nil {
 		c.Pauses = func() *PauseSet { return nil }
 	}
+	if c.IdempotencyWindow == nil {
+		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }
+	}
 	if c.LoadTimeout == 0 {
 		c.LoadTimeout = defaults.LoadTimeout
 	}
