@@ -64,7 +64,7 @@ func TestHandlerPanicAbortsOnlyItsTransaction(t *testing.T) {
 		if status.Code(err) != codes.Internal {
 			t.Errorf("%s: %v, want %v", name, err, codes.Internal)
 		}
-		for _, want := range []string{name, "panicked", "error topic"} {
+		for _, want := range []string{name, "panicked", "dead-letter topic"} {
 			if !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: the message lacks %q: %v", name, want, err)
 			}

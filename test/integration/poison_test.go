@@ -51,7 +51,7 @@ func TestServersUndecodableRecord(t *testing.T) {
 		t.Helper()
 		eventually(t, "records are quarantined", func() error {
 			if found := quarantined(s, "player"); len(found) != want {
-				return fmt.Errorf("%d records in the error topic, want %d: %v", len(found), want, found)
+				return fmt.Errorf("%d records in the dead-letter topic, want %d: %v", len(found), want, found)
 			}
 			return nil
 		})

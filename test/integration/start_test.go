@@ -113,7 +113,7 @@ func TestServersOtherApplication(t *testing.T) {
 	s := newBareServers(t)
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
 	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: player}, {name: monster}]\nstorage: {targets: [{name: main}]}\n", s.name))
-	rpg(t, s.env(), "platform", "update", "-f", s.file).want(t, 2, `has no Concern "monster"`, "there is no character")
+	rpg(t, s.env(), "platform", "update", "-f", s.file).want(t, 2, `has no Concern "monster"`, "character is missing")
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 3, "no configuration")
 	// Publish it as another program would.
 	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
