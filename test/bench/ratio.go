@@ -199,7 +199,8 @@ func (r *result) judgeBounds(broker string, add func(ratio)) {
 	}
 	var peak uint64
 	for _, c := range r.Cells {
-		if c.Broker == broker && c.Node != nil && c.Workload != wlInstances { // skip the instances workload, which uses a smaller cache and is judged below
+		// Skip the instances workload, which uses a smaller cache and is judged below.
+		if c.Broker == broker && c.Node != nil && c.Workload != wlInstances {
 			peak = max(peak, c.Node.RSS)
 		}
 	}

@@ -32,7 +32,7 @@ func New(t testing.TB, expected ...string) context.Context {
 		chromedp.ExecPath(path), chromedp.WindowSize(1280, 900),
 		chromedp.NoSandbox, // the sandbox does not work as root
 		chromedp.DisableGPU, chromedp.Flag("disable-dev-shm-usage", true),
-		// Allow for a busy machine.
+		// Use a long timeout, because the browser can be slow to start on a busy machine.
 		chromedp.WSURLReadTimeout(time.Minute),
 	)
 	ctx, cancel := context.WithTimeout(context.Background(), within)

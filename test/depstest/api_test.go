@@ -43,7 +43,8 @@ func publicPackages(t *testing.T) (loaded []*types.Package) {
 }
 
 // features returns one line for each exported constant, variable, function, type, field and method
-// of a package, in the style of the Go distribution's api/*.txt. qualify names other packages.
+// of a package, in the style of the Go distribution's api/*.txt. The qualify function formats the
+// names of other packages in those lines.
 func features(p *types.Package, qualify types.Qualifier) (lines []string) {
 	format := func(t types.Type) string {
 		return types.TypeString(t, func(other *types.Package) string {
@@ -162,12 +163,14 @@ func TestAPIMatchesListing(t *testing.T) {
 
 var internalType = regexp.MustCompile(regexp.QuoteMeta(module) + `internal/`)
 
-// leaks returns the features of a package that mention an internal type.
+// leaks returns the exported declarations of a package that refer to a type from an internal
+// package.
 func leaks(p *types.Package) []string {
 	return filter(features(p, (*types.Package).Path), internalType.MatchString)
 }
 
-// Applications cannot import internal packages, so they could not name such a type.
+// The public API must not refer to types from internal packages. Applications cannot import those
+// packages, so they could not name such a type.
 func TestAPIMentionsNoInternalType(t *testing.T) {
 	for _, p := range publicPackages(t) {
 		for _, line := range leaks(p) {

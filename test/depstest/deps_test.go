@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// A component is a group of packages that may import each other. Each entry includes the packages
-// below it, unless a longer entry names them. The first entry is the component's name.
+// A component is a group of packages that may import each other. Each entry is a package path and
+// includes all its subpackages, except those that match a longer entry. The first entry is also the
+// component's name.
 type component []string
 
 // layers lists the components from top to bottom. A package may import from its own component and
@@ -18,7 +19,7 @@ var layers = [][]component{
 	{{"internal/tool"}},
 	{{"internal/cli"}},
 	{{"internal/node"}},
-	// These use several of the parts below.
+	// Each of these depends on several components of the next layer.
 	{{"internal/telemetry/monitor"}, {"internal/control/repartition"}, {"internal/dev"}},
 	{
 		{"internal/admin", "internal/portal"},
@@ -66,7 +67,8 @@ func filter(names []string, keep func(string) bool) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !keep(name) })
 }
 
-// violator returns a package with the given direct imports.
+// violator returns a fake package with the given direct imports, which is used to test that a rule
+// rejects them.
 func violator(name string, imports ...string) pkg {
 	return pkg{ImportPath: module + name, Imports: imports, Deps: imports}
 }
@@ -189,7 +191,7 @@ func TestImportRules(t *testing.T) {
 			}
 		})
 	}
-	// An entry that outlives its package would check nothing.
+	// Reject entries for packages that no longer exist, because they would silently check nothing.
 	for _, entry := range slices.Concat(slices.Concat(layers...)...) {
 		if !slices.ContainsFunc(packages, func(p pkg) bool { return within(p.name(), entry) }) {
 			t.Errorf("layers lists %s, which does not exist", entry)

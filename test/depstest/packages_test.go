@@ -49,7 +49,8 @@ func within(name string, parents ...string) bool {
 	return slices.ContainsFunc(parents, func(parent string) bool { return name == parent || strings.HasPrefix(name, parent+"/") })
 }
 
-// touch reads every directory, so that go test discards its cached result when a file changes.
+// touch reads every directory of the repository. go test then treats the directories as inputs of
+// the test, and discards its cached result when a file changes.
 func touch(t *testing.T) {
 	t.Helper()
 	if err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// A larger type owns too much state to reason about. Split it by the state that it owns.
+// Limits on the size of a type. A type that exceeds them holds too much state to reason about, and
+// should be split into types that each own part of that state.
 const (
 	maxMethods = 50
 	maxFields  = 25

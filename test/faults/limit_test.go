@@ -119,7 +119,8 @@ func limitMemory(t *testing.T, p *process, more int64) {
 	dir, limit := filepath.Join(v1, name), "memory.limit_in_bytes"
 	if _, err := os.Stat(filepath.Join(v1, "memory.limit_in_bytes")); err != nil {
 		dir, limit = filepath.Join(v2, name), "memory.max"
-		_ = os.WriteFile(filepath.Join(v2, "cgroup.subtree_control"), []byte("+memory"), 0o600) // ignore the error: the memory controller may already be enabled
+		// Ignore the error: the memory controller may already be enabled.
+		_ = os.WriteFile(filepath.Join(v2, "cgroup.subtree_control"), []byte("+memory"), 0o600)
 	}
 	if err := os.Mkdir(dir, 0o750); err != nil {
 		t.Skipf("cannot create a control group (needs root): %v", err)

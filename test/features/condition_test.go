@@ -44,8 +44,8 @@ func (p *peer) send(t *testing.T, method, path, body string, headers ...string) 
 	return reply{resp.StatusCode, resp.Header}, string(text)
 }
 
-// Of several clients that read the same version, only one can write, through any edge. No update is
-// lost.
+// When several clients read the same version and then write with If-Match, only one write succeeds,
+// whichever edges they use. No update is lost.
 func TestIfMatch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -86,7 +86,7 @@ func TestIfMatch(t *testing.T) {
 	}
 	w.wantGold(two, 100+won.Load(), 100)
 
-	// The condition also applies to an instance that is not visited first.
+	// If-Match is also enforced when its instance is not the first one that the transaction visits.
 	resp, _ := two.send(t, http.MethodGet, "/v1/characters/c1", "")
 	tag := resp.Header.Get("ETag")
 	if _, err := one.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "bert"}}); err != nil {
@@ -108,7 +108,7 @@ func TestIfMatch(t *testing.T) {
 		t.Errorf("%d %s", resp.StatusCode, body)
 	}
 
-	// A player's ETag changes with its characters, which are part of the response.
+	// A player's ETag changes when its characters change, because they are part of the response.
 	resp, _ = one.send(t, http.MethodGet, "/v1/players/p", "")
 	player := resp.Header.Get("ETag")
 	if resp, _ := two.send(t, http.MethodGet, "/v1/players/p", "", "If-None-Match", player); resp.StatusCode != http.StatusNotModified {

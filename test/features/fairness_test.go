@@ -23,8 +23,8 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// All edges apply published caller limits without a restart, and each reports the callers of the
-// others.
+// Every edge applies newly published caller limits without a restart, and also reports the callers
+// that the other edges have seen.
 func TestCallerLimitsApplyToAllEdges(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

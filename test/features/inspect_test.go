@@ -169,8 +169,8 @@ func TestIDs(t *testing.T) {
 	}
 }
 
-// When a cancel races with the commit, the canceller and later queries see the same outcome, and it
-// matches the balances.
+// When a cancel request races with the commit, its response and later queries report the same
+// outcome, and the balances agree with that outcome.
 func TestCancelRacesCommit(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -210,7 +210,7 @@ func TestCancelRacesCommit(t *testing.T) {
 	w.wantGold(p, 100-2*committed, 100+2*committed)
 }
 
-// The command line supports the same operations.
+// The command line supports the same transaction operations as the API.
 func TestCommandLine(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

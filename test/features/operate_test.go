@@ -108,7 +108,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
 		return err == nil && len(s.GetProblems()) == 0
 	})
-	// A request that is accepted during the pause waits.
+	// A request that is accepted during the pause blocks until the Concern is resumed.
 	done := make(chan error, 1)
 	long, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -140,8 +140,8 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 	}
 }
 
-// awaitChanges waits until the log has n changes of an instance. Changes are written after the
-// response.
+// awaitChanges waits until the storage topic contains n changes of an instance. Tests must wait
+// because changes are written only after the response has been sent.
 func awaitChanges(t *testing.T, o adminv1.PlatformServiceClient, concern, key string, n int) {
 	t.Helper()
 	eventually(t, "the log has the changes of "+key, func() bool {
@@ -190,8 +190,8 @@ func TestPausedTargetCatchesUpOnResume(t *testing.T) {
 	}
 }
 
-// Every process acknowledges a new version. An edge that has disappeared, and might only be frozen,
-// is fenced, so that its later submissions are rejected.
+// Every process acknowledges a new configuration version. An edge that does not respond may be
+// frozen rather than dead, so it is fenced: any transactions that it submits later are rejected.
 func TestAcknowledgementsAndFence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -332,7 +332,7 @@ func TestBulkCancel(t *testing.T) {
 		t.Errorf("%v", e)
 	}
 
-	// The records show up in a watch. The HTTP endpoints work as well.
+	// WatchRecords returns the transaction's records, and the HTTP endpoints work too.
 	records, err := o.WatchRecords(ctx, &adminv1.WatchRecordsRequest{TxnId: first, Once: true, Details: true})
 	if err != nil {
 		t.Fatal(err)
@@ -437,7 +437,8 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 	for range waiting {
 		go func() {
 			for {
-				// Retry if the probe below took this request's slot.
+				// Retry if the edge was full because one of the short requests below was using this
+				// request's slot.
 				if _, err := p.FundCharacter(long, fund(10)); status.Code(err) != codes.Unavailable {
 					done <- err
 					return

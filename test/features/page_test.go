@@ -68,7 +68,7 @@ func TestPage(t *testing.T) {
 	}
 	until("what another client did", gold+` === "95 110"`)
 	until("still the refusal, whose request has been answered as well", outcome+`.startsWith("aborted: ")`)
-	do(chromedp.Navigate("about:blank")) // otherwise the page would log a connection error
+	do(chromedp.Navigate("about:blank")) // leave the page first, or it would log a connection error when the edge stops
 	edge.stop()
 }
 

@@ -20,8 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// WatchRecords is a lasting stream. It is available over WebSocket and as JSON lines over HTTP, and
-// ends with RECONNECT when the edge stops.
+// WatchRecords is a long-lived stream. It is available over WebSocket and as JSON lines over HTTP,
+// and ends with RECONNECT when the edge stops.
 func TestWatchRecordsOverWebSocketAndHTTP(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

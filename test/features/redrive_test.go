@@ -53,8 +53,8 @@ func redriven(r *adminv1.RedriveResponse) string {
 	return strings.Join(out, ", ")
 }
 
-// After a handler is fixed, its dead letters are redriven once, in order, as new transactions.
-// Skipped dead letters report the reason.
+// After a handler is fixed, its dead letters are redriven once, in order, as new transactions. If a
+// dead letter is skipped, the response gives the reason.
 func TestRedrive(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -164,7 +164,7 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 	if err := producer.Send(ctx, w.cfg.Names().ProcessTopic("character"), at, []byte("c1"), []byte("\xff\xffrubbish")); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the rubbish is quarantined", func() bool { // a transaction may overtake it
+	eventually(t, "the rubbish is quarantined", func() bool { // poll, because a later transaction may overtake the bad record
 		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
 		return err == nil && len(list.GetDeadLetters()) == 1
 	})
@@ -298,7 +298,7 @@ func TestRedriveInterrupted(t *testing.T) {
 			t.Errorf("%s: was not interrupted: %v, %v", at, out, err)
 		}()
 		<-ended
-		for try := range 2 { // the second finds nothing to do
+		for try := range 2 { // the second redrive must find nothing to do
 			out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true, Rate: 1000})
 			if err != nil || len(out.GetItems()) != 1-try || try == 0 && out.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
 				t.Fatalf("%s: %v, %v", at, out, err)
@@ -308,7 +308,8 @@ func TestRedriveInterrupted(t *testing.T) {
 	}
 }
 
-// older imitates an older processor as a member of the processors' group.
+// older is a member of the processors' consumer group that imitates a processor of an older
+// version.
 type older struct {
 	mu    sync.Mutex
 	owned map[record.TopicPartition]bool
@@ -335,7 +336,8 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	o, ctx := p.operator(t), t.Context()
 	p.stop()
 	names := w.cfg.Names()
-	// The transaction locks the character, and cannot reach the player yet.
+	// The transaction locks the character and then stalls, because no processor is serving the
+	// player Concern.
 	b := &txn.Builder{}
 	txn.Add(b, rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10}}))
 	txn.Add(b, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p", Active: true}, "active"))

@@ -46,11 +46,12 @@ func TestRepeats(t *testing.T) {
 	wantCode(t, err, codes.InvalidArgument)
 	_, err = two.DeleteCharacter(keyed(t.Context(), "order-1"), &rpgv1.DeleteCharacterRequest{Id: "c1"})
 	wantCode(t, err, codes.InvalidArgument)
-	// A key has one coordinator partition, whichever Concern a request starts in.
+	// Reusing the key is also detected when the request starts in a different Concern, because a
+	// key always has the same coordinator partition.
 	_, err = two.CreatePlayer(keyed(t.Context(), "order-1"), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "other"}})
 	wantCode(t, err, codes.InvalidArgument)
 
-	// An error is also a stored outcome.
+	// A failure is stored with the key too, and is returned again for a retry.
 	for range 2 {
 		_, err = one.Trade(keyed(t.Context(), "order-2"), trade(0, 1000))
 		wantCode(t, err, codes.FailedPrecondition)
@@ -68,8 +69,9 @@ func TestRepeats(t *testing.T) {
 	w.wantGold(two, 108, 100)
 }
 
-// Within the window, a retry gets the original response regardless of the nodes' clocks. After the
-// window has passed on the database's clock, the key is new again.
+// Within the idempotency window, a retry gets the original response regardless of the nodes'
+// clocks. Once the window has passed according to the database's clock, the key is treated as
+// unused.
 func TestKeyExpiresAfterIdempotencyWindow(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -87,7 +89,8 @@ func TestKeyExpiresAfterIdempotencyWindow(t *testing.T) {
 		status, _ := p.node.ProcessorStatus()
 		return status.Stats.KeyLookups
 	}
-	// age evicts the latest record from memory, and backdates all records in the database.
+	// age evicts the latest idempotency record from memory, and backdates all idempotency records
+	// in the database.
 	age := func(records int, by time.Duration) {
 		t.Helper()
 		conn, err := pgx.Connect(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn())
@@ -95,7 +98,8 @@ func TestKeyExpiresAfterIdempotencyWindow(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer func() { _ = conn.Close(t.Context()) }()
-		// A retry that needs a database lookup shows that the record was evicted.
+		// Advance the clock until a retry needs a database lookup, which proves that the record has
+		// been evicted.
 		for before := lookups(); lookups() == before && !t.Failed(); {
 			w.ahead.Add(int64(time.Hour))
 			run(7, int64(100+7*records))

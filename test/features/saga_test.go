@@ -32,7 +32,7 @@ func TestSagaIsUndone(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.wantGold(p, 80, 120)
-	for range 5 { // c2 pays first, then c1 has too little
+	for range 5 { // c2 pays first, and is refunded because c1 has too little gold
 		_, err := p.Trade(t.Context(), trade(1000, 20))
 		wantCode(t, err, codes.FailedPrecondition)
 		if !strings.Contains(err.Error(), `"c1" has 80 gold`) {
@@ -68,7 +68,8 @@ func TestStuckSagaIsRetried(t *testing.T) {
 		t.Fatalf("the saga is not stuck: %v", err)
 	}
 	id := e.Details[errdetail.TxnID]
-	// A retry can arrive before the saga appears in the state topic.
+	// Retry immediately: the request must work even if the saga has not yet been written to the
+	// state topic.
 	if at, err := p.txns.RetryTransaction(ctx, &adminv1.RetryTransactionRequest{Id: id}); at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 		t.Fatalf("a retry at once: %v, %v", at, err)
 	}

@@ -122,8 +122,9 @@ func TestSchedule(t *testing.T) {
 	}
 }
 
-// When its edge stops, a run continues at another edge and takes effect once. A run that is
-// abandoned until its idempotency key may have expired is not repeated.
+// If the edge that executes a scheduled run stops, another edge continues the run, and it takes
+// effect once. A run is not repeated if it was abandoned so long ago that its idempotency key may
+// have expired.
 func TestScheduleIsTakenOver(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

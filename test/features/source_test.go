@@ -148,8 +148,9 @@ func (w *world) source(admin *kafka.Admin, fill func(topic string)) string {
 	return topic
 }
 
-// A record that was in progress when its edge stopped takes effect once. After a day, its outcome
-// is unknown, so it is dead-lettered instead.
+// A record that was being processed when its edge stopped takes effect exactly once. If processing
+// resumes only a day later, the record's outcome can no longer be determined, so it is
+// dead-lettered instead.
 func TestSourceIsTakenOver(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -250,7 +251,8 @@ func TestSourceIsTakenOver(t *testing.T) {
 	}
 }
 
-// A source whose offsets have expired neither skips nor repeats records. It stops and names the remedy.
+// A source whose committed offsets have expired must neither skip nor repeat records. It stops, and
+// reports an error that explains the remedy.
 func TestSourceRefusesLostOffsets(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -265,7 +267,7 @@ func TestSourceRefusesLostOffsets(t *testing.T) {
 	}
 	t.Cleanup(producer.Close)
 	w.start(node.Roles{Processor: true, Storage: true})
-	game := w.start(node.Roles{Edge: true}) // it must report the stall without the other roles
+	game := w.start(node.Roles{Edge: true}) // the edge must report the stall even though its process has no other role
 	w.cast(game)
 	conn, err := grpc.NewClient(game.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {

@@ -139,14 +139,15 @@ func FuzzSurface(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { _ = conn.Close() })
-	f.Cleanup(func() { // the platform must still work
+	f.Cleanup(func() { // check that the platform still works after the fuzzing
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if _, err := p.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "last", PlayerId: "p", Fullname: "last"}}); err != nil {
 			f.Error(err)
 		}
 	})
-	// Track which methods are served. A fuzzing process runs only some of the seeds.
+	// Check that most methods are really served. Skip the check if this process made few calls,
+	// because a fuzzing worker runs only some of the seeds.
 	there, calls := map[protoreflect.FullName]bool{}, 0
 	f.Cleanup(func() {
 		if calls >= 2*len(methods) && len(there) < len(methods)/2 {
@@ -233,7 +234,7 @@ func callHTTP(t *testing.T, at string, m protoreflect.MethodDescriptor, in proto
 	})
 	body, err := protojson.Marshal(in)
 	if err != nil {
-		body = []byte(`{"` + err.Error() + `":1}`) // for example, a NaN in a Value
+		body = []byte(`{"` + err.Error() + `":1}`) // marshaling can fail, for example on a NaN in a Value
 	}
 	for range flips {
 		if len(body) > 0 {

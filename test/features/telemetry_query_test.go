@@ -21,7 +21,7 @@ const observe = "../../docker/compose/kafka_pg/observe"
 // query is the query of a dashboard panel or an alert.
 type query struct {
 	where, expr string
-	// named lists the labels that its legend or summary refers to.
+	// named lists the labels that the panel's legend or the alert's summary refers to.
 	named []string
 }
 
@@ -123,7 +123,7 @@ func labelsOf(families map[string]*dto.MetricFamily, series string) (labels []st
 			}
 		}
 	}
-	return append(labels, "instance", "job"), true // Prometheus adds them
+	return append(labels, "instance", "job"), true // Prometheus adds these labels when it scrapes
 }
 
 // faultsOf returns an error message for each unknown metric or label in a query.

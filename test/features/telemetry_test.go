@@ -113,7 +113,8 @@ func TestTelemetry(t *testing.T) {
 		t.Log(names())
 	})
 	families := map[string]*dto.MetricFamily{}
-	// These appear only after an external call or a limited caller, which this test lacks.
+	// These metrics appear only after an external call or after a caller is rate-limited, and
+	// neither happens in this test.
 	others := []string{"rkcy.call.duration", "rkcy.edge.limited"}
 	eventually(t, "all metrics", func() bool {
 		families = scrape(t, addr)

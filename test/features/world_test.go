@@ -45,15 +45,16 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// world is a published platform with its topics, tables and nodes.
+// world is the platform that a test runs against: its published configuration, topics, tables and
+// nodes.
 type world struct {
 	t      testing.TB
 	cfg    platformfile.Config
 	stream kafka.Config
 	// client submits transactions that the game's edge does not offer.
 	client *txnclient.Client
-	// closed makes CreditFunds fail. Each failure advances the clock by 10 s, to skip the backoff
-	// of a compensation. broken makes it panic.
+	// While closed is true, CreditFunds fails, and each failure advances the clock by 10 s to skip
+	// the backoff between compensation attempts. While broken is true, CreditFunds panics.
 	closed, broken atomic.Bool
 	// ahead is the offset of all nodes' clocks, in nanoseconds.
 	ahead atomic.Int64
@@ -114,7 +115,8 @@ func newWorld(t testing.TB) *world {
 	return w
 }
 
-// application returns the game. If runner is not nil, it receives the edge's runner.
+// application returns the rpg application. If runner is not nil, the edge's txn.Runner is stored in
+// *runner when the edge starts.
 func (w *world) application(runner *txn.Runner) node.Application {
 	return node.Application{
 		Name: "game",

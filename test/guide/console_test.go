@@ -165,9 +165,10 @@ func (g *game) get(url string) string {
 
 var id = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`)
 
-// answers reports whether got matches the output shown in a page. "…" matches any text, and on a
-// line by itself any number of lines. A UUID matches any UUID the first time, which is recorded in
-// ids, and must match the same one afterwards.
+// answers reports whether a command's actual output matches the output shown in a page. In the
+// page, "…" matches any text, or any number of lines if it is on a line by itself. The first
+// occurrence of a UUID matches any UUID, and the pair is recorded in ids; later occurrences must
+// match the same UUID.
 func answers(shown []string, got string, ids map[string]string) bool {
 	var pattern strings.Builder
 	var named []string

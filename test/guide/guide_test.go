@@ -200,7 +200,7 @@ var (
 	noSlug  = regexp.MustCompile(`[^\p{L}\p{N}_ -]`)
 )
 
-// hasSection reports whether a page has a heading that GitHub gives this anchor.
+// hasSection reports whether a page contains a heading for which GitHub generates the given anchor.
 func hasSection(page, anchor string) bool {
 	for _, m := range heading.FindAllStringSubmatch(page, -1) {
 		if strings.ReplaceAll(noSlug.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-") == anchor {
@@ -256,8 +256,8 @@ var (
 	name = regexp.MustCompile("`([A-Za-z]+)`")
 )
 
-// docs/design.md follows a trade through at most 12 files, and each contains the functions that the
-// page names.
+// The "Follow one trade" table in docs/design.md lists at most 12 files, and each file contains the
+// functions that the table mentions.
 func TestDesignFollowsATrade(t *testing.T) {
 	raw, err := os.ReadFile(filepath.Join(root, "docs", "design.md"))
 	if err != nil {

@@ -23,8 +23,8 @@ import (
 // comment matches a trailing shell comment.
 var comment = regexp.MustCompile(`\s+# .*$`)
 
-// The README's sh blocks work against an external broker and database. Make targets get only a dry
-// run, because they would run this test again.
+// The README's sh blocks work against an external broker and database. Commands that call make are
+// run with -n (dry run), because they could otherwise run this test recursively.
 func TestReadmeCommands(t *testing.T) {
 	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{})
 	if err != nil {

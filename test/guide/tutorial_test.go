@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// apprentice follows the tutorial in a temporary home directory.
+// apprentice simulates a reader who follows the tutorial, in a temporary home directory.
 type apprentice struct {
 	t    *testing.T
 	home string
@@ -172,7 +172,7 @@ func (a *apprentice) run() (string, int) {
 			a.t.Fatalf("%s run is not ready", name)
 		}
 	}
-	// Commands find the other servers by themselves.
+	// Only the edge's address needs to be set; the commands discover the other servers themselves.
 	a.env = append(a.env, strings.ToUpper(name)+"_EDGE="+at.GRPC)
 	a.game = &game{t: a.t, dir: a.dir, names: map[string]string{"localhost:11370": at.HTTP}, env: a.env}
 	return "ready http=" + at.HTTP, 0

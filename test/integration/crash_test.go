@@ -2,7 +2,8 @@ package integration
 
 import "testing"
 
-// trades returns the number of trades for a test, which is smaller with -short.
+// trades returns the number of trades that a test should run: the given number, or a tenth of it
+// with -short.
 func trades(t testing.TB, full int) int {
 	if testing.Short() {
 		t.Logf("short: %d trades instead of %d", full/10, full)

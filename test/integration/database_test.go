@@ -122,8 +122,9 @@ func TestServersDatabaseDownAtStart(t *testing.T) {
 	if status.Code(err) != codes.Unavailable {
 		t.Errorf("error %v, want %v", err, codes.Unavailable)
 	}
-	// The driver's error contains an address and a user name, so it must appear only in the log. If
-	// the read went through the log, the processor's message names the instance.
+	// The database driver's error contains an address and a user name, so it must appear in the
+	// process's log but not in the response. If the read went through Kafka, the response instead
+	// carries the processor's message, which names the instance.
 	processor := `"player \"p1\" is not in memory, and the database is unavailable`
 	if _, body := p.do("GET", "/v1/players/p1", ""); strings.Contains(body, "connect") || !strings.Contains(body, `"the database `) && !strings.Contains(body, processor) {
 		t.Errorf("unexpected error body: %s", body)

@@ -88,9 +88,9 @@ func openLocks(s *system) (all []audit.OpenLock) {
 	return all
 }
 
-// awaitIdle waits until all input is processed and no lock is left. If that times out, it logs the
-// locks, the outcomes of their transactions and the stall report. A lock that no processor reports
-// as overdue exists only in the state topic.
+// awaitIdle waits until all input is processed and no locks remain. If that times out, it logs the
+// remaining locks, the outcomes of their transactions, and the stall report. If a lock is missing
+// from the stall report, no processor holds it and it exists only in the state topic.
 func awaitIdle(s *system) {
 	s.t.Helper()
 	idle := false
@@ -118,8 +118,8 @@ func awaitIdle(s *system) {
 	idle = true
 }
 
-// undone returns the number of unprocessed offsets in the process topics. The changes of all
-// processed ones are in the feed.
+// undone returns the number of offsets in the process topics that have not been processed yet. When
+// it returns 0, all changes have reached the change feed.
 func undone(s *system) int64 {
 	s.t.Helper()
 	sum := int64(0)

@@ -58,7 +58,7 @@ func firstScreen(t *testing.T, s *system) {
 	p.stop()
 }
 
-// between returns the password of a DSN.
+// between returns the part of a DSN that lies between two delimiters, such as the password.
 func between(dsn, from, to string) string {
 	_, rest, _ := strings.Cut(dsn, "://")
 	_, rest, _ = strings.Cut(rest, from)
@@ -120,7 +120,8 @@ func player(id string) *rpgv1.CreatePlayerRequest {
 	return &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: "name of " + id, LimitsId: "first"}}
 }
 
-// revise sets a player's revision, which is stored in a field that nothing else depends on.
+// revise sets a player's "revision", a marker with which tests tell successive updates apart. It is
+// stored in limits_id, because nothing else in these tests depends on that field.
 func revise(t testing.TB, c rpgv1.RpgServiceClient, id, revision string) {
 	t.Helper()
 	in := &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: id, LimitsId: revision}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"limits_id"}}}

@@ -46,7 +46,7 @@ func TestServersUndecodableRecord(t *testing.T) {
 	for _, value := range bad {
 		put(value)
 	}
-	create(t, p.client(), key) // in the same partition; it may overtake them
+	create(t, p.client(), key) // this goes to the same partition, and may overtake the bad records
 	await := func(want int) {
 		t.Helper()
 		eventually(t, "records are quarantined", func() error {

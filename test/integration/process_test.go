@@ -20,7 +20,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// patience is the timeout for every condition that must eventually hold.
+// patience is how long a test waits for any expected condition before it fails.
 const patience = 2 * time.Minute
 
 // addresses is the content of a ready file.
@@ -224,7 +224,8 @@ func (r result) want(t testing.TB, code int, words ...string) result {
 	return r
 }
 
-// eventually calls check until it returns nil, and fails the test after patience.
+// eventually calls check repeatedly until it returns nil. It fails the test if that takes longer
+// than the patience timeout.
 func eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)

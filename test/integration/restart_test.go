@@ -129,7 +129,7 @@ func TestServersInterruptDrains(t *testing.T) {
 	p.interrupt()
 	select {
 	case err := <-answer:
-		// The processor waited for the database until its read timeout.
+		// Expect the error that the processor returns when its database read times out.
 		if !audit.IsSlowLoad(err) {
 			t.Errorf("the request under way got %v, want the processor's own answer", err)
 		}
@@ -151,8 +151,8 @@ func TestServersInterruptTwice(t *testing.T) {
 	p := s.start()
 	answer := held(t, s, p)
 	eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
-	// Keep interrupting, because a signal that arrives before the first is handled is merged with
-	// it.
+	// Keep sending SIGINT, because a second signal is lost if it arrives before the first has been
+	// handled.
 	eventually(t, "it ends", func() error {
 		p.interrupt()
 		if !p.ended() {
@@ -171,7 +171,7 @@ func TestServersInterruptTwice(t *testing.T) {
 	}
 }
 
-// processed returns an error until a process topic has n records.
+// processed returns an error if the Concern's process topic contains fewer than n records.
 func (s *system) processed(concern string, n int) error {
 	ends, err := s.ends(s.names().ProcessTopic(concern))
 	if err == nil && ends < n {

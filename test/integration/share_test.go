@@ -9,8 +9,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// share returns the number of partitions in the process's latest assignment to a worker, or -1 if
-// there was none.
+// share returns the number of partitions in the most recent assignment that the process has logged
+// for one of its workers, or -1 if it has logged none.
 func (p *process) share() int {
 	share := -1
 	for line := range strings.Lines(p.log()) {
@@ -61,8 +61,8 @@ func TestServersTakeover(t *testing.T) {
 	w.after(n / 3)
 	w.edges.remove(first.client())
 	first.kill()
-	w.after(2 * n / 3) // the survivor owns all partitions
-	third := s.start() // until a third process joins
+	w.after(2 * n / 3) // meanwhile, the surviving process owns all partitions
+	third := s.start() // a third process joins and takes some of them over
 	w.edges.add(third.client())
 	if err := <-done; err != nil {
 		t.Fatal(err)

@@ -89,7 +89,8 @@ func newServers(t testing.TB) *system {
 	return s
 }
 
-// newServersOwnDatabase is newServers with a PostgreSQL that the test may stop.
+// newServersOwnDatabase is like newServers, but uses a private PostgreSQL server that the test may
+// stop.
 func newServersOwnDatabase(t testing.TB) *system {
 	t.Helper()
 	s := newBareServers(t)

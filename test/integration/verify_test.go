@@ -33,7 +33,8 @@ type row struct {
 func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient) {
 	t := w.t
 	t.Helper()
-	// Changes are written after the responses, and unknown trades may still be running.
+	// Wait first: changes are written after the responses, and trades with an unknown outcome may
+	// still be running.
 	awaitIdle(s)
 	f := readFeed(s)
 	committed := w.committed(f)
@@ -121,7 +122,7 @@ func (w *workload) committed(f *feed) map[trade]map[string]change {
 	out := map[trade]map[string]change{}
 	for id, changes := range f.byTxn {
 		if len(changes) == 1 && changes[0].version == 1 {
-			continue // created
+			continue // this transaction created a character and is not a trade
 		}
 		if len(changes) != 2 || changes[0].key == changes[1].key {
 			w.t.Errorf("transaction %v has made %d changes, want one of each of two characters: %v", id, len(changes), changes)

@@ -157,7 +157,7 @@ func (w *workload) one(i int) error {
 		w.t.Logf("trade %d: %v", i, o.err)
 	}
 	if status.Code(o.err) == codes.Unavailable && o.outcome == unknown {
-		w.edges.remove(c) // until the test adds it again
+		w.edges.remove(c) // stop using this edge until the test adds it again
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (w *workload) after(n int) {
 	}
 }
 
-// edges is the set of currently usable clients.
+// edges holds the clients of the edges that the workload may currently use.
 type edges struct {
 	mu      *sync.Mutex
 	clients []rpgv1.RpgServiceClient
@@ -211,7 +211,8 @@ func (e *edges) remove(c rpgv1.RpgServiceClient) {
 	e.clients = keep
 }
 
-// pick returns a client chosen by i, and waits while there is none.
+// pick returns the client at index i modulo the number of clients. It blocks while no client is
+// available.
 func (e *edges) pick(ctx context.Context, i int) (rpgv1.RpgServiceClient, error) {
 	end := time.After(patience)
 	for {

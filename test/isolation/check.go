@@ -72,8 +72,8 @@ type write struct {
 	final bool
 }
 
-// read is a read by a successful operation. seen is its result, and base is that result without the
-// operation's own trailing appends.
+// read is one read of an object by a successful operation. The field seen holds the values that it
+// returned, and base holds the same values without those that the operation itself appended.
 type read struct {
 	op   int32
 	seen []int64
@@ -142,7 +142,8 @@ func (c *checker) collect() error {
 	return nil
 }
 
-// internal checks a read against the earlier reads and writes of its own operation.
+// internal checks that a read is consistent with the earlier reads and writes of the same
+// operation, and reports an Internal anomaly if it is not.
 func (c *checker) internal(op int, s Step, list bool, mine, wrote map[int32][]int64, at int32) {
 	view, known := mine[at]
 	own := wrote[at]
@@ -173,8 +174,8 @@ func (c *checker) witness(o *object, r read, value int64) bool {
 	return true
 }
 
-// final reports a G1b anomaly if the newest value that r saw from another operation is not that
-// operation's last write to the object.
+// final reports a G1b anomaly (intermediate read) if the newest value that r saw was written by
+// another operation that later wrote to the same object again.
 func (c *checker) final(o *object, r read) {
 	if len(r.base) == 0 {
 		return
@@ -201,8 +202,9 @@ func (c *checker) lostUpdates(o *object, versions map[int64][]int32) {
 	}
 }
 
-// realtime adds a path from each operation to all operations that started after it ended. To keep
-// the number of edges linear, each end is a virtual node, and these nodes form a chain.
+// realtime adds the real-time dependencies: a path from each operation to every operation that
+// started after it ended. To keep the number of edges linear, each operation's end time is
+// represented by a virtual node, and those nodes are chained in time order.
 func (c *checker) realtime() {
 	var ended, began []int32
 	for i := range c.h {

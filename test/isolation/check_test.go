@@ -204,7 +204,8 @@ func TestReportIsReadable(t *testing.T) {
 	}
 }
 
-// A frequent kind of anomaly is listed a few times, and the rest are counted.
+// If one kind of anomaly occurs many times, the report lists only the first few occurrences and
+// counts the rest.
 func TestReportIsBounded(t *testing.T) {
 	var lines []string
 	for i := range 20 {

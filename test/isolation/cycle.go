@@ -5,13 +5,13 @@ import (
 	"slices"
 )
 
-// maxTries limits the number of edges from which the search for a short cycle starts in a component
-// of the given size, so that a history with many anomalies is still checked quickly. Beyond the
-// limit, a G-single may be reported as G2-item.
+// maxTries returns how many starting edges the search for a short cycle may try in a strongly
+// connected component of the given size. The limit keeps the check fast for histories with many
+// anomalies. If it is reached, a G-single anomaly may be reported as G2-item.
 func maxTries(component int) int { return min(200, max(8, 4_000_000/component)) }
 
-// level describes a class of cycles: one edge of type with, closed by a path of edges whose types
-// are in rest.
+// level describes a class of cycles. A cycle of the class consists of one edge of type l.with, and
+// a return path whose edge types are all in l.rest.
 type level struct {
 	with, rest edgeType
 }
@@ -44,7 +44,8 @@ func (c *checker) cycles() {
 						single[n] = true
 					}
 				}
-				// A cycle without rt edges was reported in the first pass.
+				// Skip a cycle without real-time edges in the second pass, because the first pass
+				// has reported it.
 				if slices.ContainsFunc(cycle, func(e edge) bool { return e.kind == rt }) == (also == rt) {
 					c.report.add(c.anomaly(cycle))
 				}
@@ -93,9 +94,10 @@ func (c *checker) size(cycle []edge) int {
 	return n
 }
 
-// anomaly classifies a cycle and removes its virtual nodes.
+// anomaly converts a cycle to an Anomaly: it determines the cycle's kind and drops the virtual
+// nodes.
 func (c *checker) anomaly(cycle []edge) Anomaly {
-	// Start at an operation.
+	// Rotate the cycle so that it starts at an operation instead of a virtual node.
 	start := slices.IndexFunc(cycle, func(e edge) bool { return int(e.from) < c.g.real })
 	cycle = slices.Concat(cycle[start:], cycle[:start])
 	var a Anomaly

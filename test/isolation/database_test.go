@@ -31,8 +31,8 @@ type registers struct {
 	*platformtest.Platform
 	recorder *isolation.Recorder
 	keys     []isolation.Object
-	// last is the newest value written. first is the newest value written before the current
-	// recorder was created.
+	// r.last is the most recent value written to any register. r.first is the value that r.last had
+	// when the current history began.
 	last  atomic.Int64
 	first int64
 }
@@ -242,7 +242,7 @@ func TestSnapshots(t *testing.T) {
 	}
 }
 
-// Transactions based on query results lose no updates.
+// A transaction that is built from the result of a query does not overwrite concurrent updates.
 func TestChooseLosesNoUpdates(t *testing.T) {
 	r := newRegisters(t)
 	check := func(unchanged bool) *isolation.Report {

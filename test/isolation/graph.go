@@ -59,15 +59,16 @@ func (g *graph) add(kind edgeType, from, to, object int32, value int64) {
 	}
 }
 
-// target is a destination of [graph.fan].
+// target is a destination node for [graph.fan], with the written value that labels the edge to it.
 type target struct {
 	node  int32
 	value int64
 }
 
-// fan connects every source to every target except itself, with a linear number of edges. It links
-// the targets to two chains of virtual nodes, which reach the targets before and after a given
-// source.
+// fan adds a path from every source to every target, except from a node to itself, using only a
+// linear number of edges. It builds two chains of virtual nodes: one reaches all targets up to a
+// given index, and the other all targets from a given index on. A source that is also a target
+// links to the chains on either side of its own index.
 func (g *graph) fan(kind edgeType, sources []int32, targets []target, object int32) {
 	if len(sources) == 0 || len(targets) == 0 {
 		return
@@ -140,9 +141,9 @@ func (g *graph) sort() {
 
 func (g *graph) of(node int32) []edge { return g.edges[g.start[node]:g.start[node+1]] }
 
-// components returns the strongly connected components with at least two nodes, using only the
-// edges in mask. in maps each node to the index of its component, or -1. This is an iterative
-// version of Tarjan's algorithm.
+// components returns the strongly connected components that have at least two nodes, considering
+// only edges whose type is in mask. The second result maps each node to the index of its component,
+// or to -1. This is an iterative version of Tarjan's algorithm.
 func (g *graph) components(mask edgeType) (sets [][]int32, in []int32) {
 	const unseen = -1
 	index, low := make([]int32, g.nodes), make([]int32, g.nodes)
@@ -211,8 +212,8 @@ func (g *graph) components(mask edgeType) (sets [][]int32, in []int32) {
 type finder struct {
 	g     *graph
 	round int32
-	met   []int32 // the search for which the node's dist and via are valid
-	done  []int32 // the last search that expanded the node
+	met   []int32 // per node, the number of the last search that reached it; dist and via belong to that search
+	done  []int32 // per node, the number of the last search that expanded it
 	dist  []int32
 	via   []edge
 	queue [2][]int32 // nodes at the current distance, and at the next

@@ -17,7 +17,8 @@ type Object struct {
 // String returns concern/key.
 func (o Object) String() string { return o.Concern + "/" + o.Key }
 
-// Verb is the action of a step. An object is either a list or a register, never both.
+// Verb is the kind of access that a step makes. Append and ReadList apply to lists, and Write and
+// ReadRegister to registers; one object must not be used as both.
 type Verb uint8
 
 // The verbs.

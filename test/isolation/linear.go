@@ -13,7 +13,7 @@ import (
 
 // Linear is the result of Linearizable.
 type Linear struct {
-	// Illegal lists the instances whose operations have no valid order.
+	// Illegal lists the instances whose operations are not linearizable.
 	Illegal []Object
 	// Undecided lists the instances whose check timed out.
 	Undecided []Object
@@ -21,7 +21,7 @@ type Linear struct {
 	Objects int
 }
 
-// Valid reports whether no instance is illegal.
+// Valid reports whether no instance was found to violate linearizability.
 func (l Linear) Valid() bool { return len(l.Illegal) == 0 }
 
 // String summarizes the result.
@@ -29,8 +29,9 @@ func (l Linear) String() string {
 	return fmt.Sprintf("%d instances: %d not linearizable %v, %d undecided", l.Objects, len(l.Illegal), l.Illegal, len(l.Undecided))
 }
 
-// Linearizable checks each instance separately. The steps that access it must have an order that
-// respects real time and explains every read. limit bounds the time spent on one instance.
+// Linearizable checks each instance separately for linearizability: the steps that access the
+// instance must have an order that respects real time and explains every read. limit bounds the
+// time spent on each instance.
 //
 // Strict serializability implies linearizability. This check finds anomalies that [Check] misses
 // when a register is overwritten without being read first.
@@ -60,8 +61,9 @@ func Linearizable(h History, limit time.Duration) Linear {
 			if op.Outcome == Unknown {
 				end = math.MaxInt64
 			}
-			// Open-ended operations make the search exponential. An append must precede the first
-			// read that saw it. If no read saw it, it can follow all other operations.
+			// Operations without an end time make the search exponential, so bound them where
+			// possible. An append with an unknown outcome must have taken effect before the first
+			// read that saw it ended. If no read saw it, it can be omitted.
 			if op.Outcome == Unknown && len(p) == 1 && p[0].list {
 				read, seen := firstRead[element{o, p[0].value}]
 				if !seen {
@@ -131,7 +133,8 @@ func (c content) with(v int64, list bool) content {
 	return content{elements: c.elements + 1, hash: x ^ x>>31}
 }
 
-// access is a step without its object.
+// access is the part of a step that the porcupine model needs: the value to write, or the content
+// that a read must see.
 type access struct {
 	reads, list bool
 	value       int64

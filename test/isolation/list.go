@@ -36,8 +36,8 @@ func (c *checker) listOrder(o *object) {
 	c.lostWrites(o)
 }
 
-// elements checks the elements that r saw, and returns them without duplicates and values that were
-// never written.
+// elements checks each list element that r saw. It returns the elements after removing duplicates
+// and any values that were never written.
 func (c *checker) elements(o *object, r read) []int64 {
 	sound := make([]int64, 0, len(r.seen))
 	seen := make(map[int64]bool, len(r.seen))
@@ -55,7 +55,8 @@ func (c *checker) elements(o *object, r read) []int64 {
 	return sound
 }
 
-// lostWrites reports acknowledged appends that no read saw, although a read started after them.
+// lostWrites reports each acknowledged append that no read saw, even though some read started after
+// the append had ended.
 func (c *checker) lostWrites(o *object) {
 	seen := make(map[int64]bool, len(o.order))
 	for _, v := range o.order {
@@ -80,7 +81,7 @@ func (c *checker) lostWrites(o *object) {
 // after all observed ones.
 func (c *checker) listEdges(at int32, o *object) {
 	if len(o.reads) == 0 {
-		return // the order is unknown
+		return // without reads, the order of the appends is unknown
 	}
 	position := make(map[int64]int, len(o.order))
 	for i, v := range o.order {

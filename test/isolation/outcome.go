@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// OutcomeOf classifies the error that a gRPC client received for a transaction. It returns err if a
-// well-formed transaction should never fail in that way.
+// OutcomeOf converts the error that a gRPC client received for a transaction to an Outcome. If a
+// well-formed transaction should never fail with that error, OutcomeOf also returns the error.
 func OutcomeOf(err error) (Outcome, error) {
 	if err == nil {
 		return OK, nil

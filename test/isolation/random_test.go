@@ -28,7 +28,7 @@ func serial(rng *rand.Rand, operations, keys, perKey int, overlap int) History {
 		}
 		happens := op.Outcome == OK || op.Outcome == Unknown && rng.IntN(2) == 0
 		for range 1 + rng.IntN(4) {
-			// Keys retire after a while, as in the workload.
+			// Move on to new keys periodically, as package workload does.
 			key := strconv.Itoa(rng.IntN(keys) + keys*(i/(keys*perKey)))
 			s := Step{Verb: Verb(rng.IntN(4))}
 			state := lists

@@ -12,8 +12,8 @@ func (c *checker) registerReads(o *object) {
 }
 
 // registerEdges adds the dependencies implied by a register. The order of its values is only partly
-// known: the unset state precedes all values, and a value that an operation read directly precedes
-// the value that it then wrote.
+// known, from two rules: the unset state precedes every value; and if an operation read value a and
+// then wrote value b, b immediately follows a.
 func (c *checker) registerEdges(at int32, o *object) {
 	readers := map[int64][]int32{} // by value
 	var first []int32              // operations that read the unset register

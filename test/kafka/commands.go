@@ -119,9 +119,9 @@ func run(logger *slog.Logger) *cobra.Command {
 	return cmd
 }
 
-// runBeside runs a command with the broker address in its environment, and waits for it. It
-// forwards signals, and kills the command if it is still running 10 s after the first one. Ctrl-C
-// is not forwarded, because the terminal sends it to the command too.
+// runBeside runs a command with the broker address in its environment, and waits for it to exit. It
+// forwards SIGTERM and SIGINT, except for Ctrl-C on a terminal, which the command already receives.
+// If the command is still running 10 s after the first signal, runBeside kills it.
 func runBeside(ctx context.Context, bootstrap string, args []string) error {
 	if ctx.Err() != nil {
 		return ctx.Err()

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 )
 
-// A player reports that a sword has been missing since yesterday. Support can find the trade from
-// the player's name alone.
+// Support staff can find a trade from the player's name alone. In this scenario, a player reports
+// that a sword has been missing since yesterday.
 func TestHistoryFindsTradeByPlayerName(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(10)

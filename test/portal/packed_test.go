@@ -11,7 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Records that share an offset get separate rows, which j selects one at a time.
+// Records that share a Kafka offset are shown as separate rows, and the j key selects them one at a
+// time.
 func TestMessagesThatShareAnOffset(t *testing.T) {
 	w := newWorld(t, false)
 	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: w.cfg.GetKafka().GetBootstrap()})

@@ -119,7 +119,8 @@ func (p *page) press(keys string) {
 	p.do(chromedp.KeyEvent(keys))
 }
 
-// button clicks the first button within the selector place whose label starts with text.
+// button clicks the first button whose label starts with the given text, inside the element that
+// matches the CSS selector in the first argument.
 func (p *page) button(place, text string) {
 	p.t.Helper()
 	find := "[...document.querySelectorAll(" + quote(place+" button") + ")].find((b) => b.textContent.trim().startsWith(" + quote(text) + "))"
@@ -222,7 +223,8 @@ func (p *page) picture(name string) {
 
 func distance(a, b uint8) int { return max(int(a), int(b)) - min(int(a), int(b)) }
 
-// smaller reduces a PNG to its 256 most frequent, visibly distinct colors.
+// smaller shrinks a PNG file by reducing the image to its 256 most frequent, visibly distinct
+// colors.
 func smaller(raw []byte) ([]byte, error) {
 	from, err := png.Decode(bytes.NewReader(raw))
 	if err != nil {

@@ -175,14 +175,14 @@ func TestPages(t *testing.T) {
 	p.picture("platform-audit")
 
 	p.visit("#/messages?since=")
-	p.button("main", "Show the last hour") // nothing is being written right now
+	p.button("main", "Show the last hour") // load older records, because nothing is being written right now
 	p.await("records are shown", "document.querySelectorAll('.vrow b').length > 3")
 	if _, err := w.game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
 		t.Fatal(err)
 	}
 	written := "[...document.querySelectorAll('.vrow')].find((r) => r.innerText.includes('visit') && r.innerText.includes('late'))"
 	p.await("a record that is written appears", written)
-	// Newer records may have moved the row.
+	// Look up the row again on each attempt, because newer records may have moved it.
 	p.await("it is decoded", "("+written+"?.click(), document.querySelector('.detail .tree'))")
 	p.accessible("messages")
 	p.picture("messages")

@@ -6,9 +6,9 @@
 //	make test-all SLICE=list    names of the slices
 //
 // All packages share one PostgreSQL server, and the packages that need Apache Kafka share one
-// broker. An embedded broker starts in 0.1 ms, so each test starts its own. A missing program or
-// server fails the run in continuous integration (when CI is set) and in every slice. Otherwise the
-// tests that need it are skipped, with a one-line notice.
+// broker. Tests that use the embedded broker each start their own, which takes only 0.1 ms. If a
+// required program or server is missing, the tests that need it are skipped with a one-line notice.
+// In continuous integration (when CI is set) and under "make test-all", the run fails instead.
 package main
 
 import (

@@ -37,7 +37,8 @@ FAIL
 	}
 }
 
-// go test treats everything after a test binary's flag as arguments, so packages must come first.
+// Packages must precede flags on the command line, because go test passes everything after the
+// first flag of the test binary to that binary.
 func TestPackagesComeFirst(t *testing.T) {
 	for _, s := range all {
 		for _, c := range s.calls {

@@ -21,16 +21,17 @@ type slice struct {
 // call is one invocation of go test or make.
 type call struct {
 	targets []string // make targets; empty for go test
-	// packages lists patterns relative to the repository root, in start order, and but lists
-	// patterns to exclude. Either all or none of the packages must be in the test/ module.
+	// The field "packages" lists the package patterns to test, relative to the repository root and
+	// in the order in which they start. The field "but" lists patterns to exclude. Either all or
+	// none of the packages must be in the test/ module.
 	packages, but []string
-	// env and flags are repeated when a failed test is rerun. choice holds the -run and -skip
-	// flags, which are not.
+	// env and flags are passed to go test, and are also included in the command that reruns a
+	// failed test. choice holds the -run and -skip flags, which that command omits.
 	env, flags, choice []string
-	// kafka runs the tests on Apache Kafka.
+	// If kafka is true, the tests run on Apache Kafka instead of the embedded broker.
 	kafka bool
-	// alone makes the calls of the slice run one at a time. Tests that compile programs and start
-	// brokers would otherwise starve.
+	// If alone is true, all calls of the slice run one at a time. Otherwise, tests that compile
+	// programs and start brokers would not get enough CPU time.
 	alone bool
 }
 
@@ -61,13 +62,14 @@ var push = slice{"push", "every package once", []call{
 	{packages: []string{"internal/engine", "internal/processor"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
 }}
 
-// short returns a call that tests packages with -short and without the race detector. It excludes
-// but and inMemory.
+// short returns a call that tests the given packages with -short and without the race detector. It
+// excludes the patterns in the remaining arguments, and the packages in inMemory.
 func short(packages []string, but ...string) call {
 	return call{packages: packages, but: append(but, inMemory...), flags: []string{"-short"}, env: lessGC}
 }
 
-// lessGC trades memory for time, in the linker and in tests.
+// lessGC makes the garbage collector run less often, which speeds up the linker and the tests at
+// the cost of memory.
 var lessGC = []string{"GOGC=400"}
 
 // all is the full suite, in slices of a few minutes. Each continuous integration run includes one
@@ -149,9 +151,9 @@ func choose(names []string) (chosen []slice, err error) {
 	return chosen, nil
 }
 
-// width returns the number of concurrent calls, and of concurrent packages per call. Tests mostly
-// wait, so their total exceeds the number of cores. It is still limited, because each idle platform
-// uses about 5% of a core.
+// width returns how many calls run concurrently, and how many packages each call tests
+// concurrently. Tests spend most of their time waiting, so the product of the two may exceed the
+// number of cores. It is still limited, because even an idle platform uses about 5% of a core.
 func (s slice) width() (calls, packages int) {
 	if s.name == push.name {
 		return 5, max(runtime.GOMAXPROCS(0)/2, 1)
@@ -162,9 +164,9 @@ func (s slice) width() (calls, packages int) {
 	return 2, 3
 }
 
-// command returns the call's command line. packages lists all packages that have tests, and width
-// is the value of -p. Linking without DWARF halves the link time, and vet has already run as part
-// of lint.
+// command returns the call's command line. The packages argument lists all packages that have
+// tests, and width is the value for go test's -p flag. The command omits DWARF information, which
+// halves the link time, and skips vet, which lint already runs.
 func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
@@ -177,7 +179,7 @@ func (c call) command(packages []string, width int) []string {
 			}
 		}
 	}
-	return slices.Concat(args, c.flags, c.choice) // go test takes no packages after a test binary's flag
+	return slices.Concat(args, c.flags, c.choice) // the packages must precede any flags of the test binary
 }
 
 // dir returns the directory of the module that contains the call's packages.

@@ -19,7 +19,7 @@ import (
 //go:embed accepted.txt
 var accepted string
 
-// acceptance is a line of accepted.
+// acceptance is a parsed line of accepted.txt.
 type acceptance struct{ module, fixed, why string }
 
 func readAccepted(text string) (map[string]acceptance, error) {
@@ -60,7 +60,7 @@ type message struct {
 }
 
 // check runs govulncheck, and returns an error if it finds a reachable vulnerability that is not in
-// list.
+// the given list of accepted ones.
 func check(out io.Writer, list map[string]acceptance, program, database string, patterns ...string) error {
 	faults, err := find("", program, database, patterns...)
 	if err != nil {

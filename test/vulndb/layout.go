@@ -34,8 +34,9 @@ type vuln struct {
 	Modified time.Time `json:"modified"`
 }
 
-// layOut replaces folder with a database built from the module's data/osv, dated taken, and returns
-// the number of entries. The layout is:
+// layOut builds a vulnerability database in the given directory from the data/osv files in source,
+// replacing the directory's contents. taken is recorded as the database's modification time. layOut
+// returns the number of entries. The layout is:
 //
 //	index/db.json       the modification time
 //	index/modules.json  the entries of each module

@@ -32,7 +32,7 @@ func TestLayOut(t *testing.T) {
 	folder := filepath.Join(t.TempDir(), "db")
 	taken := time.Date(2020, 1, 2, 3, 4, 5, 0, time.UTC)
 	files := map[string]string{"data/osv/GO-2000-0001.json": loud, "data/osv/GO-2000-0002.json": other, "data/reports/GO-2000-0003.yaml": "x"}
-	for range 2 { // the second replaces the first
+	for range 2 { // the second call must replace the first one's output
 		n, err := layOut(source(files), taken, folder)
 		if err != nil || n != 2 {
 			t.Fatalf("%d entries, %v", n, err)

@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// The Concerns.
+// Names of the workload's Concerns.
 const (
 	listA    = "list_a"
 	listB    = "list_b"
@@ -27,7 +27,7 @@ const (
 
 var concerns = [...]string{listA, listB, register}
 
-// The commands.
+// Names of the workload's commands.
 const (
 	commandAppend = "Append"
 	commandSet    = "Set"
@@ -35,8 +35,8 @@ const (
 	commandRefuse = "Refuse"
 )
 
-// instance is a list or a register. It reuses an existing message that has a key and a list of
-// strings.
+// instance is the state of a list or a register. To avoid defining a new protobuf message, it
+// reuses UpdatePayload: Value holds the key, and Paths holds the elements.
 type instance = rkcyv1.UpdatePayload
 
 func newInstance() *instance    { return &instance{} }

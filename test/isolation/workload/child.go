@@ -13,11 +13,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 )
 
-// envChild is the environment variable that passes a site to a child process.
+// envChild names the environment variable that passes a child process its configuration (a site).
 const envChild = "RKCY_ISOLATION_CHILD"
 
-// Child runs a processor and never returns if this process was started as a workload child.
-// Otherwise it returns immediately. The program named by Config.Child must call it first.
+// Child checks whether the workload started this process as a child. If so, Child runs a processor
+// and never returns; otherwise it returns immediately. The program named by Config.Child must call
+// it before anything else.
 func Child() { childproc.Run(envChild, child) }
 
 func child(s site) error {

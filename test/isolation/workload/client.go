@@ -27,8 +27,8 @@ type client struct {
 	recorder *isolation.Recorder
 }
 
-// run starts transactions until ctx is done. Each transaction runs under base, so the last one can
-// finish.
+// run runs one transaction after another until ctx is done. The transactions use the context base
+// instead of ctx, so that the last one is not cancelled.
 func (c *client) run(ctx, base context.Context) error {
 	for ctx.Err() == nil {
 		steps, slots := c.choose()
@@ -136,7 +136,8 @@ func (c *client) do(ctx context.Context, steps []isolation.Step, refuse *isolati
 	return isolation.OK, nil
 }
 
-// refusals lists the codes of transactions that ended without effect.
+// refusals lists the error codes which show that a transaction had no effect, unless the error
+// marks its outcome as unknown.
 var refusals = []errcode.Code{
 	errcode.Aborted, errcode.Unavailable, errcode.ResourceExhausted, errcode.DeadlineExceeded, errcode.NotFound, errcode.FailedPrecondition,
 }

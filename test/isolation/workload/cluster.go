@@ -19,7 +19,8 @@ type cluster struct {
 	inside    []*running
 	processes []*process
 	stats     *Stats
-	// disturbed is closed after the first processor is replaced, which follows the first kill.
+	// disturbed is closed once both kinds of fault have occurred: a child process has been killed,
+	// and then a processor has been replaced.
 	disturbed chan struct{}
 }
 

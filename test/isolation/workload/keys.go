@@ -13,11 +13,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// perKey is the number of writes after which an instance is replaced. It is high enough to cause
-// conflicts, and low enough to keep lists short.
+// perKey is the number of writes after which the workload stops using an instance and creates a new
+// one. It is high enough to cause conflicts, and low enough to keep lists short.
 const perKey = 60
 
-// keys tracks the hot instances. It is safe for concurrent use.
+// keys tracks the small set of "hot" instances that the clients currently access. It is safe for
+// concurrent use.
 type keys struct {
 	client *txnclient.Client
 

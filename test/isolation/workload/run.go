@@ -24,12 +24,14 @@ type Config struct {
 	Prefix string
 	// Seed determines the clients' requests. The outcome also depends on timing.
 	Seed uint64
-	// Duration is the minimum duration of the load. On a slow machine, the load continues for up to
-	// six times as long, until Least operations have succeeded and each kind of fault has occurred.
+	// Duration is the minimum duration of the load, and Least is the minimum number of successful
+	// operations. On a slow machine, the load runs for up to six times Duration, until that many
+	// operations have succeeded and each kind of fault has occurred.
 	Duration time.Duration
 	Least    int
-	// The number of clients (default 10), hot keys per Concern (3), partitions per topic (4),
-	// processors in this process (2), and workers per processor (2).
+	// These fields set the number of clients (default 10), hot keys per Concern (default 3),
+	// partitions per topic (default 4), processors in this process (default 2), and workers per
+	// processor (default 2).
 	Clients, Keys, Partitions, Processors, Workers int
 	// Child is the path of a program that calls [Child]. If it is set, the program runs an
 	// additional processor and is killed periodically.
@@ -189,7 +191,7 @@ func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func()
 	started, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
-		// A new topic may have no leader yet.
+		// Retry in a loop, because a new topic may have no leader yet.
 		next, once := int64(0), sync.OnceFunc(func() { close(started) })
 		for follow.Err() == nil {
 			err := reader.Follow(follow, record.TopicPartition{Topic: s.responses()}, next, once, func(r record.Record) {
