@@ -18,7 +18,8 @@ import (
 // collector builds models from the options in .proto files and accumulates errors.
 type collector struct {
 	errs []error
-	// concerns and tables map each name in use, across all files, to the element that declared it.
+	// concerns and tables map each Concern name and table name to the element that declared it.
+	// They span all files, so that duplicate names are detected.
 	concerns map[string]protoreflect.Descriptor
 	tables   map[string]protoreflect.Descriptor
 	goNames  map[protogen.GoImportPath]goNames
@@ -42,7 +43,7 @@ func collect(files []*protogen.File) ([]*fileModel, error) {
 		known := len(c.errs)
 		model := c.file(f)
 		if !f.Generate {
-			c.errs = c.errs[:known] // reported when that file is generated
+			c.errs = c.errs[:known] // discard an imported file's errors; they are reported when that file is generated
 			continue
 		}
 		if len(model.concerns) > 0 {
@@ -134,7 +135,8 @@ func (c *collector) message(m *protogen.Message) *concernModel {
 	return concern
 }
 
-// lists adds an index for each entry of the list option.
+// lists validates the entries of the Concern's list option, and records the database index that
+// each one needs.
 func (c *collector) lists(concern *concernModel, lists []string) {
 	var key []*rkcyv1.Column
 	kept := map[string]bool{}
@@ -197,7 +199,7 @@ func (c *collector) tableName(concern *concernModel) {
 	}
 }
 
-// nested rejects Concern and field options on the messages nested in m.
+// nested reports an error for each Concern option or field option in the messages nested inside m.
 func (c *collector) nested(m *protogen.Message) {
 	for _, n := range m.Messages {
 		if proto.HasExtension(n.Desc.Options(), rkcyv1.E_Concern) {

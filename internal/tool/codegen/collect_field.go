@@ -76,8 +76,8 @@ func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv
 	c.rejectRedaction(f)
 }
 
-// rejectRedaction rejects redaction options on a field whose value is used as a key. It must check the same
-// options as sensitive.Field.
+// rejectRedaction reports an error if a key field or unique field is marked for redaction. Keep the
+// options that it checks in sync with those that sensitive.Field checks.
 func (c *collector) rejectRedaction(f *protogen.Field) {
 	const reason = "keys and unique values appear in logs and tools, and cannot be redacted; remove "
 	if fieldOptions(f).GetSensitive() {

@@ -16,7 +16,7 @@ func fieldOptions(f *protogen.Field) *rkcyv1.FieldOptions {
 	return options
 }
 
-// oneString reports whether a field is a single string.
+// oneString reports whether a field is a non-repeated string.
 func oneString(f *protogen.Field) bool {
 	return f.Desc.Kind() == protoreflect.StringKind && f.Desc.Cardinality() != protoreflect.Repeated
 }
@@ -33,7 +33,8 @@ func kindOf(f *protogen.Field) string {
 	}
 }
 
-// relations resolves a Concern's parents. Call it after collecting all Concerns in the file.
+// relations resolves the refers_to options of a Concern's fields to the parent Concerns. Call it
+// after collecting all Concerns in the file.
 func (c *collector) relations(concern *concernModel, file *fileModel, byMessage map[string]*concernModel) {
 	if concern.config {
 		return
@@ -69,7 +70,8 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 	}
 }
 
-// copies returns the child fields that are copied to the parent, starting with the key.
+// copies resolves the field names in a copy option. It returns the child's fields that are copied
+// to the parent, starting with the child's key.
 func (c *collector) copies(concern *concernModel, f *protogen.Field, names []string) []*protogen.Field {
 	var out []*protogen.Field
 	if concern.key != nil {
@@ -95,8 +97,8 @@ func (c *collector) copies(concern *concernModel, f *protogen.Field, names []str
 	return out
 }
 
-// unique collects a Concern's unique fields and constraints. Each gets a separate Concern and
-// table.
+// unique collects a Concern's unique fields and UNIQUE constraints. Each of them is enforced by a
+// separate Concern and table, which record the values that are in use.
 func (c *collector) unique(concern *concernModel) {
 	if concern.config {
 		return
@@ -135,7 +137,8 @@ func (c *collector) unique(concern *concernModel) {
 	}
 }
 
-// values reserves the name of the Concern and table that store the values of u.
+// values validates and reserves u.index, the name of the Concern and table that record which values
+// of u are in use.
 func (c *collector) values(concern *concernModel, u uniqueModel, d protoreflect.Descriptor, hint string) {
 	switch {
 	case !validConcern.MatchString(u.index) || !validIdentifier.MatchString(u.index):

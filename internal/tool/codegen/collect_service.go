@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// providedCommands are the built-in commands of every Concern, and rules are a handler's optional
-// validation methods. User-defined commands cannot use these names.
+// providedCommands holds the names of every Concern's built-in commands, and rules holds the names
+// of a handler's optional validation methods. User-defined commands cannot use these names.
 var (
 	providedCommands = map[string]bool{"create": true, "read": true, "update": true, "delete": true}
 	rules            = map[string]bool{"ValidateCreate": true, "ValidateUpdate": true, "ValidateDelete": true}

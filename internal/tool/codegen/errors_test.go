@@ -15,7 +15,7 @@ import (
 // header is the first line of every input, so the rest begins at line 2.
 const header = `syntax = "proto3"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop";` + "\n"
 
-// cart is a Concern on one line.
+// cart is the source of a minimal Concern. It takes up a single line.
 const cart = `message Cart { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }` + "\n"
 
 func TestInvalidOptionsAreRejected(t *testing.T) {
@@ -387,8 +387,9 @@ other.proto:2: message Cart: table "cart" is taken by message Cart (shop.proto:2
 	}
 }
 
-// A field without UTF-8 validation could hold a value that a text column rejects, which would stall
-// its partition. jsonb columns fall back to the wire format instead.
+// A string field with UTF-8 validation disabled is rejected if it maps to a text column. It could
+// hold a value that PostgreSQL rejects, which would stall the partition. Fields in jsonb columns
+// are allowed, because they fall back to the protobuf wire format.
 func TestTextFieldRequiresUTF8Validation(t *testing.T) {
 	const begin = `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;`
 	const why = ": a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or make the field bytes"
@@ -422,7 +423,8 @@ func TestNothingToGenerate(t *testing.T) {
 	}
 }
 
-// protoc invokes the plugin only if it declares support for the features in use.
+// The plugin declares that it supports protobuf editions. Otherwise protoc would refuse to run it
+// on files that use them.
 func TestPluginSupportsEditions(t *testing.T) {
 	dir := t.TempDir()
 	source := `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;` + "\n" + cart

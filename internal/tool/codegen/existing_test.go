@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// before creates the tables that predate the platform.
+// before is the SQL script that creates the tables which exist before the platform is introduced.
 const before = `CREATE SCHEMA shop; CREATE EXTENSION citext; CREATE TYPE shop.state AS ENUM ('new', 'paid');
 CREATE TABLE shop."Orders" (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, "customerId" uuid NOT NULL, total numeric(10,2) NOT NULL, discount numeric,

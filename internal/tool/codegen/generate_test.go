@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// If the generated code does not compile, neither does this test. In that case, regenerate it with
-// go run ./internal/tool/protogen all.
+// These tests import the golden files, so they cannot run, even with -update, if the golden files
+// do not compile. In that case, regenerate the files with "go run ./internal/tool/protogen all".
 var update = flag.Bool("update", false, "write the golden files")
 
 const golden = "testdata/golden"

@@ -25,8 +25,8 @@ const (
 	protoPackage   = protogen.GoImportPath("google.golang.org/protobuf/proto")
 )
 
-// goPrinter prints the Go code for one Concern. step, context, message and definition are type
-// names, qualified for the generated file.
+// goPrinter prints the Go code for one Concern. The fields step, context, message and definition
+// hold the package-qualified names of types that the generated code uses.
 type goPrinter struct {
 	*protogen.GeneratedFile
 	*concernModel
@@ -37,8 +37,9 @@ type goPrinter struct {
 	imported map[string]bool
 }
 
-// local returns a variable name that does not shadow an imported package. A command's messages can
-// come from a package with any name.
+// local returns name, with underscores appended if necessary so that a variable of that name does
+// not shadow an imported package. Any name can collide, because a command's messages may come from
+// any package.
 func (p *goPrinter) local(name string) string {
 	for p.imported[name] {
 		name += "_"
@@ -73,7 +74,8 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 			p.config()
 			continue
 		}
-		p.step = g.QualifiedGoIdent(txnPackage.Ident("TypedStep")) // imports the package, which a config Concern does not use
+		// Set this only now, because it adds an import that a config Concern would leave unused.
+		p.step = g.QualifiedGoIdent(txnPackage.Ident("TypedStep"))
 		p.provided()
 		for _, cmd := range c.commands {
 			p.command(cmd)
@@ -152,7 +154,8 @@ func (p *goPrinter) command(cmd commandModel) {
 	p.P("}")
 }
 
-// within returns the method call that marks a step as an external call, or "" for other commands.
+// within returns the source text of the External method call that marks a step as an external call.
+// It returns "" if the command makes no external calls.
 func (p *goPrinter) within(cmd commandModel) string {
 	switch {
 	case cmd.outside == nil:

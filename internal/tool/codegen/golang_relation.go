@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 )
 
-// derived prints the definition's Relations, Unique and References fields.
+// derived prints the Relations, Unique and References fields of the Concern's concern.Definition.
 func (p *goPrinter) derived() {
 	if len(p.relations) > 0 {
 		p.P("Relations: []", concernPackage.Ident("Relation"), "{")
@@ -79,7 +79,8 @@ func (p *goPrinter) childrenOf() {
 	}
 }
 
-// list joins words into an English list: "a, b and c", or "a only".
+// list formats words for use in a sentence: "a, b and c" for several words, and "a only" for a
+// single word.
 func list(words []string) string {
 	if n := len(words); n > 1 {
 		return strings.Join(words[:n-1], ", ") + " and " + words[n-1]

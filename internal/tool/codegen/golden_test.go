@@ -225,7 +225,7 @@ func TestSteps(t *testing.T) {
 			t.Errorf("%s: step %+v, want %+v", name, c.got, c.want)
 		}
 	}
-	// The compiler checks the types of results.
+	// These assignments compile only if the step constructors have the right result types.
 	_ = []txn.TypedStep[*payload.Out]{foreign.CounterAdd("c", &payload.In{})}
 	_ = []txn.TypedStep[*wrapperspb.Int64Value]{foreign.CounterReset("c", &emptypb.Empty{})}
 }

@@ -12,7 +12,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// goNames maps each package-level name in a Go package to a description of its source.
+// goNames maps each package-level name in a generated Go package to a description of the .proto
+// element that produces it. It is used to detect name conflicts.
 type goNames map[string]string
 
 // addFile adds the names that protoc-gen-go and protoc-gen-go-grpc generate for a file.
@@ -69,7 +70,7 @@ func (n goNames) addConcern(c *collector, concern *concernModel) {
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		reserve(message.Desc, name, names[name], "rename one of the two")
 	}
-	for _, child := range concern.children { // two children may have the same plural
+	for _, child := range concern.children { // two children's accessors conflict if their names have the same plural
 		reserve(message.Desc, concern.childrenName(child), "the accessor for children of type "+child.message.GoIdent.GoName, "rename one of the two")
 	}
 	for _, cmd := range concern.commands {
@@ -95,8 +96,8 @@ var systemColumns = map[string]bool{
 	"tableoid": true, "xmin": true, "cmin": true, "xmax": true, "cmax": true, "ctid": true,
 }
 
-// snakeCase turns a message name into the default name of its Concern:
-// HTTPServer is http_server, Vault2Go is vault2_go.
+// snakeCase converts a message name to the default name of its Concern. For example, HTTPServer
+// becomes http_server, and Vault2Go becomes vault2_go.
 func snakeCase(name string) string {
 	var out strings.Builder
 	runes := []rune(name)

@@ -11,7 +11,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// fileModel is a .proto file that has Concerns.
+// fileModel describes a .proto file and the Concerns that it declares.
 type fileModel struct {
 	proto    *protogen.File
 	concerns []*concernModel
@@ -24,7 +24,7 @@ type concernModel struct {
 	// config is true for a config Concern, for which only message, name and key are set.
 	config bool
 	table  string
-	// existing is true if the table predates the platform.
+	// existing is true if the Concern maps to a table that was created outside the platform.
 	existing bool
 	// schema is the schema of an existing table, or "" to use the search path.
 	schema   string
@@ -52,13 +52,13 @@ type relationModel struct {
 
 // uniqueModel is a unique field or a UNIQUE constraint.
 type uniqueModel struct {
-	// field is nil for a constraint.
+	// field is the unique field, or nil if this is a UNIQUE constraint.
 	field *protogen.Field
-	// i is the constraint's position in the unique option.
+	// i is the index of the constraint in the Concern's unique option.
 	i int
 	// label is the field name, or the list of the constraint's columns.
 	label string
-	// index is the name of the Concern and table that reserve the values.
+	// index is the name shared by the Concern and the table that record which values are in use.
 	index string
 }
 
@@ -66,7 +66,7 @@ type columnModel struct {
 	field *protogen.Field
 	key   bool
 	index bool
-	// described is the column option, or nil for a default column.
+	// described is the field's column option, or nil if the field uses the default column mapping.
 	described *rkcyv1.Column
 }
 
@@ -101,7 +101,7 @@ type commandModel struct {
 	outside *outsideModel
 }
 
-// outsideModel is the parsed outside option. Zero values select the defaults.
+// outsideModel holds the parsed external option of a command. Zero values select the defaults.
 type outsideModel struct {
 	within, timeout time.Duration
 	parallel        uint32
@@ -130,7 +130,8 @@ func (c *concernModel) goNames() map[string]string {
 	}
 }
 
-// fitted reports whether the Concern has check or column options, and so needs pgtype.Fit.
+// fitted reports whether the Concern has check or column options. If it does, the generated code
+// uses pgtype.Fit to check before each commit that the instance can be stored in its table.
 func (c *concernModel) fitted() bool {
 	return len(concernOptions(c.message).GetCheck()) > 0 || slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described != nil })
 }

@@ -47,8 +47,9 @@ func media(of any) object {
 
 func ref(kind, name string) object { return object{"$ref": "#/components/" + kind + "/" + name} }
 
-// OpenAPI wraps protoc-gen-openapiv3 and post-processes its documents. It renames fields to their
-// .proto names and adds the edge's headers, error responses and examples to each operation.
+// OpenAPI returns a generator that runs protoc-gen-openapiv3 and post-processes its documents. It
+// renames fields to their .proto names, and adds the edge's headers, error responses and examples
+// to each operation.
 func OpenAPI(program compile.Generator) compile.Generator {
 	return func(ctx context.Context, request *pluginpb.CodeGeneratorRequest) ([]compile.File, error) {
 		files, err := program(ctx, request)
@@ -123,7 +124,8 @@ const (
 	exampleTxn    = "019aab31-7c52-7d8e-9f3a-2b6c4d8e0f12"
 )
 
-// renameFields renames a schema's properties to their .proto names, which responses use.
+// renameFields renames a schema's properties from their JSON names to their .proto names, because
+// the edge uses the .proto names in responses.
 func renameFields(schema object, md protoreflect.MessageDescriptor) {
 	properties, _ := schema["properties"].(object)
 	for i := range md.Fields().Len() {
@@ -135,7 +137,8 @@ func renameFields(schema object, md protoreflect.MessageDescriptor) {
 	}
 }
 
-// markNull marks message-typed fields as nullable, because responses have null for unset messages.
+// markNull marks message-typed fields as nullable, because responses contain null for a message
+// field that is not set.
 func markNull(schema object, md protoreflect.MessageDescriptor) {
 	properties, _ := schema["properties"].(object)
 	for i := range md.Fields().Len() {
@@ -162,7 +165,7 @@ var (
 // onePathEach merges paths that differ only in their variable names, because OpenAPI forbids such
 // duplicates. It also shortens dotted variable names to their last component.
 func onePathEach(doc object) error {
-	paths, named := member(doc, "paths"), map[string]string{} // named is keyed by the path without variable names
+	paths, named := member(doc, "paths"), map[string]string{} // named maps a path with its variable names removed to the path chosen for it
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		item, _ := paths[path].(object)
 		to := pathVariable.ReplaceAllStringFunc(path, func(v string) string {
@@ -205,8 +208,9 @@ var failures = map[string]string{
 	"413": "TooLarge", "429": "Overloaded", "503": "Unavailable", "504": "DeadlineExceeded",
 }
 
-// finishOperation adds the edge's headers, responses and examples to an operation. The platform's
-// own operations do not address instances, so they get no conditional or transaction headers.
+// finishOperation adds the edge's headers, responses and examples to an operation. It omits the
+// conditional-request and transaction headers for the platform's own services, whose operations do
+// not address instances.
 func finishOperation(doc, operation object, reads bool, source protoreflect.FileDescriptor) error {
 	id, _ := operation["operationId"].(string)
 	service, name, _ := strings.Cut(binding.ReplaceAllString(id, ""), "_")

@@ -14,8 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// Documents are post-processed or rejected at generation time. test/openapiclient validates the
-// checked-in documents against the specification.
+// OpenAPI post-processes valid documents, and rejects invalid ones at generation time. The
+// checked-in documents are validated against the OpenAPI specification separately, in
+// test/openapiclient.
 func TestOpenAPI(t *testing.T) {
 	const source = `syntax = "proto3"; package p; option go_package = "example.com/p"; import "rkcy/edge/v1/options.proto";
 		service S { rpc Make(Thing) returns (Thing) { option (rkcy.edge.v1.method).request_example = 'EXAMPLE'; } }

@@ -82,7 +82,7 @@ func TestRowsOnPostgreSQL(t *testing.T) {
 							reflected.Set(fd, protoreflect.ValueOfString(key))
 						}
 					}
-					for i := range reflected.Descriptor().Fields().Len() { // fields without a column
+					for i := range reflected.Descriptor().Fields().Len() { // clear the fields that have no column
 						fd := reflected.Descriptor().Fields().Get(i)
 						if !slices.ContainsFunc(m.Columns, func(c storage.Column) bool { return c.Name == string(fd.Name()) }) {
 							reflected.Clear(fd)

@@ -21,10 +21,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// CheckRemoved rejects changes that would make log records or rows unreadable. It compares the
-// plugin's files with the descriptors embedded in the previously generated code, so no separate
-// history is needed. A removed command must be listed in the option (rkcy.v1.commands).retired. A
+// CheckRemoved rejects .proto changes that would make existing log records or database rows
+// unreadable. A removed command must be listed in the option (rkcy.v1.commands).retired, and a
 // removed field or enum value of a stored message must be reserved.
+//
+// CheckRemoved compares the plugin's files with the descriptors embedded in the previously
+// generated code under dir, so it needs no separate record of earlier versions.
 func CheckRemoved(plugin *protogen.Plugin, dir string) error {
 	before, err := generatedWith(dir)
 	if err != nil || len(before.GetFile()) == 0 {
@@ -57,7 +59,7 @@ func CheckRemoved(plugin *protogen.Plugin, dir string) error {
 	return fmt.Errorf("%w\nThese checks protect stored data. If there is none yet, delete the *.pb.go files in %s and generate again", errors.Join(r.errs...), dir)
 }
 
-// removal finds removed commands, fields and enum values.
+// removal holds the state of CheckRemoved's search for removed commands, fields and enum values.
 type removal struct {
 	now  map[protoreflect.FullName]*concernCommands
 	seen map[protoreflect.FullName]bool
@@ -177,7 +179,8 @@ func (r *removal) enum(old, now protoreflect.EnumDescriptor) {
 	}
 }
 
-// wireKind maps wire-compatible kinds to the same value.
+// wireKind returns a canonical kind for a field, such that two fields have the same canonical kind
+// if their wire encodings are compatible.
 func wireKind(f protoreflect.FieldDescriptor) protoreflect.Kind {
 	switch k := f.Kind(); k {
 	case protoreflect.Int32Kind, protoreflect.Uint32Kind, protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.EnumKind:

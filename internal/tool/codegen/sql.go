@@ -19,7 +19,7 @@ type sqlColumn struct {
 // relatedColumn is added to the table of every Concern that has children.
 var relatedColumn = sqlColumn{name: "rkcy_related", typ: pgtype.Bytea}
 
-// indexColumns are the columns of a table that reserves unique values.
+// indexColumns are the columns of a table that records which values of a unique field are in use.
 var indexColumns = []sqlColumn{
 	{name: "value", typ: pgtype.Text, key: true},
 	{name: "owner", typ: pgtype.Text, notNull: true},
@@ -100,9 +100,9 @@ func createTable(table string, columns []sqlColumn, related bool, indexes ...str
 	return b.String()
 }
 
-// indexOf returns the index method and column list for c. Variable-length types avoid btree, whose
-// entries are limited to 2704 bytes: a longer value would be rejected long after its transaction
-// was acknowledged.
+// indexOf returns the index method and column list for an index on c. It avoids btree for
+// variable-length types, because btree entries are limited to 2704 bytes. PostgreSQL would reject a
+// longer value only when the storage worker writes it, long after its transaction was acknowledged.
 func indexOf(c sqlColumn) string {
 	switch c.typ {
 	case pgtype.Text, pgtype.Bytea:

@@ -79,8 +79,9 @@ type Trigger struct {
 	Before bool `json:"before"`
 }
 
-// readTables returns one row per requested table: its name and a JSON description, which is NULL if
-// the table does not exist. %s is a list of quoted table names.
+// readTables is a query that returns one row per requested table, with the table's name and a JSON
+// description. The description is NULL if the table does not exist. Replace %s with a list of
+// quoted table names.
 const readTables = `SELECT t.name, CASE WHEN c.oid IS NOT NULL THEN json_build_object(
  'schema', n.nspname, 'name', c.relname, 'kind', c.relkind, 'found', pg_table_is_visible(c.oid),
  'columns', (SELECT json_agg(json_build_object(
@@ -112,8 +113,8 @@ FROM unnest(ARRAY[%s]) WITH ORDINALITY AS t(name, number)
 LEFT JOIN pg_class c ON c.oid = to_regclass(t.name) LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
 ORDER BY t.number`
 
-// Read describes the named tables. Names use SQL syntax: orders, shop.orders, "Orders". If any
-// tables do not exist, the error lists them.
+// Read returns descriptions of the named tables, from the database's catalog. Names use SQL syntax,
+// such as orders, shop.orders or "Orders". If any tables do not exist, the error lists them.
 func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 	session, err := pg.OpenSession(ctx, dsn, false)
 	if err != nil {

@@ -33,14 +33,14 @@ type Config struct {
 	// Tables lists the tables to import, in SQL syntax. If it is empty, Run writes no file.
 	Tables []string
 	Choices
-	// StorageRole is the database role passed to pg.Guards.
+	// StorageRole is the database role of the storage workers. It is passed to pg.Guards.
 	StorageRole string
 	// Verify makes Run check that every row survives a round trip through its mapping. See
 	// pg.Target.Verify.
 	Verify bool
 }
 
-// Refused is an error that the user must fix; retrying will not help.
+// Refused wraps an error that the user must fix; retrying will not help.
 type Refused struct{ error }
 
 func refuse(format string, args ...any) error { return Refused{fmt.Errorf(format, args...)} }

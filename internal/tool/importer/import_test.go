@@ -22,7 +22,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// known lists constraints that the platform can evaluate, and unknown lists unsupported ones.
+// known lists CHECK expressions that the platform can evaluate, and refusedChecks lists expressions
+// that it does not support.
 var (
 	known = []string{
 		`n >= 0`, `n > m`, `n + m * 2 - 1 < 10`, `-n <> 3`, `s BETWEEN -2 AND 3`, `big > 5000000000`, `n::numeric <= amount`, `amount * 1.5 <> total`, `amount < 3.25`, `total >= 0 OR total IS NULL`,
@@ -158,7 +159,7 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 	}
 }
 
-// difficult holds tables that the importer rejects.
+// difficult is an SQL script that creates tables which the importer rejects.
 const difficult = `CREATE TABLE audit (what text);
 CREATE VIEW shelves AS SELECT shelf FROM reservation;
 CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.changed = now(); RETURN NEW; END';
@@ -170,7 +171,8 @@ CREATE TABLE listed (id text[] PRIMARY KEY);
 CREATE TABLE numbered (id serial PRIMARY KEY, odd integer REFERENCES odd ON DELETE CASCADE);
 CREATE TABLE named (id text PRIMARY KEY, name text UNIQUE, other text REFERENCES named (name));`
 
-// The .proto file describes the tables, and the report lists the decisions.
+// An import writes a .proto file that describes the tables, and prints a report of the importer's
+// decisions.
 func TestImport(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	conn, err := pgx.Connect(t.Context(), dsn)

@@ -21,16 +21,17 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Mapped is the Concern of an existing table, built from descriptors instead of generated code.
+// Mapped describes the Concern of an imported table. It is built at run time from .proto
+// descriptors, so it is available without generating and compiling code.
 type Mapped struct {
 	Mapping storage.Mapping
 	Fit     func(time.Time, proto.Message) error
-	// Values names the tables that reserve the Concern's unique values.
+	// Values lists the tables that record which of the Concern's unique values are in use.
 	Values []string
 }
 
-// Load compiles a .proto file and returns its Concerns that map existing tables. protos is the
-// import root and must contain file.
+// Load compiles a .proto file, and returns those of its Concerns that map to existing tables. The
+// file must be inside the directory protos, which is the root for imports.
 func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
 	name, err := filepath.Rel(protos, file)
 	if err != nil || strings.HasPrefix(name, "..") {

@@ -27,18 +27,21 @@ type Message struct {
 	Refused []string
 
 	names, indexes map[string]bool
-	// readOnly is true if other programs own every column except the key.
+	// readOnly is true if the platform only reads the table, because other programs write all its
+	// non-key columns.
 	readOnly bool
 }
 
-// Index corresponds to the option (rkcy.v1.concern).unique.
+// Index describes a unique index of the table. It becomes an entry of the option
+// (rkcy.v1.concern).unique.
 type Index struct {
 	Name    string
 	Columns []string
 	Where   string
 }
 
-// Reference corresponds to the option (rkcy.v1.concern).reference.
+// Reference describes a foreign key of the table. It becomes an entry of the option
+// (rkcy.v1.concern).reference.
 type Reference struct {
 	Columns []string
 	Message string
@@ -53,7 +56,8 @@ type Field struct {
 	Columns []Described
 }
 
-// stored returns the field's columns: the explicit ones, or else the default column.
+// stored returns the columns in which the field is stored: f.Columns if it is set, and otherwise
+// the column of the default mapping.
 func (f Field) stored() []Described {
 	if len(f.Columns) > 0 {
 		return f.Columns
@@ -67,7 +71,8 @@ func (f Field) stored() []Described {
 	return []Described{{Name: f.Name, Type: typ}}
 }
 
-// Described corresponds to the option (rkcy.v1.field).column.
+// Described describes a column whose mapping is not the default. It becomes an entry of the option
+// (rkcy.v1.field).column.
 type Described struct {
 	Name, Type, Default string
 	Labels              []string
@@ -81,7 +86,8 @@ type Choices struct {
 	// ReadOnly lists the columns (as table.column) and tables that other programs continue to
 	// write.
 	ReadOnly []string
-	// Accept lists the triggers and constraints that the user has reviewed and accepts unenforced.
+	// Accept names triggers and constraints that would otherwise prevent the import. By listing
+	// one, the user accepts that the platform does not enforce it.
 	Accept []string
 }
 
@@ -175,8 +181,9 @@ func (m *Message) key() []string {
 	return nil
 }
 
-// among reports whether list contains the table's name, with or without its schema, followed by
-// what, which is either "" or ".column".
+// among reports whether list contains the table's name, with or without its schema, followed by the
+// given suffix. The suffix is "" to look for the table itself, or ".column" to look for one of its
+// columns.
 func (t Table) among(list []string, what string) bool {
 	return slices.Contains(list, t.Name+what) || slices.Contains(list, t.Schema+"."+t.Name+what)
 }
@@ -219,14 +226,15 @@ func (m *Message) keyField(key []string) {
 
 func (m *Message) fieldName(name string) string { return unused(snake(name), m.names, "_") }
 
-// kinds maps the column types of the default mapping, and smallint, to protobuf field types.
+// kinds maps a column type to the protobuf type of its field. It covers the column types of the
+// default mapping, plus smallint.
 var kinds = map[string]string{
 	pgtype.Boolean: "bool", pgtype.Smallint: "int32", pgtype.Integer: "int32", pgtype.Bigint: "int64", pgtype.Real: "float", pgtype.Double: "double",
 	pgtype.Bytea: "bytes", pgtype.Text: "string",
 }
 
 // field adds a field for column c, or returns the reason why the column cannot be mapped. If the
-// platform cannot reproduce the column's default, field appends its name to unfilled.
+// platform cannot reproduce the column's default value, the column's name is appended to *unfilled.
 func (m *Message) field(c Column, readOnly bool, unfilled *[]string) (why string) {
 	if strings.HasPrefix(c.Name, "rkcy_") {
 		return "the prefix rkcy_ is reserved for the platform"
@@ -289,8 +297,8 @@ func isNow(expr string) bool {
 // constraints examines the triggers, CHECK constraints and unique indexes that could reject or
 // modify a row after its transaction has committed.
 func (m *Message) constraints(choices Choices) {
-	// own holds the columns that the platform writes, and others the columns that other programs
-	// write. Both include the key.
+	// The map "own" holds the columns that the platform writes, and the map "others" holds those
+	// that other programs write. Both include the key columns.
 	types, own, others := map[string]string{}, map[string]string{}, map[string]string{}
 	for _, f := range m.Fields {
 		for _, c := range f.stored() {
@@ -337,7 +345,8 @@ func (m *Message) constraints(choices Choices) {
 	}
 }
 
-// unique converts a unique index into an Index, unless the key already implies it.
+// unique adds an Index for a unique index of the table, unless the uniqueness of the key already
+// guarantees it.
 func (m *Message) unique(u Unique, types map[string]string, accepted bool) {
 	var key []string
 	for _, c := range m.Fields[0].stored() {
@@ -374,7 +383,7 @@ func (m *Message) unique(u Unique, types map[string]string, accepted bool) {
 func (m *Message) references(all []Message, choices Choices) {
 	for _, k := range m.Table.Foreign {
 		if slices.Contains(choices.Accept, k.Name) || len(m.Fields) == 0 || m.readOnly || slices.ContainsFunc(k.Columns, func(name string) bool { return !m.has(name) }) {
-			continue // accepted, or the platform never writes it
+			continue // the user accepted this foreign key, or the platform never writes its columns
 		}
 		i := slices.IndexFunc(all, func(p Message) bool {
 			return p.Table.Schema == k.Schema && p.Table.Name == k.Table && len(p.Fields) > 0
@@ -384,7 +393,7 @@ func (m *Message) references(all []Message, choices Choices) {
 			continue
 		}
 		r := Reference{Message: all[i].Name}
-		for _, c := range all[i].Fields[0].stored() { // the key
+		for _, c := range all[i].Fields[0].stored() { // Fields[0] is the parent's key
 			if at := slices.Index(k.Refers, c.Name); at >= 0 {
 				r.Columns = append(r.Columns, k.Columns[at])
 			}

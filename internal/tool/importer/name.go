@@ -52,8 +52,9 @@ func singular(name string) string {
 	return name
 }
 
-// unused returns name, with a numeric suffix if necessary to make it unique, and adds it to taken.
-// Names that differ only in case or underscores collide, because their JSON names could.
+// unused returns name, with a numeric suffix if necessary to make it unique, and marks the result
+// as taken. Names that differ only in case or underscores count as equal, because their protobuf
+// JSON names could collide.
 func unused(name string, taken map[string]bool, separator string) string {
 	again := name
 	for n := 2; taken[strings.ToLower(strings.ReplaceAll(again, "_", ""))]; n++ {

@@ -23,8 +23,8 @@ CREATE TABLE seat (since timestamptz, side side, price integer NOT NULL, lowest 
 CREATE TABLE venue (id integer PRIMARY KEY, name text UNIQUE);
 INSERT INTO seat VALUES ('2026-01-02 03:04:05.6+00', 'left', 5, 0, 'anna');`
 
-// Changes by other programs to their columns are detected in any commit order. Their writes to the
-// platform's columns are rejected.
+// When other programs change the columns that they own, the platform detects the changes in
+// whatever order they commit. Their writes to the platform's columns are rejected.
 func TestSharedTables(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -97,7 +97,7 @@ func TestSharedTables(t *testing.T) {
 	if _, err := other.Exec(t.Context(), "INSERT INTO venue VALUES (1, 'a')"); err != nil {
 		t.Fatal(err)
 	}
-	changed("1") // of a transaction that began later
+	changed("1") // this change is from a transaction that began later but committed first
 	execute("COMMIT")
 	changed(seat)
 	changed("")

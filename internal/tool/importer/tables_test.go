@@ -30,7 +30,7 @@ func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 // described is a table of testdata/tables.txt.
 type described struct {
 	schema, name string
-	unique       [][]string // the key first; it may be empty
+	unique       [][]string // the columns of each unique index; the first entry is the key, and may be empty
 	columns      []describedColumn
 }
 
@@ -200,7 +200,8 @@ func list(n int, item func() string) string {
 	return "{" + strings.Join(items, ",") + "}"
 }
 
-// insert fills a table with random rows and returns the number accepted.
+// insert tries to insert n random rows into the table. Rows that violate a unique index are
+// skipped.
 func (d described) insert(t *testing.T, conn *pgx.Conn, r *rand.Rand, n int) {
 	t.Helper()
 	var names, values []string
@@ -319,8 +320,8 @@ func TestRealTables(t *testing.T) {
 	}
 }
 
-// change copies the non-key values of one row to another, and checks that both read back as
-// written.
+// change copies the non-key values of one row to another row, and checks that reading the two rows
+// returns the expected values.
 func change(t *testing.T, conn *pgx.Conn, target *pg.Target, c Mapped, m Message) {
 	t.Helper()
 	name := c.Mapping.Concern

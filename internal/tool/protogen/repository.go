@@ -64,7 +64,8 @@ func prepare(ctx context.Context) (root string, err error) {
 	return root, buildPrograms(ctx, root)
 }
 
-// compare returns a message for each of the target's files that is stale, missing or left over.
+// compare returns a message for each generated file of the target that is out of date, missing, or
+// no longer generated.
 func (t target) compare(root string, files []compile.File) ([]string, error) {
 	problems, err := compile.Compare(filepath.Join(root, filepath.FromSlash(t.dir)), files)
 	for i, fault := range problems {

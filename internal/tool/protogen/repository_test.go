@@ -85,7 +85,7 @@ func TestServed(t *testing.T) {
 	}
 }
 
-// Every directory with generated code is a target.
+// Every directory that contains generated code is listed by the targets function.
 func TestTargetsAreComplete(t *testing.T) {
 	root, err := repository(t.Context())
 	if err != nil {

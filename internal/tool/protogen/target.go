@@ -110,8 +110,9 @@ func runGenerator(ctx context.Context, root, dir, name string, request *pluginpb
 		return nil, nil
 	}
 	if name == "openapiv3" {
-		// This generator uses the options compiled into this program, so generate twice after
-		// changing rkcy/edge/v1/options.proto.
+		// The OpenAPI post-processing uses the options that were compiled into this program. After
+		// changing rkcy/edge/v1/options.proto, run the generator twice so that it sees the new
+		// options.
 		return codegen.OpenAPI(compile.Program(program, ""))(ctx, request)
 	}
 	return compile.Program(program, relative)(ctx, request)

@@ -12,8 +12,9 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Configuration returns the reference page for the platform file. It lists every field of
-// rkcy/platform/v1/file.proto, under the given directory, with its comment, default and rule.
+// Configuration returns the reference page for the platform file. The page lists every field of
+// rkcy/platform/v1/file.proto with its comment, default value and validation rule. The .proto file
+// is read from the given directory.
 func Configuration(ctx context.Context, folder string) (string, error) {
 	file, err := compiled(ctx, folder, "rkcy/platform/v1/file.proto")
 	if err != nil {

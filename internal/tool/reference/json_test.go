@@ -14,11 +14,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// printed describes the output of a command with --json.
+// printed describes what a command prints when it is run with --json.
 type printed struct {
-	// as is the prefix of the type in the table: once or aList.
+	// The field "as" is the text that precedes the type in the page's table: the constant once for
+	// a single value, or aList for a list.
 	as string
-	// what names a Go type as PACKAGE.Name or a message by its full name, or is plain text.
+	// The field "what" identifies the printed type. It is a Go type in the form PACKAGE.Name, the
+	// full name of a protobuf message, or a plain-text description.
 	what string
 }
 
@@ -28,8 +30,8 @@ const (
 	aList = "list of "
 )
 
-// jsonCommands returns the output of each command that defines its own --json flag. It omits the
-// commands that name their message in a "response" annotation.
+// jsonCommands describes the output of each command that defines its own --json flag. It omits
+// commands that declare their output message in a "response" annotation.
 func jsonCommands() map[string]printed {
 	return map[string]printed{
 		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
@@ -95,7 +97,7 @@ of 64 bits as text. What commands of requests print (` + "`edge`" + `) is the an
 	return b.String(), nil
 }
 
-// structure is a struct that is written as JSON.
+// structure describes a Go struct type that is printed as JSON.
 type structure struct {
 	pkg, comment string
 	fields       []field
@@ -111,7 +113,7 @@ type field struct {
 
 type outputs struct {
 	types  map[string]*structure
-	wanted []string // types in order of their sections
+	wanted []string // the types that get a section on the page, in order
 }
 
 // title returns the heading of a type's section.

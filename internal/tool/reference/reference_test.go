@@ -25,7 +25,8 @@ var update = flag.Bool("update", false, "write the pages of docs/reference")
 
 const root = "../../.."
 
-// rpg builds the command line of the example, whose package cannot be imported.
+// rpg rebuilds the rpg example's command tree, because the example's main package cannot be
+// imported.
 func rpg(t *testing.T) *cobra.Command {
 	t.Helper()
 	file, err := os.ReadFile(filepath.Join(root, "examples", "rpg", "platform.yaml"))
@@ -46,7 +47,8 @@ func rpg(t *testing.T) *cobra.Command {
 	return cli.New(app)
 }
 
-// upToDate checks that the generated text contains words and matches the checked-in page.
+// upToDate checks that the generated text contains all the given words, and equals the checked-in
+// page.
 func upToDate(t *testing.T, name, want string, words ...string) {
 	t.Helper()
 	for _, w := range words {

@@ -81,7 +81,8 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 	again := func(err error, how string) error {
 		return fmt.Errorf("%w\nthe project is in %s; fix the problem, then run this command in that directory: %s", err, p.dir, how)
 	}
-	// Resolve the generator tools first. Use -e because the generated packages do not exist yet.
+	// Download the generator tools first. The -e flag makes go mod tidy ignore imports of the
+	// generated packages, which do not exist yet.
 	var output bytes.Buffer
 	if _, err := goCommand(ctx, p.dir, &output, "mod", "tidy", "-e"); err != nil {
 		return again(fmt.Errorf("%w\n%s", err, bytes.TrimSpace(output.Bytes())), "go mod tidy -e && go tool rkcy gen && go mod tidy")
@@ -100,8 +101,8 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 	return err
 }
 
-// sums returns the combined go.sum entries of the checkout, whose dependencies the project shares.
-// go mod tidy later removes the unused ones.
+// sums returns an initial go.sum for the project, by merging the go.sum files of the platform's
+// checkout. go mod tidy later removes the entries that the project does not need.
 func (p *project) sums() (string, error) {
 	var lines []string
 	for _, name := range []string{"go.sum", filepath.Join("tools", "go.sum")} {

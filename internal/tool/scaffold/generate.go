@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// relative puts generated files beside their .proto files.
+// relative is the plugin parameter that puts generated files next to their .proto files.
 const relative = "paths=source_relative"
 
 // servedTools returns the generators for client-facing services. The project's go.mod declares them
@@ -29,8 +29,8 @@ func servedTools() []tool {
 
 type tool struct{ name, parameter string }
 
-// generate returns the code generated from the .proto files under protos, which is relative to the
-// project directory dir.
+// generate returns the code generated from a project's .proto files. dir is the project directory,
+// and protos is the directory of the .proto files, relative to dir.
 func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]compile.File, error) {
 	protoDir := filepath.Join(dir, protos)
 	names, err := compile.Find(protoDir)

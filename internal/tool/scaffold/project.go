@@ -35,7 +35,8 @@ type project struct {
 	Name, Module string
 	// ProtoPackage, GoPackage and Service are derived from Name.
 	ProtoPackage, GoPackage, Service string
-	// Version is the platform version to require. Replace, if set, is the checkout to use instead.
+	// Version is the platform version that the project's go.mod requires. Replace, if set, is the
+	// path of a local checkout of the platform that go.mod uses instead.
 	Version, Replace string
 	// Go, Gateway and GoGRPC are the versions of Go and of the code generators.
 	Go, Gateway, GoGRPC string
@@ -162,8 +163,8 @@ func (p *project) findPlatform(replace string) error {
 }
 
 // released returns the platform version that a program was built with, or "" if that version cannot
-// be downloaded. A build from a checkout also has a version, derived from the commit, but only
-// downloaded modules have a checksum.
+// be downloaded. A build from a local checkout also has a version, derived from its commit, so
+// released looks for a module checksum, which only downloaded modules have.
 func released(info *debug.BuildInfo) string {
 	for _, m := range append([]*debug.Module{&info.Main}, info.Deps...) {
 		if m.Path == modulePath && m.Sum != "" && m.Replace == nil {

@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// root of the repository.
+// root returns the repository's root directory.
 func root(t *testing.T) string {
 	t.Helper()
 	at, err := filepath.Abs("../../..")
@@ -98,7 +98,7 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 	}
 }
 
-// A path may contain characters that go.mod treats as delimiters.
+// The checkout path is quoted in go.mod if it contains characters that go.mod treats as delimiters.
 func TestReplaceIsQuoted(t *testing.T) {
 	checkout := filepath.Join(t.TempDir(), "my code", "(rc)")
 	if err := os.MkdirAll(checkout, 0o755); err != nil {
@@ -212,7 +212,7 @@ func TestGenRejectsInvalidProjects(t *testing.T) {
 	if _, err := os.Stat("proto/gone.rkcy.go"); !errors.Is(err, os.ErrNotExist) {
 		t.Error("a leftover file was not removed")
 	}
-	// Stored data may still contain a removed field.
+	// Removing a field without reserving it is rejected, because stored data may still contain it.
 	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
 		message A { option (rkcy.v1.concern) = {}; string key = 2 [(rkcy.v1.field).key = true]; }`), 0o600))
 	before, err := os.ReadFile("proto/a.pb.go")
@@ -285,7 +285,8 @@ func TestNew(t *testing.T) {
 	}
 	inProject(t, dir, env, "go", "vet", "./...")
 	inProject(t, dir, env, "make", "verify")
-	// A real project replaces the template's tables first.
+	// The project must still build without the template's migration, which a real project would
+	// replace.
 	example, aside := filepath.Join(dir, "db", "migrations", "00001_account.sql"), filepath.Join(dir, "account.sql")
 	if err := os.Rename(example, aside); err != nil {
 		t.Fatal(err)

@@ -105,8 +105,9 @@ func Find(dir string) ([]string, error) {
 	return files, nil
 }
 
-// Served restricts a request to the files that declare a client-facing service, meaning any service
-// that does not define a Concern's commands. It returns nil if there are no such files.
+// Served returns a request that generates only the files that declare a client-facing service,
+// meaning any service that does not define a Concern's commands. It returns nil if there are no
+// such files.
 func Served(request *pluginpb.CodeGeneratorRequest) *pluginpb.CodeGeneratorRequest {
 	narrow := &pluginpb.CodeGeneratorRequest{ProtoFile: request.GetProtoFile(), CompilerVersion: request.GetCompilerVersion()}
 	for _, file := range request.GetProtoFile() {

@@ -93,7 +93,7 @@ func TestWriteLeavesEqualFilesAlone(t *testing.T) {
 	}
 }
 
-// Only the output of our generators is removed.
+// Replace removes only files that this project's generators produced.
 func TestReplaceKeepsUnrelatedFiles(t *testing.T) {
 	const openapi = "{\n  \"openapi\": \"3.1.0\",\n  \"info\": {\n    \"title\": \"%s\",\n"
 	dir := t.TempDir()

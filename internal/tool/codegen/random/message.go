@@ -13,8 +13,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// text returns a random string built from characters that JSON must escape and from fragments that
-// resemble the column codec's wire-format wrapper.
+// text returns a random string that is designed to break the column codec. It contains characters
+// that JSON must escape, and fragments that resemble the "@wire" object in which the codec stores
+// wire-format data.
 func text(r *rand.Rand) string {
 	parts := []string{"", "a", `"`, `\`, "\n", "\x1f", "ü", "𝛼", "\u2028", "</", `{"@wire":"AA=="}`, "@wire", `\u0000`, "null", " "}
 	var b strings.Builder
