@@ -9,8 +9,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Accepted work has no caller who would retry it. So the engine retries it, with timers, for as long
-// as an outage lasts. Its deadline limits one attempt.
+// Accepted work is a transaction that the platform has promised to run, although no caller waits
+// for it or would retry it (see protocol.IsAccepted). The engine therefore retries it, using
+// timers, for as long as an outage lasts. Its deadline applies to each attempt separately.
 
 // The pause before a retry grows by retryPauseMs each time, up to maxRetryPauseMs.
 const (
@@ -24,8 +25,8 @@ func (env *environment) retryTime(n uint32) int64 {
 }
 
 // rejectOrRetry rejects a visit for a transient reason: the database is down, memory is full, or
-// the deadline has passed. Accepted work is retried instead. It releases its locks and starts
-// again, or repeats the visit if earlier ones have had effects.
+// the deadline has passed. Accepted work is retried instead: the transaction releases its locks and
+// restarts or, if it is a saga whose earlier visits have committed, repeats only this visit.
 func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if !protocol.IsAccepted(v) || protocol.Undoing(v) || !protocol.MayRunAgain(err.ToProto()) {
 		x.reject(p, v, err)
@@ -44,8 +45,8 @@ func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) 
 	x.forward(withTimeToRun(startingAt(t.Restart, x.env.retryTime(v.GetAttempt()))))
 }
 
-// startingAt returns a copy of a visit whose attempt starts at another Unix time in ms. The deadline
-// moves with it; the time that handlers see does not.
+// startingAt returns a copy of v whose attempt starts at the Unix time ms. The deadline shifts by
+// the same amount. The effective time, which handlers see, is unchanged.
 func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
 	v = proto.CloneOf(v)
 	t := v.GetTxn()
@@ -56,8 +57,8 @@ func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
 	return v
 }
 
-// withTimeToRun extends the deadline of v, in place, to at least the default timeout. With a very
-// short timeout every attempt could fail.
+// withTimeToRun extends the deadline of v, in place, so that the attempt gets at least the default
+// timeout. Otherwise a transaction with a very short timeout could fail on every attempt.
 func withTimeToRun(v *rkcyv1.Visit) *rkcyv1.Visit {
 	v.Txn.DeadlineMs = max(v.GetTxn().GetDeadlineMs(), v.GetTxn().GetNotBeforeMs()+protocol.DefaultTimeout.Milliseconds())
 	return v

@@ -9,18 +9,20 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// arrive handles a visit that has come through the log or from this worker.
+// arrive is the executor's entry point for a visit, whether it was read from the log or forwarded
+// in memory.
 func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 	if v.GetCheckIdempotency() {
 		if first := x.keys.check(p, v); first != nil {
 			if isDirect(&x.env.current.record) {
-				x.via = nil // it did not come through the log, so it must not overtake updates of a parent
+				x.via = nil // the visit did not come through the log, so it must not overtake logged updates of a parent
 			}
 			x.forward(first)
 		}
 		return
 	}
-	// An attempt ends before the next one starts, but a local visit can overtake the abort marker.
+	// Release any locks left by an earlier attempt of this transaction. That attempt has aborted,
+	// but a visit forwarded in memory can arrive before the abort marker.
 	for _, l := range p.locks.Of(txn.ID(v.GetTxn().GetId())) {
 		if l.Attempt < v.GetAttempt() {
 			x.resolveLocks(p, &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: l.Attempt})
@@ -83,7 +85,8 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 		x.env.stats.Restarts++
 		t := protocol.Die(v)
 		x.resolve(v, t)
-		// Check the placeholder at once: the locks just released may have been all that blocked it.
+		// Check at once whether the placeholder can restart: it may have been blocked only by the
+		// locks that were just released.
 		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: t.Restart, Key: key, Write: write, Placeholder: true}))
 	case canShed(v) && p.locks.WaiterBytes() > limit:
 		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
@@ -100,14 +103,14 @@ func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Slot {
 	return p.locks.Enqueue(w)
 }
 
-// wake resumes the waiters of a slot, as long as the first one can proceed.
+// wake resumes the waiters of a slot in order, and stops at the first waiter that is still blocked.
 func (x *executor) wake(p *partition, s *locktable.Slot) {
 	for p.locks.Contains(s) {
 		if x.out.mustPause() {
 			x.scheduleWake(p, s)
 			return
 		}
-		if s.Ready() && x.loader.isUntried(p, s.Key()) { // after a takeover
+		if s.Ready() && x.loader.isUntried(p, s.Key()) { // after a takeover, the instance may need loading first
 			x.unloaded = append(x.unloaded, wakeup{p, s})
 			return
 		}
@@ -153,7 +156,8 @@ func errDeadline(v *rkcyv1.Visit) *txn.Error {
 		v.GetTxn().GetVisits()[protocol.PlanIndex(v)].GetSteps()[0]+1, len(v.GetTxn().GetSteps()), describeRollback(v))
 }
 
-// describeRollback tells a client what remains of a transaction that is rejected at v.
+// describeRollback returns the part of an error message that tells the client what happened to the
+// steps before v.
 func describeRollback(v *rkcyv1.Visit) string {
 	if txnplan.IsSaga(v.GetTxn()) && v.GetVisit() > 0 {
 		return "its earlier steps were undone"

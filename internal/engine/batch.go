@@ -9,22 +9,25 @@ type Batch struct {
 	Inputs int
 	// Submissions are the submissions that the batch has processed.
 	Submissions []*Submission
-	// Offset is the end of the journal just before the batch. The caller sets it before Marshal.
+	// Offset is the end offset of the journal before this batch is appended. The caller sets it
+	// before calling Marshal.
 	Offset int64
 
 	// StateRecords go to the state topics. Only a checkpoint batch has any.
 	StateRecords []record.Record
-	// Obsolete has, for each state partition that gets a snapshot, the offset before which records can
-	// be deleted once the batch is delivered.
+	// Obsolete maps each state partition for which the batch contains a snapshot to an offset. Once
+	// the batch is delivered, the records before that offset can be deleted.
 	Obsolete map[record.TopicPartition]int64
-	// Checkpoint is set if Delivered can return checkpoints for the batch.
+	// Checkpoint is true for a checkpoint batch: once it has been sent, Engine.Delivered may return
+	// checkpoints to write.
 	Checkpoint bool
 
-	// parts has the positions of the partitions that the batch has changed.
+	// parts lists the positions of the partitions that the batch has changed.
 	parts []position
-	// state has the state records that changed in the batch. They go only to the journal.
+	// state lists the state records that changed in the batch. They are written only to the
+	// journal.
 	state []record.Record
-	// positions has the positions of all partitions, in a checkpoint batch.
+	// positions lists the positions of all partitions. It is set only in a checkpoint batch.
 	positions []position
 }
 
@@ -37,7 +40,8 @@ type Effects struct {
 	// Responses go to the response topic. They must not be sent before the Messages of this and all
 	// earlier batches are acknowledged: a client's next request must not overtake a marker.
 	Responses []record.Record
-	// Replies are the same responses, for edges that wait for a Submission. The same rule applies.
+	// Replies contains the same responses, for direct delivery to edges that are waiting on a
+	// Submission. Like Responses, they must not be sent before the Messages are acknowledged.
 	Replies []Reply
 
 	calls []*Call
@@ -53,7 +57,7 @@ type Reply struct {
 // and state records.
 func (b *Batch) IsEmpty() bool { return len(b.parts) == 0 }
 
-// position is the position of a partition at the end of a batch.
+// position records how far a partition's input and output had advanced at the end of a batch.
 type position struct {
 	tp record.TopicPartition
 	// next is the offset of the next process record.

@@ -19,12 +19,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Call is a request to call an external service. The caller of Engine.Committed runs it on any
-// goroutine, and passes the result to Step. A call may be repeated, also by the next owner.
+// Call is a request to call an external service, returned by Engine.Committed. The worker runs it
+// on any goroutine, and passes the result to Step. The same call may be made more than once,
+// including by the partition's next owner.
 type Call struct {
 	Partition record.TopicPartition
 	Command   *Command
-	// Context is the argument of the handler, without its context.Context.
+	// Context is the argument for the handler. Run fills in its context.Context.
 	Context concern.Call
 	// Headers are the transaction's headers.
 	Headers map[string]string
@@ -38,7 +39,8 @@ type Call struct {
 	results  []*rkcyv1.StepResult
 }
 
-// CallResult is the result of a Call. A caller that gives up on a call creates one with Err.
+// CallResult is the result of a Call. To abandon a call, the worker creates a CallResult with Err
+// set.
 type CallResult struct {
 	Call *Call
 	Err  error
@@ -48,7 +50,7 @@ type CallResult struct {
 	value []byte
 }
 
-// rejections maps the gRPC codes of permanent errors to ours.
+// rejections maps the gRPC codes of permanent errors to the corresponding errcode values.
 var rejections = map[codes.Code]errcode.Code{
 	codes.InvalidArgument: errcode.InvalidArgument, codes.NotFound: errcode.NotFound, codes.AlreadyExists: errcode.AlreadyExists,
 	codes.FailedPrecondition: errcode.FailedPrecondition, codes.PermissionDenied: errcode.PermissionDenied,

@@ -21,9 +21,9 @@ const (
 	maxCallPauseMs = 30_000
 )
 
-// caller runs the visits whose step calls another service. Such a visit is a timer until a call
-// succeeds or the step is given up, so the next owner repeats the call. The timer is unscheduled
-// while a call is in progress.
+// caller runs the visits whose step calls an external service. Such a visit is stored as a timer
+// until a call succeeds or the step is abandoned, so that the next owner repeats the call after a
+// takeover. The timer is unscheduled while a call is in progress.
 type caller struct {
 	env      *environment
 	out      *output
@@ -31,7 +31,7 @@ type caller struct {
 	crashes  *crashTracker
 	executor *executor
 
-	// deferred has the results that arrived in a full batch.
+	// deferred holds the call results that arrived while the batch was full.
 	deferred []*CallResult
 }
 
@@ -57,7 +57,7 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 // retry resumes a visit whose backoff has ended, or that was inherited from a previous owner.
 func (c *caller) retry(p *partition, t *timers.Timer) {
 	nowMs := c.env.nowMs
-	if protocol.IsAccepted(t.Visit) && nowMs-t.DueMs > retryPauseMs { // the partition has had no owner
+	if protocol.IsAccepted(t.Visit) && nowMs-t.DueMs > retryPauseMs { // the timer is late, so the partition had no owner for a while
 		postponeCall(p, t, nowMs)
 	}
 	switch {
@@ -70,11 +70,11 @@ func (c *caller) retry(p *partition, t *timers.Timer) {
 	}
 }
 
-// try requests a call, or ends the step if it needs none.
+// try requests the external call. If the step is skipped or cannot run, try ends it without a call.
 func (c *caller) try(p *partition, t *timers.Timer) {
 	v, s := t.Visit, callStep(t.Visit)
 	command := p.concern.Commands.external(v)
-	if command == nil { // the visit was suspended by a program in which the command was external
+	if command == nil { // the visit was suspended by a program version in which the command was external
 		c.reject(p, t, stepError(txn.Errorf(errcode.Unimplemented, "%s is no longer an external command", s.GetCommand()), s), nil)
 		return
 	}
@@ -117,8 +117,9 @@ func (c *caller) request(p *partition, t *timers.Timer, command *Command, instan
 	}
 	p.timers.Unschedule(t)
 	t.Calling, t.Version = true, instance.GetVersion()
-	p.touched = true // so that the journal confirms the ownership before the call
-	// These keys cannot collide with change ids, which the same service may receive.
+	p.touched = true // force a commit, which confirms ownership before the call starts
+	// Build the call's idempotency key. Its format differs from that of change ids, which the same
+	// service may also receive as keys.
 	key, undoes := fmt.Sprintf("%v.%d", txn.ID(v.GetTxn().GetId()), protocol.StepsOf(v)[0]+1), ""
 	if protocol.Undoing(v) {
 		key, undoes = key+".undo", key
@@ -209,8 +210,9 @@ func (c *caller) end(p *partition, t *timers.Timer) {
 	p.timers.Remove(t)
 }
 
-// withResult returns the visit of a failed step. If a call may have had an effect, the visit has a result
-// for the step, so that it is compensated. A value that is too large for a record is omitted.
+// withResult returns the visit to reject when a step fails. If a call may have taken effect, it
+// adds a result for the step, so that the saga compensates that step too. The result's value is
+// omitted if it would not fit in a record.
 func (c *caller) withResult(t *timers.Timer, result *rkcyv1.StepResult) *rkcyv1.Visit {
 	v := t.Visit
 	if !mayHaveCalled(t) && result == nil || protocol.Undoing(v) {
@@ -246,8 +248,8 @@ func callDeadline(p *partition, t *timers.Timer) int64 {
 	return min(deadline, protocol.DeadlineMs(t.Visit))
 }
 
-// postponeCall moves the next call of accepted work to a later time in Unix ms. The deadline of the
-// step moves with it, because the other service did not cause the delay.
+// postponeCall reschedules the next call of accepted work to dueMs (Unix ms). It extends the step's
+// deadline by the same amount, because the external service did not cause the delay.
 func postponeCall(p *partition, t *timers.Timer, dueMs int64) {
 	t.Call = proto.CloneOf(t.Call)
 	t.Call.SinceMs += dueMs - t.DueMs

@@ -11,14 +11,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxCancels is the number of cancels that a partition keeps. Beyond that it drops the oldest,
-// whose transaction then runs as if the cancel had come too late.
+// maxCancels is the number of cancel requests that a partition remembers. Above it, the oldest
+// request is dropped, and its transaction runs as if the request had come too late.
 const maxCancels = 10_000
 
-// cancelSet holds the transactions that must not continue in a partition.
+// cancelSet holds a partition's cancel requests, so that it can reject visits of cancelled
+// transactions that arrive later.
 type cancelSet struct {
 	log *statelog.Log
-	// expiresMs has the time at which each cancel expires, in Unix ms.
+	// expiresMs maps each cancelled transaction to the time at which the request expires, in Unix
+	// ms.
 	expiresMs map[txn.ID]int64
 	// order lists the transactions in order of arrival.
 	order []txn.ID
@@ -40,8 +42,8 @@ func (s *cancelSet) restore(c *rkcyv1.Cancel) {
 	s.expiresMs[id] = max(s.expiresMs[id], c.GetExpiresMs())
 }
 
-// dropOldest drops the oldest cancel if it expired before a time or there are too many, and reports
-// whether it did.
+// dropOldest drops the oldest cancel request if it expired before beforeMs or the set exceeds
+// maxCancels. It reports whether it dropped one.
 func (s *cancelSet) dropOldest(beforeMs int64) bool {
 	if len(s.order) == 0 || s.expiresMs[s.order[0]] >= beforeMs && len(s.order) <= maxCancels {
 		return false
@@ -59,8 +61,8 @@ func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
 	return ok && !protocol.Undoing(v) && (expiresMs >= nowMs || protocol.IsAccepted(v))
 }
 
-// cancel rejects a transaction that waits in a partition or arrives there later. It has no effect on
-// a transaction that has passed its commit point.
+// cancel rejects a transaction if it is waiting in p, and records the request in case the
+// transaction arrives later. It has no effect on a transaction that has passed its commit point.
 func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 	id, nowMs := txn.ID(c.GetTxnId()), x.env.nowMs
 	p.locks.Cancel(id, func(w *locktable.Waiter, s *locktable.Slot) {
@@ -77,7 +79,7 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 			x.reject(p, t.Visit, errCancelled(t.Visit))
 		}
 	}
-	if m := x.env.current; m != nil && !m.record.Time.IsZero() { // accepted work outlasts an outage, so its cancel must too
+	if m := x.env.current; m != nil && !m.record.Time.IsZero() { // extend the expiry by the time spent in the log, since accepted work survives outages
 		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(nowMs-m.record.Time.UnixMilli(), 0)}
 	}
 	if c.GetExpiresMs() >= nowMs {
@@ -86,7 +88,7 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 	}
 }
 
-// expireCancels drops the cancels that no longer matter, until the batch is full.
+// expireCancels drops expired and excess cancel requests, until the batch is full.
 func (x *executor) expireCancels(p *partition) {
 	beforeMs := x.env.nowMs
 	if p.hasBacklog() { // the backlog may contain the cancelled transactions

@@ -82,11 +82,13 @@ func (c *Checkpoint) Read(r record.Record) error {
 	return nil
 }
 
-// TailStart returns the journal position of the first commit that the checkpoint does not cover.
+// TailStart returns the position at which the journal's tail begins: the first commit that the
+// checkpoint does not cover.
 func (c Checkpoint) TailStart() JournalPosition { return JournalPosition{c.Writer, c.Journal, c.From} }
 
-// Follow advances the checkpoint to the end of its writer's tail. last has the offset of the last
-// record that the replay of the tail wrote to each partition.
+// Follow returns the checkpoint advanced past the commits in t, the tail of its writer's journal.
+// The last argument maps each partition to the offset of the last record that replaying the tail
+// wrote there.
 func (c Checkpoint) Follow(tp, storage record.TopicPartition, t *Tail, last map[record.TopicPartition]int64) Checkpoint {
 	if p, touched := t.parts[tp]; touched {
 		c.Next, c.Changes = max(c.Next, p.next), max(c.Changes, p.changes)
@@ -97,16 +99,17 @@ func (c Checkpoint) Follow(tp, storage record.TopicPartition, t *Tail, last map[
 	return c
 }
 
-// Successor returns the first checkpoint of the next epoch, whose owner commits to the journal at j.
-// The writer of c must be sealed, and c must have followed its tail.
+// Successor returns the first checkpoint of the next epoch, whose owner commits to the journal at
+// j. The caller must already have sealed c's writer and advanced c with Follow.
 func (c Checkpoint) Successor(j JournalPosition) Checkpoint {
 	c.Epoch, c.Sequence = c.Epoch+1, 0
 	c.Writer, c.Journal, c.From = j.Writer, j.Journal, j.From
 	return c
 }
 
-// Bid is an attempt to begin a new epoch of a partition: a compare-and-set through the order of the
-// state partition. The bid wins if its checkpoint is the first of that epoch in the log.
+// Bid is an attempt to take ownership of a partition by beginning its next epoch. The order of the
+// state partition acts as a compare-and-set: the bid wins if its checkpoint is the first of that
+// epoch in the log.
 type Bid struct {
 	// Partition is the process partition, and State its state partition.
 	Partition record.TopicPartition
@@ -118,7 +121,8 @@ type Bid struct {
 	// restorer, if not nil, receives the state records between ReadOffset and the bid.
 	restorer *Restorer
 
-	// The caller sets Offset to where First was written, and Err to the result of Decide or of the write.
+	// The caller sets Offset to the offset at which the First checkpoint was written, and Err to
+	// the error from that write or from Decide.
 	Offset int64
 	Err    error
 }
@@ -157,14 +161,16 @@ func (b *Bid) Decide(scan func(from, end int64, fn func(record.Record) error) er
 type checkpointState struct {
 	// last is the last checkpoint that the engine has produced.
 	last Checkpoint
-	// timeMs is when Delivered last produced one, in Unix ms.
+	// timeMs is when Engine.Delivered last returned a checkpoint for the partition, in Unix ms.
 	timeMs int64
-	// failed requests another checkpoint even if the partition is idle.
+	// failed is true if the last checkpoint could not be written. It forces a new one even if the
+	// partition is idle.
 	failed bool
 	// offset is the offset of the last acknowledged checkpoint in the state partition.
 	offset int64
-	// suspectsSequence is the sequence number of the crash tracker's last checkpoint, which can
-	// overtake earlier ones.
+	// suspectsSequence is the sequence number of the last checkpoint that the crash tracker wrote.
+	// Such checkpoints are written immediately, so they can reach the log before checkpoints with
+	// lower numbers.
 	suspectsSequence uint64
 	// storageEnd is the offset after the last acknowledged storage record.
 	storageEnd int64
@@ -178,7 +184,8 @@ func (p *partition) beginEpoch(b *Bid) {
 	p.state.CountCheckpoint()
 }
 
-// nextCheckpoint returns the next checkpoint of the current epoch. All effects up to at must have arrived.
+// nextCheckpoint returns the next checkpoint of the current epoch. All effects up to the given
+// position must have been delivered.
 func (p *partition) nextCheckpoint(at position, j JournalPosition) Checkpoint {
 	p.checkpoints.last = Checkpoint{
 		Epoch: p.epoch, Sequence: p.checkpoints.last.Sequence + 1, Next: at.next, Changes: at.changes, StorageEnd: p.checkpoints.storageEnd,
@@ -189,7 +196,8 @@ func (p *partition) nextCheckpoint(at position, j JournalPosition) Checkpoint {
 	return p.checkpoints.last
 }
 
-// recordStorageEnds takes the offset of the last acknowledged record in each storage partition.
+// recordStorageEnds updates each partition's storageEnd, given the offset of the last acknowledged
+// record in each storage partition.
 func (e *Engine) recordStorageEnds(last map[record.TopicPartition]int64) {
 	for _, p := range e.env.sorted {
 		if at, ok := last[record.TopicPartition{Topic: p.concern.Topics.Storage, Partition: p.tp.Partition}]; ok {
@@ -202,8 +210,8 @@ func (e *Engine) recordStorageEnds(last map[record.TopicPartition]int64) {
 // extend the journal. Without them the journal could not be trimmed.
 const idleCheckpointMs = 5000
 
-// checkpoints returns the checkpoints to write, by process partition, once b and all earlier batches
-// have arrived. j is the position of the journal after b.
+// checkpoints returns the checkpoints to write, by process partition, once b and all earlier
+// batches have been delivered. j is the position of the journal after b.
 func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartition]Checkpoint {
 	out := map[record.TopicPartition]Checkpoint{}
 	for _, at := range b.positions {
@@ -225,8 +233,9 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 	return out
 }
 
-// FinalCheckpoints returns checkpoints that need no journal, for partitions that are being released.
-// The last batch must have saved the state, and all its effects must have arrived.
+// FinalCheckpoints returns checkpoints for partitions that are being released. They refer to no
+// journal, so the next owner has nothing to replay. The last batch must have been a checkpoint
+// batch, and all its effects must have been delivered.
 func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicPartition]Checkpoint {
 	out := map[record.TopicPartition]Checkpoint{}
 	for _, tp := range tps {
@@ -258,8 +267,9 @@ func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offse
 	}
 }
 
-// CheckRetained returns a DATA_LOSS error unless a partition can resume at c. low and end are the
-// bounds of its process partition, and used reports whether its state or storage partition has ever had a record.
+// CheckRetained returns a DATA_LOSS error if a partition cannot resume at c. The arguments low and
+// end are the start and end offsets of the process partition. The used flag is true if the state or
+// storage partition has ever contained a record.
 func (c Checkpoint) CheckRetained(tp record.TopicPartition, low, end int64, used bool) error {
 	switch {
 	case c.Epoch == 0 && used:

@@ -26,9 +26,10 @@ type Command struct {
 	External *concern.External
 
 	readOnly bool
-	// own is the definition of an external command.
+	// own is the application's definition of the command. It is set only for external commands.
 	own concern.Command
-	// run returns the new instance and the result. An instance that does not exist is nil.
+	// run executes the command, and returns the new instance and the result. A nil instance means
+	// that the instance does not exist.
 	run func(ctx concern.Context, instance proto.Message, raw payload) (after, result proto.Message, err error)
 }
 
@@ -76,8 +77,9 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 	return s, nil
 }
 
-// misplaced returns the run function of an external command. It always fails, because it is reached
-// only if the step is not alone in a saga's visit.
+// misplaced returns the run function of an external command, which always fails. A valid external
+// step, one that is alone in a saga's visit, is handled by the caller component and never reaches
+// this function.
 func misplaced(name string) func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 	return func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, so it must be the only step of its visit in a saga; use the generated step", name)

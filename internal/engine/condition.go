@@ -60,15 +60,18 @@ func (e *Engine) Conditions() (out []Condition) {
 	return out
 }
 
-// lockOverdueAfter is twice the default timeout of a transaction. A lock normally lasts milliseconds,
-// whatever its deadline. Its age is measured by the owner, so the edge's clock does not matter.
+// lockOverdueAfter is the age at which a lock is reported as overdue. It is fixed, because a lock
+// normally lasts milliseconds regardless of its transaction's deadline. The partition's owner
+// measures the age, so the edge's clock does not matter.
 const lockOverdueAfter = 2 * protocol.DefaultTimeout
 
-// gapGrace is the time that a gap may stay open before it is reported. A sender notices a failed
-// write within 10 s, and then restores its partitions and resends the messages.
+// gapGrace is how long a gap in a sender's sequence numbers may last before it is reported. A
+// sender notices a failed write within 10 s, and then restores its partitions and resends the
+// messages.
 const gapGrace = 30 * time.Second
 
-// gapCondition describes the first open gap of a partition, if it has one.
+// gapCondition describes the first gap in the sequence numbers that a partition has received, if
+// there is one.
 func (e *Engine) gapCondition(p *partition) (Condition, bool) {
 	gaps := p.inbound.gaps()
 	if len(gaps) == 0 {

@@ -27,15 +27,15 @@ type Concern struct {
 	Generation uint32
 	// Retired is nil for the current generation.
 	Retired *Retirement
-	// Parent is set if the instances of another Concern refer to this one. It can be omitted if that
-	// Concern is in the same Config.
+	// Parent is true if another Concern has a relation with this one as its parent. It need not be
+	// set if the child Concern is in the same Config.
 	Parent bool
 }
 
 // Name returns the name of the Concern.
 func (c *Concern) Name() string { return c.Commands.Definition.Name }
 
-// ParentsOf returns the names of the Concerns that others refer to.
+// ParentsOf returns the names of the Concerns that are the parent in a relation.
 func ParentsOf(concerns map[string]*Concern) map[string]bool {
 	parents := map[string]bool{}
 	for _, c := range concerns {
@@ -51,7 +51,7 @@ func ParentsOf(concerns map[string]*Concern) map[string]bool {
 
 // Config configures an Engine. Concerns, ResponseTopic, Router and Database are required.
 type Config struct {
-	// Concerns has the Concerns by process topic, including retired generations.
+	// Concerns maps each process topic to its Concern, including those of retired generations.
 	Concerns      map[string]*Concern
 	ResponseTopic string
 	// History makes each record in ResponseTopic include its transaction.
@@ -79,15 +79,15 @@ type Config struct {
 	// IdempotencyFilterBytes is the size of a partition's filter of idempotency keys. The default is
 	// defaults.IdempotencyFilterBytes.
 	IdempotencyFilterBytes int64
-	// EagerParents writes a change of the parent for every update from a child. Otherwise updates
-	// are kept as state records until they add up to the size of the parent.
+	// If EagerParents is true, every update from a child produces a change of the parent. Otherwise
+	// updates are kept as state records until their total size reaches the size of the parent.
 	EagerParents bool
 
 	// SaveCheckpoint writes a checkpoint to the state partition and waits for it. The engine calls it
 	// to record the attempts of handlers after repeated crashes. If it is nil, they are not recorded.
 	SaveCheckpoint func(record.TopicPartition, Checkpoint)
-	// Exclusive is held during a recorded attempt. The engines of a process share it, so that a crash
-	// has only one suspect.
+	// Exclusive is held while a handler runs whose attempt was recorded by SaveCheckpoint. The
+	// engines of a process share this lock, so that a crash can be attributed to a single visit.
 	Exclusive sync.Locker
 	// Watchdog, if not nil, is notified around each call of a handler.
 	Watchdog Watchdog
@@ -100,7 +100,8 @@ type Config struct {
 	limits sizeLimits
 	// waitingBytes bounds the waiters of a partition, and separately its timers.
 	waitingBytes int64
-	// Each of these disables a mechanism, to show that the simulation notices its absence.
+	// Each of these flags disables a safety mechanism, so that tests can verify that the simulation
+	// detects the resulting bug.
 	locksOff, overtakingOff, readEpochsOff, sizesOff bool
 	keyLookupsOff, keyBoundsOff, evictUnflushedKeys  bool
 }
@@ -148,11 +149,11 @@ type Database interface {
 // Rows is the result of Database.Load. An error rejects the transactions that need the instance, and
 // is returned to their clients.
 type Rows struct {
-	// Instances has the instances that exist, by key.
+	// Instances maps keys to the instances that were found.
 	Instances map[string]*rkcyv1.Instance
 	// Err is set if no row could be read.
 	Err error
-	// KeyErrs has the errors of single unreadable rows.
+	// KeyErrs maps the key of each row that could not be read to its error.
 	KeyErrs map[string]error
 }
 
@@ -170,7 +171,7 @@ type Watchdog interface {
 
 // KeyLookup is the result of Database.LoadKeys.
 type KeyLookup struct {
-	// Found has the records that exist, by idempotency key.
+	// Found maps idempotency keys to the records that were found.
 	Found map[string]*rkcyv1.IdempotencyRecord
 	// Since is the start of the window by the database's clock. Older records have expired.
 	Since time.Time

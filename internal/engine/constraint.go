@@ -62,7 +62,8 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 // extend appends steps to the transaction of v, as new visits ordered by (Concern, key). It returns
 // the updated visit, and results with an empty entry for each new step.
 func extend(v *rkcyv1.Visit, results []*rkcyv1.StepResult, steps []*rkcyv1.Step) (*rkcyv1.Visit, []*rkcyv1.StepResult) {
-	// Remember how many steps were submitted, because another attempt may add different ones.
+	// Record the number of steps that the client submitted, so that a restart can drop the added
+	// steps. The next attempt may need different ones.
 	submitted := v.GetTxn().GetSubmittedSteps()
 	if submitted == 0 {
 		submitted = uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // < MaxSteps
@@ -85,8 +86,8 @@ func extend(v *rkcyv1.Visit, results []*rkcyv1.StepResult, steps []*rkcyv1.Step)
 	}, results
 }
 
-// relate returns the updates to send to the parents of a changed instance. before is nil for a
-// creation, and after for a deletion.
+// relate returns the updates to send to the parents of a changed instance. The old value is nil if
+// the instance was created, and the new value is nil if it was deleted.
 func (s *CommandSet) relate(key string, before, after proto.Message) ([]*rkcyv1.Related, error) {
 	var out []*rkcyv1.Related
 	for _, r := range s.Definition.Relations {

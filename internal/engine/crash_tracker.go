@@ -10,12 +10,14 @@ import (
 
 const (
 	// recordAfterCrashes is the number of consecutive owners that must die before a partition
-	// records its attempts. It is above 1 so that an ordinary failover runs at full speed.
+	// starts to record each handler attempt in a checkpoint. Recording is slow, so a single
+	// failover must not trigger it.
 	recordAfterCrashes = 2
 	// maxVisitAttempts is the number of unfinished attempts after which a visit is dead-lettered.
 	maxVisitAttempts = 2
-	// maxCallAttempts is the same for external calls. It is one more because the first attempt runs
-	// concurrently with other calls.
+	// maxCallAttempts is the corresponding limit for external calls. It is higher by one because
+	// the first attempt runs concurrently with other calls, any of which could have caused the
+	// crash.
 	maxCallAttempts = 3
 	// maxSuspects bounds the suspects of a partition, and so the size of a checkpoint.
 	maxSuspects = 64
@@ -24,7 +26,8 @@ const (
 	stableAfterMs = 3000
 	// suspectLifeMs is the time after which a suspect is dropped if its visit has not run again.
 	suspectLifeMs = 3_600_000
-	// attemptsPerBatch bounds the recorded attempts in a batch, so that slow progress is still committed.
+	// attemptsPerBatch limits the recorded attempts in one batch. Each is slow, so this keeps
+	// commits frequent.
 	attemptsPerBatch = 32
 	// suspectCallPauseMs is the delay before a postponed external call is tried again.
 	suspectCallPauseMs = 100
@@ -41,17 +44,19 @@ func suspectOf(v *rkcyv1.Visit) suspectID {
 	return suspectID{txn.ID(v.GetTxn().GetId()), uint32(protocol.PlanIndex(v)), protocol.Undoing(v)} //nolint:gosec // few visits
 }
 
-// suspect is a visit whose handler was started and has not been seen to return.
+// suspect is a visit that may have crashed its process: its handler was started, but is not known
+// to have returned.
 type suspect struct {
 	suspectID
 	attempts uint32
 	lastMs   int64 // start of the last attempt, Unix ms
 
-	// The other fields are not stored.
+	// The remaining fields are not stored in checkpoints.
 
 	// calling is set while this owner's external call is in progress.
 	calling bool
-	// deadBefore is nonzero if the visit was dead-lettered, in a batch with a lower number.
+	// deadBefore is 1 plus the number of the batch that dead-lettered the visit, or 0 if it has not
+	// been dead-lettered.
 	deadBefore uint64
 }
 
@@ -59,7 +64,7 @@ type suspect struct {
 type suspectList struct {
 	// crashes counts the owners that have died in a row.
 	crashes uint32
-	// stableMs is when crashes is reset, in Unix ms.
+	// stableMs is the time at which the crash count will be reset, in Unix ms.
 	stableMs int64
 	list     []suspect
 }
@@ -75,8 +80,9 @@ func (l *suspectList) find(v *rkcyv1.Visit) *suspect {
 	return nil
 }
 
-// dropCalls drops the external calls in progress, and reports whether there were any. It is called when
-// a living owner gives up the partition, which proves that they have not killed it.
+// dropCalls removes the suspects whose external call is in progress, and reports whether there were
+// any. It is called when the owner releases the partition: the owner is still alive, so those calls
+// have not crashed it.
 func (l *suspectList) dropCalls() bool {
 	n := len(l.list)
 	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return s.calling })
@@ -95,13 +101,14 @@ type crashTracker struct {
 	env *environment
 	out *output
 
-	// recording makes all partitions record their attempts. It is set if any partition has too many
-	// crashes, because that partition's input can cause a local visit in any other.
+	// If recording is true, all partitions record their attempts. It is set when any one partition
+	// reaches recordAfterCrashes, because that partition's input can cause a local visit in any
+	// other.
 	recording bool
 	// attempt is the most recently started attempt.
 	attempt attempt
-	// pauseCallsMs is the time until which new external calls yield to a suspect's call, in Unix
-	// ms.
+	// pauseCallsMs is the time, in Unix ms, until which new external calls are postponed so that a
+	// suspect's call can run alone.
 	pauseCallsMs int64
 }
 
@@ -132,7 +139,7 @@ func (c *crashTracker) save(p *partition) {
 	c.env.cfg.SaveCheckpoint(p.tp, *last)
 }
 
-// addAttempt durably counts an attempt of a visit.
+// addAttempt increments the attempt count of a visit, and persists it in a checkpoint.
 func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
 	l := &p.suspects
 	s := l.find(v)
@@ -154,7 +161,8 @@ func (c *crashTracker) clear(p *partition, v *rkcyv1.Visit) {
 	}
 }
 
-// convict marks a suspect as dead-lettered by the batch being built. It stays until that batch is committed.
+// convict marks a suspect as dead-lettered by the batch being built. The suspect stays in the list
+// until that batch is committed.
 func (c *crashTracker) convict(s *suspect) *suspect {
 	s.deadBefore = c.out.number + 1
 	return s
@@ -196,8 +204,8 @@ func (c *crashTracker) abandonAttempt() {
 	}
 }
 
-// excuseCalls stops counting the repeated attempts of external calls, because a visit explains the
-// last crash.
+// excuseCalls resets the attempt counts of suspected external calls to 1. It is called when an
+// ordinary visit turns out to be a suspect, since that visit explains the last crash.
 func (c *crashTracker) excuseCalls() {
 	for _, p := range c.env.sorted {
 		changed := false
@@ -215,7 +223,8 @@ func (c *crashTracker) excuseCalls() {
 	}
 }
 
-// discard is called before a living worker drops the engine.
+// discard clears the suspicion from external calls in progress. It is called when a worker discards
+// the engine without having crashed.
 func (c *crashTracker) discard() {
 	for _, p := range c.env.sorted {
 		if p.suspects.dropCalls() {
@@ -224,8 +233,9 @@ func (c *crashTracker) discard() {
 	}
 }
 
-// beginCall is called before an external call. exhausted is as for beginAttempt. If wait is set, the
-// call has to ask again after suspectCallPauseMs.
+// beginCall is called before an external call. If the call has had too many attempts, it returns
+// the suspect, which must be dead-lettered. If wait is true, the call must not start yet; call
+// beginCall again after suspectCallPauseMs.
 func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *suspect, wait bool) {
 	if !c.recording {
 		return nil, false
@@ -245,7 +255,8 @@ func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *susp
 	return nil, false
 }
 
-// recordedCalls returns how many recorded calls are in progress, and whether one of them was a suspect before.
+// recordedCalls returns the number of recorded calls in progress, and whether any of them repeats
+// an attempt that never returned.
 func (c *crashTracker) recordedCalls() (n int, repeating bool) {
 	for _, p := range c.env.sorted {
 		for _, s := range p.suspects.list {

@@ -13,7 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// dispositionOf returns the disposition of a message that is dead-lettered and rejected.
+// dispositionOf returns the disposition for the dead letter of a rejected message. It tells
+// operators what happened to the transaction.
 func dispositionOf(m *message) rkcyv1.Disposition {
 	switch v := m.visit; {
 	case m.other.GetRelated() != nil:
@@ -41,8 +42,8 @@ func (o *output) deadLetterRecord(p *partition, r *record.Record, disposition rk
 	})
 }
 
-// deadLetterStep dead-letters a step whose handler has panicked, crashed or timed out. It includes the
-// transaction if that can be redriven. The caller rejects the visit.
+// deadLetterStep dead-letters a step whose handler has panicked, crashed or timed out. The dead
+// letter includes the transaction if it is safe to redrive. The caller must then reject the visit.
 func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, reason string) {
 	_, key := protocol.Instance(v)
 	letter := &rkcyv1.DeadLetter{
@@ -59,7 +60,7 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 	default:
 		letter.Disposition, letter.Txn = rkcyv1.Disposition_DISPOSITION_ABORTED, v.GetTxn()
 	}
-	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // the transaction has the payload
+	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // drop the step's payload; the transaction also contains it
 		s = &rkcyv1.Step{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess()}
 	}
 	letter.Value = marshal(s)
@@ -78,8 +79,9 @@ func (o *output) addDeadLetter(p *partition, letter *rkcyv1.DeadLetter) {
 	o.effects.Messages = append(o.effects.Messages, o.newRecord(p.concern.Topics.DeadLetter, 0, letter.GetKey(), marshal(letter)))
 }
 
-// deadLetterSuspect ends a visit as a panic in its first step would. A compensation is not tried again:
-// its saga is stuck at once.
+// deadLetterSuspect dead-letters and rejects a visit that has repeatedly crashed its process, as if
+// its first step had panicked. If the visit is a compensation, it is not retried, and its saga
+// becomes stuck immediately.
 func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) {
 	_, key := protocol.Instance(v)
 	step := protocol.StepAt(v, protocol.StepsOf(v)[0])

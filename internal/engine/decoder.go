@@ -23,14 +23,16 @@ type message struct {
 	marker *rkcyv1.Marker
 	// other is a record of any other kind.
 	other *rkcyv1.ProcessRecord
-	// err is set if the record is invalid. If visit is set too, its transaction has to be aborted.
+	// err is set if the record is invalid. If visit is also set, its transaction must be aborted.
 	err error
 
 	// duplicate is set if the partition has accepted the record before. It is then not decoded.
 	duplicate bool
-	// lookup is set if the idempotency key of visit was looked up in the database.
+	// lookup is the result of the database query for the visit's idempotency key, or nil if no
+	// query was made.
 	lookup *KeyLookup
-	// submission is set in the last message of a submission.
+	// submission is the Submission that contained this message. It is set only on the submission's
+	// last message.
 	submission *Submission
 	// declined is set if the submission has to go through the log instead.
 	declined bool
@@ -40,7 +42,7 @@ type message struct {
 type decoder struct {
 	env   *environment
 	names wire.Names
-	// free has messages for reuse.
+	// free is a free list of message structs.
 	free []*message
 }
 
@@ -110,7 +112,7 @@ func (d *decoder) checkVisit(m *message) error {
 	v := m.visit
 	if err := checkWire(v.GetTxn()); err != nil {
 		if !isFirstVisit(v) {
-			m.visit = nil // this program does not understand its earlier effects, so it must not abort it
+			m.visit = nil // don't abort it: this program version cannot interpret its earlier effects
 		}
 		return err
 	}
@@ -138,7 +140,8 @@ func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 	return nil
 }
 
-// checkWire returns an error if a transaction needs a later version of the protocol than this program has.
+// checkWire returns an error if a transaction requires a newer protocol version than this program
+// supports.
 func checkWire(t *rkcyv1.Transaction) error {
 	if err := protocol.CheckWire(t); err != nil && !failpoint.Off(failpoint.WireCheck) {
 		return err

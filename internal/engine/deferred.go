@@ -6,11 +6,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A batch can fill up in the middle of an aggregated record, or of a single marker, after the
-// record's offset and sequence number have been consumed. The remaining visits then go through the
-// log again. All other messages, whose order matters, become state records, which the next batch
-// applies first. A worker starts no aggregated record in a full batch, so the queue never holds
-// more than the rest of one record.
+// A batch can fill up partway through an aggregated record, or while a single marker is being
+// applied. By then the record's offset and sequence number have been consumed, so it cannot be read
+// again. Its remaining visits are resent through the log. Its other messages must stay in order, so
+// they are deferred: they are saved as state records, and the next batch applies them first. A full
+// batch never starts on a new aggregated record, so the deferred messages always come from a single
+// record.
 
 // deferredMessage is a message that has been accepted, but not or only partly applied.
 type deferredMessage struct {

@@ -24,13 +24,15 @@ type dispatcher struct {
 	parents  *parentUpdater
 	executor *executor
 
-	// queue has the decoded messages that have not been processed yet.
+	// queue holds the decoded messages that have not been processed yet.
 	queue []*message
-	// records and bytes measure the input of the batch being built.
+	// records and bytes are the number and total size of the input records in the batch being
+	// built.
 	records, bytes int
-	// accepted has the submissions that the batch being built has processed.
+	// accepted lists the submissions that the batch being built has processed.
 	accepted []*Submission
-	// declined has the submissions to return to the caller.
+	// declined lists the submissions that were not processed, and that Step must return to its
+	// caller.
 	declined []*Submission
 	// inner is a buffer for the inner records of a submission.
 	inner []record.Record
@@ -42,7 +44,9 @@ func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission)
 	for i := range records {
 		r := &records[i]
 		p := d.env.partition(r.Topic, r.Partition)
-		// Most duplicates are copies of submissions. Their last inner record advances the offset.
+		// Skip duplicates without decoding them; most are the logged copies of submissions. The
+		// last inner record of an aggregated record is always queued, because it advances the
+		// offset.
 		if p == nil || r.Next() == r.Offset && p.inbound.isDuplicate(r) {
 			continue
 		}
@@ -157,8 +161,8 @@ func (d *dispatcher) accept(m *message) bool {
 	return v == accepted
 }
 
-// apply handles an accepted message. It returns false if the batch has filled up first; it must
-// then be called again for the rest.
+// apply handles an accepted message. It returns false if the batch filled up before the message was
+// fully applied; call it again in the next batch to finish.
 func (d *dispatcher) apply(m *message) (done bool) {
 	p, x := m.part, d.executor
 	switch {

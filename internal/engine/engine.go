@@ -25,7 +25,8 @@ type Engine struct {
 	executor   *executor
 	dispatcher *dispatcher
 
-	// flights has the batches between Ready and Committed, oldest first.
+	// flights lists the batches that Ready has returned and that are not yet committed, oldest
+	// first.
 	flights []flight
 	// violation is the invariant that has failed, or nil.
 	violation *invariant.Violation
@@ -34,13 +35,14 @@ type Engine struct {
 // environment is the context that all components of an engine share.
 type environment struct {
 	cfg Config
-	// parentNames has the names of the Concerns that others refer to.
+	// parentNames is the set of Concerns that are the parent in a relation.
 	parentNames map[string]bool
-	// retired has the name of the Concern for each retired process topic.
+	// retired maps each retired process topic to the name of its Concern.
 	retired map[string]string
 
 	partitions map[record.TopicPartition]*partition
-	// sorted has the same partitions in a fixed order, so that the output does not depend on map order.
+	// sorted lists the same partitions in a fixed order, so that the output does not depend on map
+	// order.
 	sorted []*partition
 	cache  *cache.Cache
 	stats  Stats
@@ -92,7 +94,8 @@ func New(cfg Config) *Engine {
 	return e
 }
 
-// guard calls f unless an invariant has failed. A failure ends direct reads at once.
+// guard calls f, unless an invariant has already been violated. If f violates one, guard records
+// the violation and closes the views, which stops direct reads.
 func (e *Engine) guard(f func()) {
 	if e.violation != nil {
 		return
@@ -149,8 +152,8 @@ func (e *Engine) Drop(tp record.TopicPartition) (declined []*Submission) {
 	return e.dispatcher.takeDeclined()
 }
 
-// Discard ends the engine, and declines the submissions that are in no finished batch. Only Status
-// may be called afterwards.
+// Discard shuts the engine down, and returns as declined all submissions that are not part of a
+// finished batch. Only Status may be called afterwards.
 func (e *Engine) Discard() (declined []*Submission) {
 	e.crashes.discard()
 	e.closeViews()

@@ -31,14 +31,15 @@ type executor struct {
 	runner  *runner
 	calls   *caller
 
-	// local has the visits that are passed on in memory.
+	// local is the queue of visits that were forwarded in memory, bypassing the log.
 	local []localVisit
-	// wakeups has the lock slots whose waiters may be able to proceed.
+	// wakeups lists the lock slots whose waiters may be able to proceed.
 	wakeups []wakeup
-	// unloaded has the slots whose waiters could proceed if the instance were in memory.
+	// unloaded lists the slots whose waiters can proceed as soon as the instance is loaded.
 	unloaded []wakeup
-	// via is the partition through whose log the current transaction has arrived. It is nil if the
-	// transaction has waited since, or if an update for a parent may have been sent after it.
+	// via is the partition from whose log the current transaction was read; canStayLocal uses it.
+	// It is nil if the transaction has since been suspended, or if an update for a parent may have
+	// been appended to the log after it.
 	via *partition
 	// sized caches the size of the last visit that was measured.
 	sized sizedVisit
@@ -51,7 +52,7 @@ type localVisit struct {
 	visit *rkcyv1.Visit
 	// bytes is the size of the visit, or 0 if it is unknown.
 	bytes int
-	// reserved is its share of output.reserved.
+	// reserved is the number of bytes that this visit has added to output.reserved.
 	reserved int
 	// via is the value of executor.via while the visit runs.
 	via *partition
@@ -88,17 +89,18 @@ func (x *executor) forward(v *rkcyv1.Visit) {
 
 // canStayLocal reports whether a visit to one of the engine's partitions can bypass the log.
 //
-// A visit to a parent must not overtake the updates from its children, which are in the log. A large
-// transaction that has just come through that very log is already after them.
+// A visit to a parent normally cannot, because it must not overtake updates from the children that
+// are still in the log. The exception is a large transaction that was just read from the same
+// partition's log: all earlier updates have then been applied.
 func (x *executor) canStayLocal(p *partition, v *rkcyv1.Visit, concern, key string) bool {
 	return p.ensureCached(v, protocol.PlanIndex(v)) &&
 		(!x.env.parentNames[concern] || x.via == p && txnplan.IsLarge(v.GetTxn())) &&
 		!x.out.isFull() && !p.mayReadStale(v, key)
 }
 
-// mayReadStale reports whether v is a read of a saga on a locked instance. Such a read does not wait for
-// the lock, so it has to queue after the marker, which may be in the log while its client already
-// has the response.
+// mayReadStale reports whether v is a saga's read of a locked instance. Such a read does not wait
+// for the lock, so it must go through the log, after the lock's marker. Otherwise it could miss a
+// commit whose response the client has already received.
 func (p *partition) mayReadStale(v *rkcyv1.Visit, key string) bool {
 	if !p.locks.Held(key) {
 		return false

@@ -7,7 +7,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// mergeForeign returns to, with the columns that other programs own copied from the instance from.
+// mergeForeign returns the first instance, with the columns that other programs own replaced by
+// their values in the second. It modifies neither.
 func (s *CommandSet) mergeForeign(to, from *rkcyv1.Instance) *rkcyv1.Instance {
 	if s.Definition.Keep == nil || to.GetVersion() == 0 || from.GetVersion() == 0 {
 		return to
@@ -24,8 +25,8 @@ func (s *CommandSet) mergeForeign(to, from *rkcyv1.Instance) *rkcyv1.Instance {
 	return &rkcyv1.Instance{Value: value, Version: to.GetVersion(), Related: to.GetRelated()}
 }
 
-// refreshIntent updates the columns of other programs in a write intent that is about to be committed.
-// limit is the maximum size of the value.
+// refreshIntent copies the current values of the columns that other programs own into a write
+// intent that is about to be committed. The resulting value must not exceed limit bytes.
 func (p *partition) refreshIntent(l *locktable.Lock, limit int) {
 	if p.concern.Commands.Definition.Keep == nil {
 		return
@@ -33,8 +34,8 @@ func (p *partition) refreshIntent(l *locktable.Lock, limit int) {
 	current := p.instances.Peek(l.Key)
 	switch intent := p.concern.Commands.mergeForeign(l.Intent(), current); {
 	case current == nil, intent != l.Intent() && len(intent.GetValue()) > limit:
-		// It is too late to reject the commit. The database preserves those columns, so reload the
-		// row.
+		// The intent cannot be refreshed, and it is too late to reject the commit. Our write does
+		// not overwrite those columns in the database, so reload the row to get their values.
 		p.instances.MarkStale(l.Key)
 	case intent != l.Intent():
 		l.SetIntent(intent)

@@ -13,15 +13,17 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// inbound deduplicates the records that a process partition receives. It never consults a clock,
-// so an outage of any length changes nothing. See docs/adr/0008-two-kinds-of-sequence-numbers.md.
+// inbound deduplicates the records that a process partition receives. It never consults a clock, so
+// it stays correct after an outage of any length. See
+// docs/adr/0008-two-kinds-of-sequence-numbers.md.
 //
 // Messages from another partition form an ordered stream. There is one stream per sending
 // partition, and it is kept forever.
 //
-// Requests from an edge or a redrive are accepted once, in any order. Edges come and go, so their
-// state is bounded, and every eviction raises a floor. A request at or below a floor may or may not
-// be a duplicate, and is neither run nor dropped.
+// Requests from an edge or a redrive are accepted once, in any order. Edges come and go, so the
+// state kept for them is bounded. Evicting state raises a floor: the highest edge id or request
+// number that has been forgotten. A request at or below a floor may or may not be a duplicate, so
+// it is dead-lettered instead of being run or dropped.
 type inbound struct {
 	streams  map[uint64]*stream     // by writer
 	requests map[uint64]*requestSet // by writer
@@ -35,18 +37,20 @@ type inbound struct {
 // stream is the position in the messages from one partition.
 type stream struct {
 	sequence record.Sequence
-	// highest is the highest number that has arrived. If it was not accepted, there is a gap.
+	// highest is the highest sequence number that has arrived. If it is above the last accepted
+	// number, the stream has a gap.
 	highest uint64
 }
 
-// requestSet holds the numbers of the requests that were accepted from one writer.
+// requestSet holds the sequence numbers of the requests that were accepted from one writer.
 type requestSet struct {
 	numbers order.Set
-	// floor is the highest number that was trimmed from numbers.
+	// floor is the highest sequence number that has been evicted from the set.
 	floor uint64
 }
 
-// Bounds of an inbound: the number of edges, and of ranges of request numbers per edge.
+// Limits on the memory of an inbound: the number of edges that it tracks, and the number of ranges
+// of sequence numbers per edge.
 const (
 	maxEdges  = 4096
 	maxRanges = 4096
@@ -194,8 +198,9 @@ func (in *inbound) evictEdges(limit int) {
 	}
 }
 
-// inheritRequests adds what another partition knows about requests. If either one may have evicted
-// an edge, the result has evicted it too, since the other one's numbers may be incomplete.
+// inheritRequests merges in the request numbers that another partition has accepted. If either
+// partition may have evicted an edge, the result treats that edge as evicted, because the remaining
+// numbers for it may be incomplete.
 func (in *inbound) inheritRequests(from *inbound) {
 	maps.DeleteFunc(in.requests, func(writer uint64, _ *requestSet) bool { return from.mayHaveEvicted(writer) })
 	for _, writer := range slices.Sorted(maps.Keys(from.requests)) {
@@ -214,7 +219,8 @@ func (in *inbound) markDirty(writer uint64) {
 	}
 }
 
-// flush calls set for each state record that changed since the last flush. A nil record is a deletion.
+// flush calls the set callback for each state record that changed since the last flush. A nil
+// record is a deletion.
 func (in *inbound) flush(set func(key string, record *rkcyv1.StateRecord)) {
 	slices.Sort(in.dirty)
 	for _, writer := range slices.Compact(in.dirty) {

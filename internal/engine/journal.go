@@ -13,7 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Marshal appends the journal record of the batch, an rkcyv1.Commit.
+// Marshal encodes the batch as a journal record, an rkcyv1.Commit, and appends it to the given
+// buffer.
 func (b *Batch) Marshal(to []byte) []byte {
 	w := wire.Writer{Bytes: to}
 	var topics []string
@@ -91,8 +92,8 @@ func (t *Tail) Add(value []byte) error {
 		return fmt.Errorf("not a commit: %w", err)
 	}
 	if c.GetOffset() < t.from {
-		// The Kafka client appended this commit again after a checkpoint. Its locks may since have
-		// been released without a tombstone in the state topic.
+		// Ignore a duplicate that the Kafka client appended after the checkpoint. Replaying it
+		// could restore locks that have since been released without a tombstone in the state topic.
 		return nil
 	}
 	topic := func(i uint32) string {
@@ -115,7 +116,8 @@ func (t *Tail) Add(value []byte) error {
 	}
 	for _, p := range c.GetPartitions() {
 		tp := record.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
-		// The client may have appended an earlier commit a second time.
+		// Take the maximum, because the Kafka client may have appended an earlier commit a second
+		// time.
 		t.parts[tp] = position{tp: tp, next: max(t.parts[tp].next, p.GetNext()), changes: max(t.parts[tp].changes, p.GetChanges())}
 	}
 	for _, r := range list(nil, c.GetState()) {

@@ -27,9 +27,10 @@ const (
 	// maxWaitingRetries is the number of retries that may wait for one transaction.
 	maxWaitingRetries = 100
 
-	// Records that the database already has stay in memory for recentTime, as long as they
-	// fill less than 1/recentShare of the partition's limit. That saves lookups for quick
-	// retries, and for new keys that were delayed or come from a slow clock.
+	// Idempotency records that are already in the database stay in memory for recentTime, as long
+	// as they use less than 1/recentShare of the partition's limit. This avoids database lookups
+	// for quick retries, and for new keys whose timestamps are slightly old because of a delay or a
+	// slow clock.
 	recentTime  = 30 * time.Second
 	recentShare = 8
 )
@@ -52,13 +53,14 @@ type keyCoordinator struct {
 	out *output
 }
 
-// keyDatabase is the part of a Database that has the idempotency records.
+// keyDatabase is the subset of Database that reads idempotency records.
 type keyDatabase interface {
 	LoadKeys(keys []string, window time.Duration) KeyLookup
 }
 
-// lookUp evicts completed records, and then queries the database once for the keys among messages that
-// it may have. Records are evicted nowhere else, so the result holds until the next call.
+// lookUp evicts completed records, and then makes one database query for all idempotency keys in
+// messages that may have a record there. No other function evicts records, so the result stays
+// valid until the next call.
 func (k *keyCoordinator) lookUp(messages []*message, db keyDatabase) {
 	cfg := &k.env.cfg
 	for _, p := range k.env.sorted {
@@ -105,7 +107,7 @@ func (k *keyCoordinator) find(p *partition, key string, digest idempotency.Diges
 	case lookup == nil:
 		return nil, txn.Errorf(errcode.Unavailable, "idempotency key %q has not been looked up; retry with the same key", key)
 	case lookup.Err != nil:
-		// An earlier request with this key may have taken effect.
+		// Report the outcome as unknown: an earlier request with this key may have taken effect.
 		return nil, txn.AsError(lookup.Err).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	case lookup.Found[key] != nil:
 		return lookup.Found[key], nil
@@ -184,7 +186,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	case rec.GetOutcome() != nil:
 		k.env.stats.Repeats++
 		k.out.respond(v, retryResponse(rec, t.GetId()))
-	case protocol.IsAccepted(v) && !rec.GetAccepted(): // if it waited, an outage that fails the original would fail it too
+	case protocol.IsAccepted(v) && !rec.GetAccepted(): // don't wait for the original: an outage could fail it, and accepted work must not fail
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries:
 		k.env.stats.Shed++
@@ -225,9 +227,10 @@ func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
 	p.suspend(&timers.Timer{Visit: again, DueMs: k.env.retryTime(again.GetTries())}, &k.out.origin)
 }
 
-// mayHaveExpired reports whether t has taken so long to reach its coordinator that the record of an
-// earlier request, made within half of the idempotency window before t, could be gone.
-// For keys with a timestamp, find makes an exact check instead.
+// mayHaveExpired reports whether t took more than half of the idempotency window to reach its
+// coordinator partition. If so, the record of an earlier request with the same key may have expired
+// in the meantime. It returns false for keys with a timestamp, which the find method checks
+// exactly.
 func (k *keyCoordinator) mayHaveExpired(t *rkcyv1.Transaction) bool {
 	_, exact := idempotency.Timestamp(t.GetIdempotency().GetKey())
 	return !exact && k.env.nowMs-t.GetSubmitTimeMs() > k.env.cfg.IdempotencyWindow().Milliseconds()/2
@@ -240,7 +243,8 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, retryID []byte) *rkcyv1.Respon
 	return r
 }
 
-// probeResponse returns the response to a probe for an idempotency record, which may be nil.
+// probeResponse returns the response to a probe, a request that only asks whether an idempotency
+// key has been used. rec is the key's record, or nil.
 func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Response {
 	if rec == nil {
 		return &rkcyv1.Response{TxnId: probeID, Error: txn.Errorf(errcode.NotFound, "the idempotency check found no idempotency record").ToProto()}
@@ -248,7 +252,8 @@ func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Respon
 	return &rkcyv1.Response{TxnId: probeID, OriginalTxnId: rec.GetTxnId(), Signature: rec.GetSignature()}
 }
 
-// sendOutcome reports the end of a transaction to the coordinator of its key, if it has one.
+// sendOutcome reports the outcome of a transaction to the coordinator partition of its idempotency
+// key, if it has a key.
 func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) {
 	coordinator := t.GetIdempotency().GetCoordinator()
 	if coordinator == nil {
@@ -289,7 +294,7 @@ func (k *keyCoordinator) complete(p *partition, o *rkcyv1.Outcome) bool {
 			"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).ToProto()}
 	}
 	if response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
-		running.Replace(done) // the saga ends a second time, and completed records are immutable
+		running.Replace(done) // keep the record mutable, because a retried saga reports a second outcome
 		return true
 	}
 	size, err := p.keys.completed.Add(running.End(rec.GetKey()), done)
@@ -331,8 +336,9 @@ func mayBeLarge(r *rkcyv1.Response) bool {
 	return r.GetError() != nil || size > maxOutcomeBytes/2
 }
 
-// blockRecord returns the storage record for a block. No instance key contains NUL.
-// The number is part of the key because the keys in an aggregated record must differ.
+// blockRecord returns the storage record for a block of idempotency records. Its key starts with
+// NUL, so it cannot collide with an instance key. The key includes the sequence number because the
+// keys within an aggregated record must be distinct.
 func blockRecord(topic string, partition int32, number uint64, block *rkcyv1.IdempotencyBlock) record.Record {
 	return record.Record{
 		Topic: topic, Partition: partition, Sequence: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),

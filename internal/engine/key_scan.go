@@ -5,8 +5,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// nextKeyScan returns the partition whose filter most needs rebuilding, or nil.
-// A filter is built after a takeover, and twice per window to remove expired keys.
+// nextKeyScan returns the partition whose Bloom filter of idempotency keys most needs rebuilding,
+// or nil. A filter is rebuilt after a takeover, and twice per idempotency window to remove expired
+// keys.
 func (e *Engine) nextKeyScan() (next *partition) {
 	for _, p := range e.env.sorted {
 		switch c := &p.keys; {
@@ -21,8 +22,8 @@ func (e *Engine) nextKeyScan() (next *partition) {
 	return next
 }
 
-// KeyScan rebuilds the filter of idempotency keys of one partition from the database. The caller
-// feeds it on any goroutine, and then passes it to Step.
+// KeyScan rebuilds one partition's Bloom filter of idempotency keys from the database. The caller
+// calls Add for each row, on any goroutine, and then passes the scan to Step.
 type KeyScan struct {
 	Partition  record.TopicPartition
 	Generation uint32

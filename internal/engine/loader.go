@@ -27,13 +27,13 @@ type instanceRef struct {
 	key  string
 }
 
-// loader fills the cache from the database. It reads only at the start of a Step, so work that
-// finds its instance missing requests it and resumes in the next one.
+// loader fills the cache from the database. It reads only at the start of a Step. Work that needs
+// an uncached instance later in the Step requests a load, and resumes in the next Step.
 type loader struct {
 	env *environment
-	// requests has the instances to load in the next Step.
+	// requests lists the instances to load in the next Step.
 	requests []instanceRef
-	// failed has the errors of the loads that have failed in the batch being built.
+	// failed records the error of each load that has failed in the batch being built.
 	failed map[instanceRef]error
 	// refreshMs is the earliest time to read stale rows again, in Unix ms.
 	refreshMs int64
@@ -55,7 +55,8 @@ func (l *loader) drop(p *partition) {
 // errOf returns the error of a load that has failed in this batch, or nil.
 func (l *loader) errOf(p *partition, key string) error { return l.failed[instanceRef{p, key}] }
 
-// isUntried reports whether an instance is not in memory although no load of it has failed.
+// isUntried reports whether an instance still needs loading: it is not cached, and no load has
+// failed in this batch.
 func (l *loader) isUntried(p *partition, key string) bool {
 	return p.instances.Peek(key) == nil && l.errOf(p, key) == nil
 }
@@ -89,8 +90,9 @@ func (l *loader) appendMissing(refs []instanceRef, m *message) []instanceRef {
 	return append(refs, instanceRef{m.part, key})
 }
 
-// prefetch requests the instances that a large transaction visits next, up to the first one of
-// another worker. Those visits then need no hop through the log.
+// prefetch requests the instances that a large transaction visits next, stopping at the first
+// instance that another worker owns. Once they are cached, those visits can be forwarded in memory
+// instead of through the log.
 func (l *loader) prefetch(v *rkcyv1.Visit) {
 	if !txnplan.IsLarge(v.GetTxn()) || protocol.Undoing(v) || v.GetTxn().GetNotBeforeMs() > l.env.nowMs {
 		return
@@ -107,13 +109,14 @@ func (l *loader) prefetch(v *rkcyv1.Visit) {
 	}
 }
 
-// firstStep returns the first step of a visit, by its index in the plan of v's transaction.
+// firstStep returns the first step of the visit at the given index in the plan of v's transaction.
 func firstStep(v *rkcyv1.Visit, index int) *rkcyv1.Step {
 	return v.GetTxn().GetSteps()[v.GetTxn().GetVisits()[index].GetSteps()[0]]
 }
 
-// ensureCached reports whether the instance of a visit, by its index in the plan, is in memory. If the
-// visit creates the instance under a newly generated key, it caches the fact that none exists.
+// ensureCached reports whether the instance for the visit at the given plan index is cached. If
+// that visit creates the instance under a newly generated key, no row can exist, so ensureCached
+// adds a negative entry and returns true.
 func (p *partition) ensureCached(v *rkcyv1.Visit, index int) bool {
 	s := firstStep(v, index)
 	if p.instances.Peek(s.GetKey()) != nil {
@@ -149,7 +152,7 @@ func (l *loader) load(refs []instanceRef) {
 	}
 }
 
-// put caches a row. nil means that it does not exist.
+// put caches a row. A nil row means that the instance does not exist.
 func (l *loader) put(p *partition, key string, row *rkcyv1.Instance) {
 	l.env.stats.Cache.Loads++
 	if row == nil {
@@ -179,7 +182,8 @@ func (l *loader) offer(o Offer) {
 	}
 }
 
-// invalidate marks the instances whose rows other programs have changed. keys is by Concern.
+// invalidate marks as stale the instances whose rows other programs have changed. The keys argument
+// maps Concern names to instance keys.
 func (l *loader) invalidate(keys map[string][]string, all bool) {
 	for _, p := range l.env.sorted {
 		if all && p.concern.Commands.Definition.Keep != nil {

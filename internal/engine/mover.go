@@ -43,8 +43,8 @@ type Move struct {
 type Mover struct {
 	move  Move
 	parts []movedPartition
-	// changes has, by key, the last storage record of each instance that the primary target has not
-	// applied. order lists those keys in order of first appearance.
+	// changes maps each instance key to its last storage record that the primary target has not
+	// applied. The order slice lists those keys in order of first appearance.
 	changes map[string]record.Record
 	order   []string
 	// blocks are the new storage records for the unflushed idempotency records.
@@ -63,7 +63,7 @@ type movedPartition struct {
 	number uint64
 }
 
-// NewMover returns a mover. applied has the primary target's applied offset for each old partition.
+// NewMover returns a mover, given the primary target's applied offset for each old partition.
 func NewMover(m Move, applied []record.AppliedOffset) *Mover {
 	if m.MaxBytes == 0 {
 		m.MaxBytes = 256 << 20
@@ -149,8 +149,8 @@ func (m *Mover) Check(partition int32, s Settled) error {
 	return nil
 }
 
-// Checkpoints returns the first checkpoints of the new partitions, to be written after the result of
-// Records. last has the offset of the last of those records in each partition.
+// Checkpoints returns the first checkpoints of the new partitions. Write them after the records
+// that Records returned. The argument maps each partition to the offset of the last such record.
 func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Record {
 	var out []record.Record
 	for i := range m.move.Partitions {
@@ -163,7 +163,8 @@ func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Recor
 	return out
 }
 
-// Settled is the position of a process partition that has no owner.
+// Settled is the final position of a process partition after its owner has stopped and its journal
+// has been recovered.
 type Settled struct {
 	// Next is the offset of the next process record.
 	Next int64
@@ -265,10 +266,11 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 		out = append(out, r)
 	}
 	n.Changes = len(m.order)
-	// A request can still arrive at an old topic, from where it is forwarded to any new partition.
+	// Every new partition inherits the request numbers of all old ones, because a late request to
+	// an old topic can be forwarded to any new partition.
 	requests, counts := newInbound(), make([]uint64, m.move.Partitions)
 	self := writerid.Partition(m.move.To.Process, -1)
-	for _, r := range deferred { // they precede the unread records
+	for _, r := range deferred { // deferred messages must precede the unread records
 		for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
 			counts[moved.Partition]++
 			moved.Writer, moved.Sequence = self, counts[moved.Partition]
@@ -338,7 +340,8 @@ func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
 			continue
 		}
 		m.numbers[i]++
-		// The same time yields the same classification, so the old bounds still cover the keys.
+		// Reuse the block's original time. Each key is then indexed as before, so the old bounds
+		// still cover it.
 		r := blockRecord(m.move.To.Storage, i, m.numbers[i], builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
 		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)

@@ -24,19 +24,21 @@ type output struct {
 	effects Effects
 	// bytes is an upper bound for the size of the batch, including its state records.
 	bytes int
-	// reserved is the room for local visits, which have to be sent if the batch fills up.
+	// reserved is the number of bytes set aside for queued local visits, which must be sent through
+	// the log if the batch fills up.
 	reserved int
 	// buffer is unused memory for the keys and values of records.
 	buffer []byte
 
 	// origin is the origin of the current work. New records continue its trace.
 	origin origin.Origin
-	// readEpoch is the highest read epoch that the engine has seen. Decisions belong to it.
+	// readEpoch is the highest read epoch that the engine has seen. The engine decides transactions
+	// in this read epoch.
 	readEpoch uint64
 	outbound  outbound
 }
 
-// isFull reports whether the batch may start no further work.
+// isFull reports whether the batch has reached its size limit, so that no new work may start.
 func (o *output) isFull() bool { return o.bytes+o.reserved >= o.env.cfg.limits.full() }
 
 // mustPause reports whether work that can be resumed has to wait for the next batch.
@@ -60,7 +62,7 @@ func emptyLike[T any](last []T) []T { return make([]T, 0, min(len(last)+len(last
 // newRecord returns a record of the batch, and counts its size.
 func (o *output) newRecord(topic string, partition int32, key, value []byte) record.Record {
 	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value}
-	if !o.isFull() { // one visit can emit thousands of small records, and trace headers can be long
+	if !o.isFull() { // omit trace headers in a full batch: they can be long, and a visit can emit thousands of records
 		r.Headers = o.origin.Headers()
 	}
 	o.count(&r)
@@ -105,7 +107,8 @@ func (o *output) respond(v *rkcyv1.Visit, r *rkcyv1.Response) {
 	}
 }
 
-// reply emits a response. The record in the log also has t for the history, unless t is nil.
+// reply emits a response. If Config.History is set and t is not nil, the record in the response
+// topic also includes the transaction t.
 func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transaction) {
 	cfg := &o.env.cfg
 	r.Edge = to.GetEdge()
@@ -150,14 +153,15 @@ func (o *output) write(p *partition, change *rkcyv1.Change, readEpoch uint64) {
 // updateLock records a new or changed lock.
 func (o *output) updateLock(p *partition, l *locktable.Lock) {
 	p.touched = true
-	reserve := p.locks.Update(l, o.env.cfg.sizeOfLock(l.Key, l.Change)) // may itself add to o.bytes
+	reserve := p.locks.Update(l, o.env.cfg.sizeOfLock(l.Key, l.Change)) // two statements, because Update may itself add to o.bytes
 	o.bytes += reserve
 }
 
-// bufferBytes is the size of the buffers for changes and responses, which become garbage together.
+// bufferBytes is the size of the buffers into which changes and responses are serialized. They can
+// share a buffer because they have similar lifetimes.
 const bufferBytes = 16 << 10
 
-// spare returns an empty buffer to append to. Pass the result to use.
+// spare returns an empty buffer to append to. The caller must pass the filled buffer to o.use.
 func (o *output) spare() []byte {
 	if cap(o.buffer) < bufferBytes/16 {
 		o.buffer = make([]byte, 0, bufferBytes)
@@ -165,7 +169,8 @@ func (o *output) spare() []byte {
 	return o.buffer
 }
 
-// use takes ownership of the bytes that were appended to spare, so that nothing overwrites them.
+// use removes the bytes that the caller appended to o.spare() from the free buffer, so that they
+// are not overwritten, and returns them.
 func (o *output) use(raw []byte, err error) []byte {
 	if len(raw) <= cap(o.buffer) {
 		o.buffer = o.buffer[len(raw):len(raw)]
@@ -175,8 +180,8 @@ func (o *output) use(raw []byte, err error) []byte {
 
 func marshal(m proto.Message) []byte { return serialized(proto.Marshal(m)) }
 
-// serialized returns the encoding of a message that the engine has built. The strings in such a message
-// were decoded from valid messages, so an error is impossible.
+// serialized returns raw, and panics if err is not nil. It is for messages that the engine has
+// built: their strings were decoded from valid messages, so marshaling cannot fail.
 func serialized(raw []byte, err error) []byte {
 	if err != nil {
 		panic(fmt.Sprintf("engine: cannot serialize a record: %v", err))

@@ -10,15 +10,17 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// parentUpdater keeps the copies that parents have of their children up to date; see package relations.
+// parentUpdater updates the copy that a parent stores of each of its children; see package
+// relations.
 type parentUpdater struct {
 	env *environment
 	out *output
 }
 
-// send sends the updates of a commit to their parents, and returns the partitions that they go to.
-// Updates always go through the log, because earlier ones may still be there. Markers for those
-// partitions have to follow them, so that a visit which waits for the parent's lock sees the update.
+// send sends the updates of a commit to their parents, and returns the destination partitions.
+// Updates always go through the log, so that they cannot overtake earlier updates. The commit's
+// markers for those partitions must follow them through the log, so that a visit waiting for the
+// parent's lock sees the update.
 func (u *parentUpdater) send(updates []*rkcyv1.Related) (partitions []record.TopicPartition) {
 	for _, r := range updates {
 		topic, partition, err := u.env.cfg.Router.Route(r.GetConcern(), r.GetParent())
@@ -46,7 +48,7 @@ func (u *parentUpdater) apply(p *partition, r *rkcyv1.Related) {
 		p.relations.AddUndelivered(r)
 		return
 	}
-	p.relations.RemoveUndelivered(r) // an older update for the same child
+	p.relations.RemoveUndelivered(r) // r supersedes any undelivered update for the same child
 	if parent.GetVersion() > 0 {
 		if after, changed := u.updated(p, parent, r); changed {
 			u.store(p, after, r)
@@ -54,13 +56,14 @@ func (u *parentUpdater) apply(p *partition, r *rkcyv1.Related) {
 	}
 }
 
-// store replaces the state of a parent with after. It writes a change only once the unwritten
-// updates are as large as the parent; until then each update is a state record.
+// store caches the new state of a parent, to which update r has been applied. It writes a change
+// only once the unwritten updates are as large as the parent; until then it saves each update as a
+// state record.
 func (u *parentUpdater) store(p *partition, after *rkcyv1.Instance, r *rkcyv1.Related) {
 	cfg := &u.env.cfg
 	ofParent, total := p.relations.UnwrittenBytesWith(r)
 	due := cfg.EagerParents || ofParent >= sizeAtMost(after) || total > cfg.limits.record
-	if due && fits(after, cfg.limits.after()) { // a row from the database can have any size
+	if due && fits(after, cfg.limits.after()) { // a parent loaded from the database may exceed the limit
 		u.out.write(p, &rkcyv1.Change{Key: r.GetParent(), After: after, EffectiveTimeMs: u.env.nowMs}, u.out.readEpoch)
 		return
 	}
@@ -106,7 +109,8 @@ func (u *parentUpdater) redeliver() {
 	}
 }
 
-// missing returns the parents that have to be loaded for redeliver.
+// missing returns the uncached parents that have undelivered updates. They must be loaded before
+// the updates can be redelivered.
 func (u *parentUpdater) missing() (refs []instanceRef) {
 	for _, p := range u.env.sorted {
 		for _, parent := range p.relations.UndeliveredParents() {

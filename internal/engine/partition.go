@@ -22,17 +22,18 @@ const never = math.MaxInt64
 // partition is the state of one process partition that the engine owns.
 type partition struct {
 	tp record.TopicPartition
-	// self is tp as a participant of transactions.
+	// self is tp in the form used in a transaction's list of participants.
 	self    *rkcyv1.Participant
 	concern *Concern
-	// epoch increases with every owner.
+	// epoch is the ownership epoch. It increases whenever the partition gets a new owner or
+	// journal.
 	epoch uint64
 
 	// next is the offset of the next record to process.
 	next int64
 	// offset is the offset of the last processed record.
 	offset int64
-	// backlog is the end of the process partition at the takeover.
+	// backlog is the end offset that the process partition had at the time of the takeover.
 	backlog int64
 	// changes is the sequence number of the last storage record.
 	changes uint64
@@ -42,7 +43,7 @@ type partition struct {
 	touched bool
 
 	instances *cache.Table
-	// state persists the fields from locks to deferred.
+	// state is the log that persists the remaining fields of this group.
 	state     *statelog.Log
 	locks     *locktable.Table
 	timers    *timers.Queue
@@ -50,7 +51,7 @@ type partition struct {
 	relations *relations.Table
 	cancels   cancelSet
 	inbound   *inbound
-	// deferred has the messages that a full batch has left, in order.
+	// deferred lists, in order, the messages that were postponed because a batch was full.
 	deferred []*deferredMessage
 
 	checkpoints checkpointState
@@ -120,8 +121,9 @@ func (p *partition) saveState(b *Batch, number uint64, limit int) {
 	}
 }
 
-// stateEmitter returns a function that appends state records to a list. Their sequence number is the
-// stamp for statelog.Reader.
+// stateEmitter returns a function that appends state records to a list. Each record's sequence
+// number combines the epoch and the batch number; statelog.Reader uses it to find the newest record
+// of a key.
 func (p *partition) stateEmitter(to *[]record.Record, batch uint64) statelog.Emit {
 	return func(key string, state *rkcyv1.StateRecord) {
 		r := record.Record{Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key), Sequence: record.SequenceNumber(p.epoch, batch)}

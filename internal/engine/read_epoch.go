@@ -5,11 +5,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Read epochs divide the transactions of a platform so that a consistent snapshot is possible. Each
-// transaction is decided in one read epoch, and never in an earlier one than a transaction whose effects
-// it has read or overwritten. Workers ensure that as with a Lamport clock: every message carries the
-// highest read epoch that its sender has seen. A snapshot begins a new read epoch in all partitions, and
-// consists of the changes of the earlier ones.
+// Read epochs divide the transactions of a platform into numbered groups, to make consistent
+// snapshots possible. Each transaction is decided in one read epoch, which is never earlier than
+// that of any transaction whose effects it has read or overwritten. Workers guarantee this as a
+// Lamport clock would: every message carries the highest read epoch that its sender has seen. A
+// snapshot begins a new read epoch in all partitions, and consists of the changes from all earlier
+// read epochs.
 
 func readEpochRecord(epoch uint64) *rkcyv1.StateRecord {
 	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_ReadEpoch{ReadEpoch: &rkcyv1.ReadEpoch{Number: epoch}}}
@@ -32,8 +33,8 @@ func (p *partition) saveReadEpoch(epoch uint64) {
 	}
 }
 
-// replyPosition responds with the partition's last change and its previous read epoch, and enters
-// the read epoch of the request.
+// replyPosition handles a position request. It advances the engine to the request's read epoch, and
+// responds with the previous read epoch and the sequence number of the partition's last change.
 func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 	previous := o.readEpoch
 	o.observeReadEpoch(r.GetReadEpoch())

@@ -72,8 +72,9 @@ func (x *executor) abort(v *rkcyv1.Visit, t protocol.Transition) {
 	x.resolve(v, t)
 }
 
-// rejectInvalid aborts the transaction of a visit that failed validation, using whatever can be read
-// of it. Otherwise its locks would stay forever. A saga is undone if its plan is valid.
+// rejectInvalid aborts the transaction of a visit that failed validation, using those of its fields
+// that are readable. Without the abort, its locks would never be released. A saga is undone if its
+// plan is valid.
 func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	if _, err := protocol.IDFromBytes(v.GetTxn().GetId()); err != nil {
 		return
@@ -104,7 +105,7 @@ func (x *executor) rejectUnroutable(v *rkcyv1.Visit, err *txn.Error) {
 		x.abort(v, protocol.Reject(v, err))
 		return
 	}
-	// No partition could keep the compensation for another try.
+	// The compensation has no partition in which to wait for a retry, so report the saga as stuck.
 	x.env.cfg.Logger.Error("a saga cannot be undone", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "error", err)
 	x.abort(v, protocol.Stuck(v, err))
 }

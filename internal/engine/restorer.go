@@ -34,7 +34,7 @@ import (
 type Restorer struct {
 	p     *partition
 	state *statelog.Reader
-	// checkpoint is the current one among the records read so far.
+	// checkpoint is the current checkpoint according to the records read so far.
 	checkpoint Checkpoint
 	changes    record.Sequence
 	// change is a buffer for decoding.
@@ -46,14 +46,16 @@ func NewRestorer(tp record.TopicPartition, c *Concern) *Restorer {
 	return newRestorer(newPartition(tp, c), 0)
 }
 
-// newRestorer returns a restorer for a partition whose changes up to applied are in the database.
+// newRestorer returns a restorer for p. The database must contain p's changes up to the given
+// sequence number.
 func newRestorer(p *partition, applied uint64) *Restorer {
 	r := &Restorer{p: p, state: statelog.NewReader(p.state)}
 	r.SetApplied(applied)
 	return r
 }
 
-// SetApplied sets the number of the last change that the primary target has. Call it before AddChange.
+// SetApplied sets the sequence number of the last change that the primary target has applied. Call
+// it before AddChange.
 func (r *Restorer) SetApplied(number uint64) {
 	r.p.changes = number
 	r.p.instances.Advance(number)
@@ -68,12 +70,12 @@ func (r *Restorer) checkComplete(state record.TopicPartition, end int64) error {
 	return nil
 }
 
-// Reserve allocates room for instances. Call it before AddChange. Growing the map would take a
-// seventh of a large takeover.
+// Reserve preallocates room for the given number of instances. Call it before AddChange. Without
+// it, growing the map accounts for a seventh of the time of a large takeover.
 func (r *Restorer) Reserve(instances int64) { r.p.instances.Reserve(int(max(instances, 0))) }
 
-// SetBacklog sets the end offset of the process partition. Timers do not fire before the engine has
-// reached it, because an earlier record may cancel them.
+// SetBacklog sets the end offset of the process partition. No timer fires until the engine has
+// reached that offset, because an unread record may cancel the timer's transaction.
 func (r *Restorer) SetBacklog(end int64) { r.p.backlog = end }
 
 // Checkpoint returns the current checkpoint among the state records so far.
@@ -88,7 +90,8 @@ func (r *Restorer) Size() (state, instances int) { return r.p.state.Len(), r.p.i
 // CheckState returns a DATA_LOSS error if state records before the offset end are missing.
 func (r *Restorer) CheckState(end int64) error { return r.checkComplete(r.p.stateTP(), end) }
 
-// CheckChanges returns a DATA_LOSS error if changes up to the sequence number committed are missing.
+// CheckChanges returns a DATA_LOSS error if any change up to the given committed sequence number is
+// missing.
 func (r *Restorer) CheckChanges(committed uint64) error {
 	if p := r.p; p.changes < committed {
 		return txn.Errorf(errcode.DataLoss, "%s[%d] lacks change %d of the %d that were committed; %s",
@@ -97,7 +100,7 @@ func (r *Restorer) CheckChanges(committed uint64) error {
 	return nil
 }
 
-// Bid returns a bid for the epoch that begins with first; see Checkpoint.Successor.
+// Bid returns a bid for the epoch that begins with the given checkpoint; see Checkpoint.Successor.
 func (r *Restorer) Bid(first Checkpoint) *Bid {
 	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
 }
@@ -127,7 +130,7 @@ func (r *Restorer) AddState(rec record.Record) error {
 	return nil
 }
 
-// checkState returns an error if finish could not restore the record.
+// checkState returns an error if Restorer.finish would be unable to restore the record.
 func checkState(record *rkcyv1.StateRecord) (err error) {
 	switch k := record.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
@@ -171,7 +174,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	after.Value = bytes.Clone(after.GetValue())
 	r.p.changes = rec.Sequence
 	r.p.instances.Restore(c.GetKey(), after, rec.Sequence)
-	if r.p.concern.Commands.Definition.Keep != nil { // another program may have changed its columns since
+	if r.p.concern.Commands.Definition.Keep != nil { // another program may have changed its columns since this change
 		r.p.instances.MarkStale(c.GetKey())
 	}
 	return nil
@@ -232,7 +235,8 @@ func (x *executor) restoreVisit(p *partition, s *rkcyv1.SuspendedVisit) {
 		})
 		return
 	}
-	// The lock may have been released in a batch that was too full to wake the waiter.
+	// Try to wake the waiter now: the previous owner may have released the lock in a batch that was
+	// too full to wake it.
 	x.scheduleWake(p, p.locks.RestoreWaiter(&locktable.Waiter{
 		Sequence: s.GetSequence(), Visit: s.GetVisit(), Key: s.GetKey(), Write: s.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
 		Placeholder: s.GetPlaceholder(), Err: err,

@@ -16,7 +16,8 @@ type Retirement struct {
 	// Process is the current process topic, and Partitions its number of partitions.
 	Process    string
 	Partitions int32
-	// Ends has, by retired partition, the offset before which records were moved by the repartitioning.
+	// Ends holds an offset for each retired partition. The repartitioning has already moved the
+	// records before that offset.
 	Ends []int64
 }
 
@@ -62,9 +63,10 @@ func rerouted(r record.Record, concern, topic string, partitions int32) []record
 	}
 }
 
-// forwardRetired forwards a record from a retired topic to the current one. A request keeps its sequence
-// number, because the current partitions have inherited the numbers that the retired ones accepted.
-// A message from another partition is a duplicate: all had arrived before the topic was retired.
+// forwardRetired forwards a record from a retired topic to the current one. A request keeps its
+// sequence number, and the current partitions can still deduplicate it because they inherited the
+// numbers that the retired partitions accepted. A message from another partition is dropped as a
+// duplicate, because all such messages had arrived before the topic was retired.
 func (d *dispatcher) forwardRetired(p *partition, r record.Record) {
 	if r.Sequence != 0 && !writerid.SendsRequests(r.Writer) {
 		d.env.stats.Duplicates++

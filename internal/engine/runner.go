@@ -28,7 +28,7 @@ type runner struct {
 
 // runResult is the result of the steps of a visit.
 type runResult struct {
-	// results has the results of all steps of the transaction so far.
+	// results holds the results of all steps of the transaction so far.
 	results []*rkcyv1.StepResult
 	// wrote is set if a step that may write has run. Otherwise the remaining fields are empty.
 	wrote bool
@@ -123,9 +123,9 @@ func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1
 	return out, nil
 }
 
-// conclude validates the instance that a visit has produced from base. It stores the encoding, the
-// constraint steps and the parent updates in out. serialized is the encoding of instance, or nil if
-// it has not been computed.
+// conclude validates the new instance that a visit has produced from the old instance, base. It
+// stores the new instance's encoding, the constraint steps and the parent updates in *out. The
+// serialized argument is that encoding if it is already known, and nil otherwise.
 func (s *CommandSet) conclude(out *runResult, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool, limit int) error {
 	var decoded proto.Message
 	before := func() proto.Message { // decodes lazily, because most changes do not need the old value
@@ -144,7 +144,8 @@ func (s *CommandSet) conclude(out *runResult, key string, base *rkcyv1.Instance,
 	if out.after, failure = s.encode(instance, key, serialized, limit); failure != nil {
 		return failure
 	}
-	// A compensation may restore unknown fields that its saga removed.
+	// Reject changes that introduce unknown fields. Compensations are exempt, because they may
+	// restore unknown fields that their saga removed.
 	if !undoing && instance != nil && !wire.Known(instance.ProtoReflect().Descriptor(), out.after) && hasUnknown(instance) && !hasUnknown(before()) {
 		return txn.Errorf(errcode.InvalidArgument, "%s %q cannot be stored because it would have an unknown field", s.Definition.Name, key)
 	}
@@ -196,9 +197,9 @@ func EventTopic(m protoreflect.MessageDescriptor) string {
 	return option.GetTopic()
 }
 
-// hasUnknown reports whether an instance, which may be nil, has unknown fields. Stored ones were
-// written by a newer program. Any that a change introduces come from a client, for example inside
-// an Any.
+// hasUnknown reports whether an instance, which may be nil, contains unknown protobuf fields. In a
+// stored instance, such fields were written by a newer program version. If a change introduces
+// them, they came from a client, for example inside an Any.
 func hasUnknown(instance proto.Message) bool {
 	if instance == nil {
 		return false
@@ -218,7 +219,7 @@ func isPlainRead(v *rkcyv1.Visit) bool {
 	return true
 }
 
-// decode returns the message of an instance, nil if it does not exist.
+// decode unmarshals an instance. It returns nil if the instance does not exist.
 func (s *CommandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
 	if base.GetVersion() == 0 {
 		return nil, nil //nolint:nilnil // no instance
@@ -230,8 +231,8 @@ func (s *CommandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *
 	return m, nil
 }
 
-// encode validates an instance and returns its encoding, or nil if instance is nil. If after is not
-// nil, it is used as the encoding.
+// encode validates an instance and returns its encoding, or nil if instance is nil. If the caller
+// already has the encoding, it passes it as the after argument to avoid marshaling again.
 func (s *CommandSet) encode(instance proto.Message, key string, after []byte, limit int) ([]byte, *txn.Error) {
 	if instance == nil {
 		return nil, nil

@@ -18,12 +18,13 @@ const (
 	maxCompensationPauseMs = 10_000
 )
 
-// hasEffects reports whether an earlier visit of the transaction has committed.
+// hasEffects reports whether v belongs to a saga that has already committed a visit or may have
+// made an external call.
 func hasEffects(v *rkcyv1.Visit) bool {
 	return txnplan.IsSaga(v.GetTxn()) && (v.GetVisit() > 0 || len(v.GetResults()) > 0)
 }
 
-// withTries returns a copy of an undo visit with another number of failed tries.
+// withTries returns a copy of an undo visit with its count of failed tries replaced.
 func withTries(v *rkcyv1.Visit, tries uint32) *rkcyv1.Visit {
 	return &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: v.GetResults(), Undo: v.GetUndo(), Tries: tries}
 }
@@ -53,7 +54,8 @@ func (x *executor) retryStuck(p *partition, r *rkcyv1.Retry) {
 		if !t.Stuck {
 			continue
 		}
-		// The timer is saved although it is due, because its instance may have to be loaded first.
+		// Save the timer even though it is already due: it cannot fire in this batch if its
+		// instance must be loaded first.
 		p.timers.Remove(t)
 		t.Visit, t.Stuck, t.DueMs = withTries(t.Visit, 0), false, x.env.nowMs
 		p.timers.Add(t)
@@ -61,8 +63,9 @@ func (x *executor) retryStuck(p *partition, r *rkcyv1.Retry) {
 	}
 }
 
-// rejectMisroutedSaga handles a well-formed visit of a saga that cannot run in this partition. The saga
-// is undone, and a compensation is routed again.
+// rejectMisroutedSaga handles a well-formed visit of a saga that cannot run in this partition. A
+// forward visit is rejected, which undoes the saga. A compensation is routed again, up to
+// compensationTries times.
 func (x *executor) rejectMisroutedSaga(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if !protocol.Undoing(v) {
 		x.reject(p, v, err)

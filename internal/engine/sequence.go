@@ -9,23 +9,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 )
 
-// outbound numbers the messages of an engine. All of them are sent in the name of one of its
-// partitions, so they keep their order and can be aggregated.
+// outbound assigns sequence numbers to the messages that an engine sends. All messages name the
+// same partition of the engine as their sender, so that they stay in order and can be aggregated.
 type outbound struct {
-	// source is that partition. It changes only when the engine gives it up, which happens
-	// after all messages have been acknowledged.
+	// source is the partition named as the sender. It changes only when the engine releases that
+	// partition, which happens after all messages have been acknowledged.
 	source *partition
-	// writer is the id of source.
+	// writer is the writer id of the source partition.
 	writer uint64
-	// epoch is the epoch of source in which counts started.
+	// epoch is the source partition's epoch at the time when the counts were last reset.
 	epoch uint64
-	// counts has the number of messages sent to each partition.
+	// counts records the number of messages sent to each partition.
 	counts map[record.TopicPartition]uint64
 }
 
-// assign assigns sequence numbers. Forwarded requests keep the ones they have. An engine
-// that owns only retired partitions has no source and needs none, because the other records that
-// it forwards are idempotent.
+// assign sets the writer id and sequence number of each message, except forwarded requests, which
+// keep their own. If the engine owns only retired partitions, messages stay unnumbered. That is
+// safe because the other records that it forwards are idempotent.
 func (o *outbound) assign(env *environment, messages []record.Record) {
 	if len(messages) == 0 {
 		return
@@ -53,7 +53,8 @@ func (o *outbound) assign(env *environment, messages []record.Record) {
 // maxNamedPartitions bounds the search in writerName.
 const maxNamedPartitions = 1024
 
-// writerName returns the partition that sends under an id, for messages to operators.
+// writerName returns the name of the partition that has the given writer id, for use in messages to
+// operators.
 func (env *environment) writerName(writer uint64) string {
 	topics := slices.Sorted(maps.Keys(env.cfg.Concerns))
 	for i := range int32(maxNamedPartitions) {

@@ -36,7 +36,7 @@ const defaultRecordBytes = txnplan.MaxRecordBytes
 // MaxBatchBytes is the size that no marshaled Batch exceeds.
 const MaxBatchBytes = 16 * defaultRecordBytes
 
-// full is the size at which a batch starts no further step.
+// full returns the size at which a batch is full, and starts no further work.
 func (l sizeLimits) full() int { return l.record }
 
 // instance is the limit for the value of an instance.
@@ -110,8 +110,9 @@ func fits(i *rkcyv1.Instance, limit int) bool {
 	return sizeAtMost(i) <= limit || proto.Size(i) <= limit
 }
 
-// checkLocks returns an error if the locks of a transaction in a partition, which have heldBytes, would
-// be too large with a change of t. change is nil for a read.
+// checkLocks returns an error if locking t with the given change would make a transaction's locks
+// in one partition exceed their size limit. heldBytes is their current size. The change is nil for
+// a read.
 func (cfg *Config) checkLocks(heldBytes int, t *target, change *rkcyv1.Change) *txn.Error {
 	if change == nil && t.lock != nil {
 		return nil
@@ -165,7 +166,8 @@ func sizeAtMost(i *rkcyv1.Instance) int {
 	return n
 }
 
-// sizeOfAdded returns an upper bound for what steps add to a visit. Each also needs a result and a visit plan.
+// sizeOfAdded returns an upper bound for the growth of a visit when steps are appended to its
+// transaction, including a result and a visit plan for each step.
 func sizeOfAdded(steps []*rkcyv1.Step) (n int) {
 	for _, s := range steps {
 		n += proto.Size(s) + 3*fieldOverhead

@@ -16,8 +16,8 @@ func (e *Engine) Room() int {
 	return max(e.env.cfg.BatchRecords-e.dispatcher.records, 0)
 }
 
-// Pending reports whether a full batch has left work. Once there is room, the caller should Step
-// without waiting for input.
+// Pending reports whether work was postponed because a batch was full. If so, the caller should
+// call Step as soon as the batch has room, without waiting for input.
 func (e *Engine) Pending() bool {
 	return e.Backlogged() || len(e.executor.wakeups)+len(e.executor.calls.deferred) > 0 ||
 		slices.ContainsFunc(e.env.sorted, func(p *partition) bool { return len(p.deferred) > 0 })
@@ -31,8 +31,9 @@ func (e *Engine) Dirty() bool {
 	return e.dispatcher.records > 0 || slices.ContainsFunc(e.env.sorted, (*partition).isTouched)
 }
 
-// NextDue returns the earliest time at which a Step and a Tick without input resume a transaction.
-// It ignores the deadlines of waiters. ok is false if no transaction waits for a time or a load.
+// NextDue returns the earliest time at which calling Step and Tick would resume a transaction, even
+// without input. It ignores the deadlines of waiters. ok is false if no transaction is waiting for
+// a timer or for an instance to load.
 func (e *Engine) NextDue() (at time.Time, ok bool) {
 	due := int64(never)
 	if len(e.executor.unloaded)+len(e.loader.requests) > 0 {

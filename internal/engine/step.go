@@ -23,9 +23,10 @@ type Input struct {
 	// CallResults are the results of external calls.
 	CallResults []*CallResult
 
-	// Applied has, by process partition, the sequence number of the last change in the database.
+	// Applied maps each process partition to the sequence number of the last change that the
+	// database has applied.
 	Applied map[record.TopicPartition]uint64
-	// Stale has, by Concern, the keys of rows that other programs have changed.
+	// Stale maps Concern names to the keys of rows that other programs have changed.
 	Stale map[string][]string
 	// AllStale is set if other programs may have changed any row.
 	AllStale bool
@@ -36,7 +37,7 @@ type Input struct {
 
 	// Config is the current set of config instances for handlers. Pass it with every Step.
 	Config *concern.ConfigSet
-	// Fenced has the edges whose new transactions are rejected. Pass it with every Step.
+	// Fenced is the set of edges whose new transactions are rejected. Pass it with every Step.
 	Fenced map[uint64]bool
 }
 
@@ -170,8 +171,10 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	b := &Batch{Checkpoint: checkpoint && len(env.sorted) > 0}
 	f := flight{number: e.out.number, calls: e.out.effects.calls}
 	for _, p := range env.sorted {
-		// A snapshot is always committed. That proves that the writer was not sealed when the last checkpoint was
-		// acknowledged, so a truncation up to that checkpoint deletes nothing of a later owner.
+		// Commit a batch with a snapshot even if the partition is unchanged. A successful commit
+		// proves that this writer was not yet sealed when its last checkpoint was acknowledged.
+		// Truncating the state partition up to that checkpoint therefore cannot delete a later
+		// owner's records.
 		if p.isTouched() || checkpoint && p.state.NeedsSnapshot(env.cfg.StateRecords) {
 			p.flush(b, f.number)
 			f.partitions = append(f.partitions, p)
@@ -186,8 +189,9 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	return b
 }
 
-// Committed reports that the oldest batch in flight is in the journal. Direct reads now see its
-// changes. Committed returns the external calls that the caller has to start.
+// Committed tells the engine that the oldest batch in flight has been appended to the journal. Its
+// changes become visible to direct reads. Committed returns the external calls that the caller must
+// start.
 func (e *Engine) Committed() (calls []*Call) {
 	e.guard(func() { calls = e.commit() })
 	return calls
@@ -208,9 +212,10 @@ func (e *Engine) commit() (calls []*Call) {
 	return calls
 }
 
-// Delivered reports that the brokers have acknowledged all records of b and of earlier batches. last
-// has the offset of the last record in each storage partition, and j is the position of the journal
-// after b. Delivered returns the checkpoints to write, by process partition.
+// Delivered tells the engine that the brokers have acknowledged all records of b and of earlier
+// batches. The last argument maps each storage partition to the offset of its last record, and j is
+// the position of the journal after b. Delivered returns the checkpoints to write, by process
+// partition.
 func (e *Engine) Delivered(b *Batch, last map[record.TopicPartition]int64, j JournalPosition) (checkpoints map[record.TopicPartition]Checkpoint) {
 	e.guard(func() {
 		e.recordStorageEnds(last)

@@ -11,7 +11,8 @@ import (
 // the log. The engine returns each submission exactly once: in Batch.Submissions, or as declined. A
 // declined submission has had no effect, and the edge has to append it to the log.
 type Submission struct {
-	// Record has the writer id and sequence number of the edge, and may be aggregated. Step sets its offset.
+	// Record carries the edge's writer id and sequence number, and may be aggregated. Step sets its
+	// offset.
 	Record record.Record
 	// Tag is for the caller. The engine ignores it.
 	Tag any
@@ -20,8 +21,8 @@ type Submission struct {
 	transient bool
 }
 
-// Copies returns the submitted records for their process partitions, so that readers of the log see
-// every request. Engines drop them as duplicates.
+// Copies returns the batch's submitted records, which the caller appends to their process
+// partitions so that readers of the log see every request. Engines drop these copies as duplicates.
 func (b *Batch) Copies() []record.Record {
 	out := make([]record.Record, 0, len(b.Submissions))
 	for _, s := range b.Submissions {
@@ -77,7 +78,7 @@ func (d *dispatcher) wouldOvertake(m *message) bool {
 	p := m.part
 	switch {
 	case m.err == nil && m.other.GetPositionRequest() != nil:
-		return p.locks.Holders() > 0 // without a lock, a marker changes nothing
+		return p.locks.Holders() > 0 // a marker in the log matters only if the partition has locks
 	case m.err != nil || m.visit == nil:
 		return true
 	case m.visit.GetCheckIdempotency():

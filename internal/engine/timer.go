@@ -25,7 +25,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later", env.cfg.waitingBytes>>20)
 		if startMs > env.nowMs {
 			x.reject(p, v, err)
-		} else { // it waits only because of an outage
+		} else { // it is already due, and waits only because of the backlog after an outage
 			x.rejectOrRetry(p, v, err)
 		}
 	default:
@@ -33,8 +33,9 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	}
 }
 
-// fireTimers resumes the visits that are due, until the batch is full. After a takeover it waits for the
-// backlog, in which a record may cancel them.
+// fireTimers resumes the visits that are due, until the batch is full. After a takeover it does
+// nothing until the backlog has been processed, because a record in the backlog may cancel a
+// timer's transaction.
 func (x *executor) fireTimers(p *partition) {
 	if p.hasBacklog() {
 		return
@@ -73,7 +74,7 @@ func (x *executor) resume(p *partition, t *timers.Timer) {
 	switch {
 	case t.Err != nil:
 		x.rejectInvalid(p, t.Visit, t.Err)
-	case t.Visit.GetCheckIdempotency(): // its key is looked up when it is read from the log
+	case t.Visit.GetCheckIdempotency(): // resend it, because keys are looked up only for incoming records
 		x.out.sendVisit(p.tp.Topic, p.tp.Partition, t.Key, t.Visit)
 	default:
 		x.admit(p, t.Visit)

@@ -20,7 +20,8 @@ type target struct {
 	key string
 	// lock is the lock from an earlier visit of the transaction, or nil.
 	lock *locktable.Lock
-	// base is the write intent of lock, or else the committed instance.
+	// base is the value that the visit starts from: the lock's write intent if there is one, and
+	// otherwise the committed instance.
 	base *rkcyv1.Instance
 	// children are the instance's copies of its children.
 	children []*rkcyv1.RelatedInstance
@@ -63,7 +64,8 @@ func (x *executor) targetOf(p *partition, v *rkcyv1.Visit, key string) (t target
 		}
 		return t, false
 	}
-	// If the transaction creates the instance, only the intent has its children.
+	// Use the committed instance's copies of its children. If this transaction created the
+	// instance, only the write intent contains them.
 	if t.children = t.base.GetRelated(); committed.GetVersion() > 0 {
 		t.children = committed.GetRelated()
 	}
@@ -129,7 +131,8 @@ func (x *executor) apply(p *partition, v *rkcyv1.Visit, t *target, result *runRe
 	return nil
 }
 
-// proceed forwards the next visit of a transaction, or ends the transaction. viaLog is as for resolve.
+// proceed forwards the next visit of a transaction, or ends the transaction. See the resolve method
+// for the meaning of viaLog.
 func (x *executor) proceed(v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
 	if t.Next != nil {
 		x.forward(t.Next)
@@ -146,7 +149,7 @@ func (x *executor) proceed(v *rkcyv1.Visit, t protocol.Transition, viaLog ...rec
 func changeOf(c *Concern, v *rkcyv1.Visit, t *target, result *runResult) *rkcyv1.Change {
 	after, intent := &rkcyv1.Instance{Value: result.after}, t.lock.Intent()
 	if result.after != nil {
-		if after.Version = t.base.GetVersion() + 1; intent != nil { // a transaction adds one version
+		if after.Version = t.base.GetVersion() + 1; intent != nil { // the version increases only once per transaction
 			after.Version = max(intent.GetVersion(), 1)
 		}
 		if t.base.GetVersion() > 0 {
@@ -174,7 +177,9 @@ func changeOf(c *Concern, v *rkcyv1.Visit, t *target, result *runResult) *rkcyv1
 // sendParentUpdates sends the updates of a commit, and returns the partitions that they go to.
 func (x *executor) sendParentUpdates(updates []*rkcyv1.Related) []record.TopicPartition {
 	if len(updates) > 0 {
-		// Visits that are under way came through the log before these updates, yet may see the commit.
+		// Visits in progress were read from the log before these updates were appended, but may see
+		// this commit. Clear via, so that they cannot bypass the log and reach a parent ahead of
+		// the updates.
 		x.via = nil
 		for i := range x.local {
 			x.local[i].via = nil
@@ -183,8 +188,8 @@ func (x *executor) sendParentUpdates(updates []*rkcyv1.Related) []record.TopicPa
 	return x.parents.send(updates)
 }
 
-// transition returns the next state of a transaction after the steps of v have run. updates are for
-// parents, and travel with an isolated transaction until it commits. An error means that the next
+// transition returns the next state of a transaction after the steps of v have run. An isolated
+// transaction carries the given parent updates along until it commits. An error means that the next
 // record would be too large.
 func (x *executor) transition(p *partition, v *rkcyv1.Visit, results []*rkcyv1.StepResult, updates []*rkcyv1.Related) (protocol.Transition, *txn.Error) {
 	saga, limit := txnplan.IsSaga(v.GetTxn()), x.env.cfg.limits.record
@@ -200,8 +205,8 @@ func (x *executor) transition(p *partition, v *rkcyv1.Visit, results []*rkcyv1.S
 	if !saga {
 		t.Next.Related = updates
 	}
-	// The error in an undo visit can take it over the limit. The topics have room for that, and a
-	// rejection would leave the saga stuck.
+	// An undo visit is exempt from the limit, since the error that it carries can make it larger.
+	// The topics accept the extra size, and rejecting the visit would leave the saga stuck.
 	if n := x.sizeOfNext(v, t.Next); n > limit && !protocol.Undoing(v) {
 		return t, errTooLarge("transaction", n, limit)
 	}
@@ -211,8 +216,8 @@ func (x *executor) transition(p *partition, v *rkcyv1.Visit, results []*rkcyv1.S
 // resultsFor returns a list with the results so far, to which the steps of a visit add theirs.
 func (x *executor) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
 	if x.sized.bytesOf(v) > 0 && !txnplan.IsSaga(v.GetTxn()) {
-		// This engine has just created v, and nothing reads its results again. A saga needs them to
-		// know what to undo.
+		// Reuse the slice: this engine has just created v, and nothing reads its results again. A
+		// saga gets a copy, because it needs the earlier results to determine which steps to undo.
 		return v.GetResults()
 	}
 	results := make([]*rkcyv1.StepResult, len(v.GetTxn().GetSteps()))
@@ -239,8 +244,9 @@ func (s sizedVisit) bytesOf(v *rkcyv1.Visit) int {
 	return s.bytes
 }
 
-// sizeOfNext returns the size of the visit that follows v. Below the limit, it returns an upper bound
-// that it derives from the size of v: measuring each of thousands of local visits would take quadratic time.
+// sizeOfNext returns the size of the visit that follows v, or an upper bound if that is within the
+// record limit. It derives the bound from the size of v, because measuring each of thousands of
+// local visits would take quadratic time.
 func (x *executor) sizeOfNext(v, next *rkcyv1.Visit) int {
 	n, known := 0, x.sized.bytesOf(v)
 	if m := x.env.current; x.sized.visit != v && m != nil && m.visit == v {

@@ -19,7 +19,7 @@ import (
 const (
 	// EntryOverhead is the estimated memory for an instance besides its key and value, in bytes.
 	EntryOverhead = 256
-	// childOverhead is the same for a parent's copy of a child.
+	// childOverhead is the corresponding estimate for each copy of a child that a parent stores.
 	childOverhead = 128
 )
 
@@ -31,7 +31,8 @@ type entry struct {
 	instance *rkcyv1.Instance
 	// locked is set while a transaction locks or waits for the instance.
 	locked bool
-	// change is the sequence number of the last change while the database lacks it, and 0 otherwise.
+	// change is the sequence number of the instance's last change, or 0 once the database has
+	// applied that change.
 	change uint64
 	// prev and next link the entry into a list of the Cache. They are nil while it is pinned.
 	prev, next *entry
@@ -40,7 +41,8 @@ type entry struct {
 
 	// committed is the value for direct reads. If it is nil, they query the database.
 	committed *rkcyv1.Instance
-	// pendingBatch is 1 plus the number of the last uncommitted batch that changed the instance, or 0.
+	// pendingBatch is 1 plus the number of the last uncommitted batch that changed the instance. It
+	// is 0 if all its changes are committed.
 	pendingBatch uint64
 }
 
@@ -62,7 +64,8 @@ type Cache struct {
 	pinnedBytes int64
 	// lru is the sentinel of the list of unpinned instances. lru.next is the most recently used.
 	lru entry
-	// absent is the sentinel of the list of unpinned instances that do not exist.
+	// absent is the sentinel of the list of unpinned negative entries, which record that an
+	// instance does not exist.
 	absent    entry
 	evictions uint64
 }
@@ -81,7 +84,7 @@ func (c *Cache) Bytes() int64 { return c.bytes }
 // PinnedBytes returns the size of the instances that cannot be evicted.
 func (c *Cache) PinnedBytes() int64 { return c.pinnedBytes }
 
-// Evictions returns the number of existing instances that were evicted.
+// Evictions returns the number of instances evicted so far, not counting negative entries.
 func (c *Cache) Evictions() uint64 { return c.evictions }
 
 // Attach adds a new table in constant time. Its instances become the most recently used.
@@ -108,8 +111,8 @@ func (c *Cache) Detach(t *Table) {
 	clear(t.entries)
 }
 
-// Evict drops instances until the limit is met or only pinned ones are left. Instances that do not
-// exist go first.
+// Evict drops instances until the cache is within its limit or only pinned instances are left.
+// Negative entries, which record that an instance does not exist, are dropped first.
 func (c *Cache) Evict() {
 	if c.bytes > c.limit {
 		c.DropAbsent()
@@ -120,8 +123,8 @@ func (c *Cache) Evict() {
 	}
 }
 
-// DropAbsent drops the unpinned instances that do not exist. Another program can insert such a row
-// at any time, so each batch has to query the database again.
+// DropAbsent drops the unpinned negative entries, which record that an instance does not exist.
+// Another program can insert the row at any time, so each batch must query the database again.
 func (c *Cache) DropAbsent() {
 	for c.absent.next != &c.absent {
 		c.remove(c.absent.next)
@@ -136,7 +139,7 @@ func (c *Cache) remove(e *entry) {
 	c.release(e)
 }
 
-// release stops accounting for an entry.
+// release subtracts an entry from the cache's sizes and unlinks it from its list.
 func (c *Cache) release(e *entry) {
 	c.bytes -= e.size()
 	if e.pinned() {

@@ -14,22 +14,22 @@ import (
 type Table struct {
 	partition record.TopicPartition
 	cache     *Cache
-	// entries is shared with view, whose lock is held to modify it.
+	// entries is shared with the view. Modifying the map requires the view's lock.
 	entries map[string]*entry
 	view    *View
-	// pendingPins has the pinned keys whose instances are not in memory yet.
+	// pendingPins is the set of keys that were pinned before their instances were loaded.
 	pendingPins map[string]bool
-	// stale has the keys of instances whose rows another program has changed.
+	// stale is the set of keys whose rows another program has changed.
 	stale map[string]bool
 
-	// applied is the sequence number of the last change that the database has.
+	// applied is the sequence number of the last change that the database has applied.
 	applied uint64
-	// unflushed lists the changes after applied, in order.
+	// unflushed lists, in order, the changes that the database has not applied yet.
 	unflushed []change
 
 	// written lists the entries that the batch being built has changed.
 	written []*entry
-	// sealed has the writes of the batches in flight, oldest first.
+	// sealed lists the writes of the batches that are finished but not yet committed, oldest first.
 	sealed []sealedWrites
 }
 
@@ -45,8 +45,8 @@ type sealedWrites struct {
 	values []*rkcyv1.Instance
 }
 
-// NewTable returns an empty table. Until it is attached to a Cache, it has no limit and any one
-// goroutine may fill it.
+// NewTable returns an empty table. Until it is attached to a Cache, it has no size limit and can be
+// filled on a goroutine other than the engine's.
 func NewTable(partition record.TopicPartition) *Table {
 	t := &Table{partition: partition, cache: New(math.MaxInt64), pendingPins: map[string]bool{}, stale: map[string]bool{}}
 	t.Reserve(0)
@@ -83,7 +83,8 @@ func (t *Table) Get(key string) *rkcyv1.Instance {
 	return e.instance
 }
 
-// Put sets an instance without a change record. Direct reads do not see the new value.
+// Put replaces the cached value of an instance without recording a change. Direct reads do not see
+// the new value.
 func (t *Table) Put(key string, instance *rkcyv1.Instance) { t.put(key, instance) }
 
 func (t *Table) put(key string, instance *rkcyv1.Instance) *entry {
@@ -117,7 +118,8 @@ func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
 
 // Write applies a change of the batch being built. Direct reads see it once the batch is committed.
 func (t *Table) Write(key string, instance *rkcyv1.Instance, number, batch uint64) {
-	// number can be below t.applied: a fenced owner sees the progress of its successor until its next commit fails.
+	// The sequence number may be below t.applied: until its next commit fails, a fenced owner keeps
+	// receiving the database's progress, which includes its successor's changes.
 	if n := len(t.unflushed); n > 0 && number <= t.unflushed[n-1].number {
 		invariant.Fail(t.partition, "change %d of instance %q follows change %d", number, key, t.unflushed[n-1].number)
 	}
@@ -137,7 +139,8 @@ func (t *Table) putChange(key string, instance *rkcyv1.Instance, number uint64) 
 	return e
 }
 
-// Seal ends the writes of a batch.
+// Seal marks the end of a batch. It saves the values that the batch wrote, so that Commit can
+// publish them later.
 func (t *Table) Seal(batch uint64) {
 	n := len(t.written)
 	if n == 0 {
@@ -151,7 +154,8 @@ func (t *Table) Seal(batch uint64) {
 	t.written = make([]*entry, 0, min(n+n/4, 1024))
 }
 
-// Commit shows the writes of a sealed batch to direct reads, all at once. Batches commit in order.
+// Commit makes the writes of a sealed batch visible to direct reads, atomically. Batches must
+// commit in order.
 func (t *Table) Commit(batch uint64) {
 	if len(t.sealed) == 0 || t.sealed[0].batch > batch {
 		return
@@ -200,8 +204,8 @@ func (t *Table) setLocked(key string, locked bool) {
 	}
 }
 
-// AddIntent records that a transaction has a write intent on an instance, so that sessions which
-// name the transaction wait for it.
+// AddIntent records that a transaction has a write intent on an instance. A session read that
+// depends on the transaction blocks until the intent is resolved.
 func (t *Table) AddIntent(key string, id txn.ID) { t.view.addIntent(intent{key, id}) }
 
 // RemoveIntent reverses AddIntent. If the transaction has committed, call Write first.
@@ -234,7 +238,7 @@ func (t *Table) StaleKeys(limit int) (keys []string) {
 		switch {
 		case len(keys) == limit:
 			return keys
-		case t.entries[key] == nil: // it is read when it is needed
+		case t.entries[key] == nil: // an evicted instance is loaded afresh on its next use
 			delete(t.stale, key)
 		default:
 			keys = append(keys, key)
@@ -243,9 +247,9 @@ func (t *Table) StaleKeys(limit int) (keys []string) {
 	return keys
 }
 
-// Refresh updates a stale instance that is in memory from its row. If the database lacks the last
-// change of the instance, only the columns of other programs are newer. merge returns an instance
-// with those columns taken from the row.
+// Refresh updates a stale cached instance from its database row. If the instance has unflushed
+// changes, the row is out of date except for the columns that other programs own. Refresh then
+// calls merge, which must return the instance with those columns copied from the row.
 func (t *Table) Refresh(key string, row *rkcyv1.Instance, merge func(instance, row *rkcyv1.Instance) *rkcyv1.Instance) {
 	delete(t.stale, key)
 	e := t.entries[key]

@@ -9,25 +9,26 @@ import (
 )
 
 const (
-	// MaxSession is the number of transactions that a session can name.
+	// MaxSession is the maximum number of transaction ids that a client's session can list.
 	MaxSession = 64
-	// sessionSpan bounds how long after its response the marker of a transaction can arrive.
+	// sessionSpan is the longest expected delay between a transaction's response and the arrival of
+	// its marker.
 	sessionSpan = time.Minute
 )
 
-// View serves direct reads of a partition: it has the committed value of each cached instance. It is
-// safe for concurrent use.
+// View serves direct reads of a partition: it exposes the committed value of each cached instance.
+// It is safe for concurrent use.
 //
-// A view hides uncommitted changes, but knows where they are, so that a session can wait for its
-// own writes. Changes and write intents are recorded before their batch goes to the journal, and
-// so before any client can learn of them.
+// A view hides uncommitted changes, but tracks which instances have them, so that a session read
+// can wait for the client's own writes. Changes and write intents are recorded before their batch
+// is appended to the journal, and thus before any client can learn of them.
 type View struct {
 	mu sync.Mutex
 	// entries is the map of the Table, or nil once the view is closed. The table reads the map
 	// without the lock, because it is the only writer.
 	entries map[string]*entry
 	intents map[intent]struct{}
-	// intentCounts has the number of write intents by instance key.
+	// intentCounts maps an instance key to its number of write intents.
 	intentCounts map[string]int
 	// version increases when an instance leaves the view or another program changes a row.
 	version uint64
@@ -47,12 +48,12 @@ type Result struct {
 	// Wait is not nil if a write that the session must see is not committed yet. Repeat the lookup
 	// when it is closed.
 	Wait <-chan struct{}
-	// Uncertain is set if a transaction that the session had no room to name may be about to change
-	// the instance.
+	// Uncertain is true if the instance has a write intent that may belong to one of the client's
+	// transactions, whose id was dropped from the session because the session was full.
 	Uncertain bool
 	// Closed is set if the worker no longer serves the partition.
 	Closed bool
-	// Version is the argument for StillMissing.
+	// Version is the view's version at the time of the lookup. Pass it to StillMissing.
 	Version uint64
 }
 
@@ -60,8 +61,8 @@ func newView(entries map[string]*entry) *View {
 	return &View{entries: entries, intents: map[intent]struct{}{}, intentCounts: map[string]int{}}
 }
 
-// Lookup returns the committed value of an instance. With session set, the reader must wait for
-// uncommitted changes of the instance, and for write intents of the transactions in after.
+// Lookup returns the committed value of an instance. For a session read, it also sets Result.Wait
+// if the instance has an uncommitted change, or a write intent of one of the listed transactions.
 func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -85,7 +86,8 @@ func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
 	return r
 }
 
-// span returns the time between the first and the last submission, by the clocks of the edges.
+// span returns the time between the oldest and the newest of the transactions, according to the
+// timestamps in their ids.
 func span(ids []txn.ID) time.Duration {
 	oldest, newest := ids[0].Time(), ids[0].Time()
 	for _, id := range ids {
@@ -105,7 +107,7 @@ func (v *View) StillMissing(key string, version uint64) bool {
 	return r.Value == nil && r.Version == version && !r.Closed
 }
 
-// Close ends all reads.
+// Close wakes all waiting readers, and makes later lookups report Result.Closed.
 func (v *View) Close() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -120,7 +122,7 @@ func (v *View) Closed() bool {
 	return v.entries == nil
 }
 
-// set sets the committed value of an entry. nil sends readers to the database.
+// set sets the committed value of an entry. If value is nil, readers must query the database.
 func (v *View) set(e *entry, value *rkcyv1.Instance) {
 	v.mu.Lock()
 	if value == nil && e.committed != nil {

@@ -12,15 +12,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// List is the instance. UpdatePayload happens to have the necessary fields: Value is the key, and
-// Paths is the list.
+// List is the instance type of the test Concern. It reuses UpdatePayload, which happens to have
+// suitable fields: Value holds the key, and Paths holds the list's elements.
 type List = rkcyv1.UpdatePayload
 
 // NewList returns an empty List.
 func NewList() proto.Message { return &List{} }
 
-// ListDefinition returns a Concern of lists. Append appends the id of its transaction, Look reads the
-// list, Refuse fails with FAILED_PRECONDITION, and Panic panics.
+// ListDefinition returns a Concern whose instances are lists. It has four commands: Append appends
+// the id of its transaction, Look reads the list, Refuse fails with FAILED_PRECONDITION, and Panic
+// panics.
 func ListDefinition(name string) concern.Definition {
 	own := func(name string, readOnly bool, run func(ctx concern.Context, l, payload *List) (proto.Message, error)) concern.Command {
 		return concern.Command{

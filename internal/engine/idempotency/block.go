@@ -17,11 +17,12 @@ const (
 	// blockBytes is the uncompressed size at which a block is full. Reading one
 	// record decompresses its whole block.
 	blockBytes = 64 << 10
-	// aheadMs is how far in the future a key may be dated and still raise the
-	// horizon. A horizon in the future would force a lookup for every new key.
+	// aheadMs is how far in the future a key's timestamp may be and still raise the horizon. The
+	// horizon is the newest timestamp among the stored keys, so a key with a later timestamp needs
+	// no database lookup. If the horizon moved into the future, every new key would need one.
 	aheadMs = 1000
-	// behindMs is how old a key may be and still be indexed by time. It limits
-	// the number of rows that share a term.
+	// behindMs is the maximum age of a key that is indexed by its timestamp; older keys are indexed
+	// by their hash. This limits the number of rows that share an index term.
 	behindMs = 60_000
 )
 
@@ -47,7 +48,7 @@ func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord) error {
 	w.Data(3, en.GetTxnId())
 	start := w.Begin(5)
 	var err error
-	if en.GetOutcome().GetError() != nil { // the order of its details would affect the compressed size
+	if en.GetOutcome().GetError() != nil { // sort the error's details, so that the compressed size is deterministic
 		w.Bytes, err = proto.MarshalOptions{Deterministic: true}.MarshalAppend(w.Bytes, en.GetOutcome())
 	} else {
 		w.Bytes, err = wire.AppendResponse(w.Bytes, en.GetOutcome())
@@ -121,8 +122,8 @@ func Entries(block *rkcyv1.IdempotencyBlock) ([]*rkcyv1.IdempotencyRecord, error
 	return out, err
 }
 
-// read calls found for each record whose digest is wanted. It decompresses the
-// block only if there is such a record.
+// read calls the found callback for each record whose digest satisfies the wanted predicate. It
+// decompresses the block only if a digest matches.
 func read(block *rkcyv1.IdempotencyBlock, wanted func(Digest) bool, found func(*rkcyv1.IdempotencyRecord)) (err error) {
 	var entries []byte
 	for i := range Count(block) {

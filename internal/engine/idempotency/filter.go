@@ -6,8 +6,8 @@ import "math/bits"
 // key, about one new key in 3,000 is a false positive.
 const probes = 6
 
-// A Filter is a Bloom filter of key hashes. It has a fixed size, and allocates
-// that when the first hash is added.
+// A Filter is a Bloom filter of key hashes. Its size is fixed, and its memory is allocated when the
+// first hash is added.
 type Filter struct {
 	size  int // in words
 	words []uint64
@@ -16,7 +16,8 @@ type Filter struct {
 // NewFilter returns an empty filter of the given size.
 func NewFilter(bytes int64) *Filter { return &Filter{size: int(max(bytes/8, 1))} }
 
-// Add adds the hashes among terms, and ignores the time intervals.
+// Add adds a row's index terms to the filter. Only key hashes are added; terms for time intervals
+// are ignored.
 func (f *Filter) Add(terms []int64) {
 	for _, hash := range terms {
 		if hash >= 0 {
@@ -44,7 +45,7 @@ func (f *Filter) mayContain(hash int64) bool {
 	return true
 }
 
-// probe returns bit i of a hash, by double hashing.
+// probe returns the position of the ith filter bit for a hash, computed by double hashing.
 func (f *Filter) probe(hash int64, i uint64) (word *uint64, mask uint64) {
 	h := uint64(hash) << 1                                                      //nolint:gosec // drops the sign, which is constant
 	bit, _ := bits.Mul64(h+i*bits.RotateLeft64(h, 32), uint64(len(f.words))*64) //nolint:gosec // not negative

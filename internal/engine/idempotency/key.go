@@ -55,12 +55,13 @@ func Timestamp(key string) (ms int64, ok bool) {
 	return ms, err == nil && ms > 0 && id.Variant() == uuid.RFC4122
 }
 
-// timeTerm returns the index term that the keys of a 32 ms interval share. It
-// saves the database an index entry for each key.
+// timeTerm returns the index term for a key with the timestamp ms. An index term is a value under
+// which the database indexes a row. All keys in a 32 ms interval share one term, so the index needs
+// no entry per key.
 func timeTerm(ms int64) int64 { return ms >> 5 }
 
-// Probe returns the arguments of a lookup. A row can contain one of the keys
-// only if it has one of the terms and one of the hashes.
+// Probe returns the index terms and key hashes with which to query the database for keys. A row can
+// contain one of the keys only if it matches at least one term and at least one hash.
 func Probe(keys []string) (terms, hashes []int64) {
 	for _, key := range keys {
 		hash := DigestOf(key).Hash()

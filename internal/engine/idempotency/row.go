@@ -13,18 +13,19 @@ import (
 // rowBytes is the size at which a row is full. A lookup transfers whole rows.
 const rowBytes = 64 << 10
 
-// A Row is a run of blocks, as a database stores it. A row for each record
-// would cost the database more than the transactions do.
+// A Row is a database row that stores several consecutive blocks. Writing one row per idempotency
+// record would put more load on the database than the transactions themselves.
 type Row struct {
-	// Terms are the sorted index terms: hashes, which are negative, then time intervals.
+	// Terms are the values under which the row is indexed, sorted: first key hashes, which are
+	// negative, and then time intervals.
 	Terms []int64
-	// Hashes has the hash of every key.
+	// Hashes lists the hash of every key in the row.
 	Hashes []int64
-	// Blocks has the serialized blocks, each preceded by its length.
+	// Blocks contains the serialized blocks, each preceded by its length.
 	Blocks []byte
 }
 
-// Rows returns the rows for the blocks among changes.
+// Rows packs the idempotency blocks in changes into database rows. It ignores all other changes.
 func Rows(changes []*rkcyv1.Change) ([]Row, error) {
 	var rows []Row
 	for _, c := range changes {
@@ -54,9 +55,9 @@ func Rows(changes []*rkcyv1.Change) ([]Row, error) {
 	return rows, nil
 }
 
-// A Search finds the records of some keys in rows.
+// A Search extracts the records for a set of keys from database rows.
 type Search struct {
-	// Found has the records by key. If a key has several, the one read last counts.
+	// Found maps keys to their records. If a key has several records, the last one read wins.
 	Found  map[string]*rkcyv1.IdempotencyRecord
 	wanted map[Digest]bool
 }

@@ -92,7 +92,8 @@ func (r *Running) End(key string) Digest {
 	return one.digest
 }
 
-// SaveFresh ends a batch: it writes the records that were added in it and are still running.
+// SaveFresh is called at the end of a batch. It writes the records that the batch added to the
+// state log, unless their transactions have already ended.
 func (r *Running) SaveFresh() {
 	for _, one := range r.fresh {
 		if one.record != nil && !one.saved {

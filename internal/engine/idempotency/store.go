@@ -9,26 +9,28 @@ import (
 // indexBytes is the approximate memory that the index needs for one record.
 const indexBytes = 64
 
-// A Store holds the recent records of one partition, and a summary of those that
-// only the database has. It is not safe for concurrent use.
+// A Store holds the recent idempotency records of one partition, and a summary of the older
+// records, which exist only in the database. It is not safe for concurrent use.
 //
-// Invariant: NeedsLookup is true for every key whose record has been evicted,
-// by this owner of the partition or an earlier one, and has not expired.
+// Invariant: NeedsLookup is true for every key whose record is unexpired and has been evicted,
+// whether by this owner of the partition or an earlier one.
 type Store struct {
 	open Builder
-	// blocks are in the order of their sequence numbers. Each has an id:
-	// blocks[i] has first+i, and the open block has the next one.
+	// blocks lists the finished blocks in order of sequence number. The id of blocks[i] is first+i,
+	// and the open block's id is first+len(blocks).
 	blocks []storedBlock
 	first  uint64
 	index  map[Digest]uint64 // block ids
 	bytes  int64
 
-	// all covers every finished block; evicted covers the blocks that are not in memory.
+	// These bounds summarize the key timestamps of all finished blocks, and of the evicted blocks
+	// only.
 	all, evicted *rkcyv1.IdempotencyBounds
-	// filter has the hash terms of the evicted blocks. It is nil while the keys
-	// of earlier owners have not been scanned.
+	// filter contains the key hashes of the evicted blocks. It is nil until the database has been
+	// scanned for the keys of earlier owners.
 	filter *Filter
-	// pending has the hash terms evicted since a scan began, or is nil.
+	// pending collects the key hashes that are evicted during a scan. It is nil if no scan is
+	// running.
 	pending     *Filter
 	filterBytes int64
 }
@@ -82,7 +84,7 @@ func (s *Store) Add(d Digest, en *rkcyv1.IdempotencyRecord) (size int, err error
 		return 0, err
 	}
 	s.index[d] = s.openID()
-	const termBytes, blockOverhead = 8, 256 // the latter covers the bounds, twice, and two record headers
+	const termBytes, blockOverhead = 8, 256 // blockOverhead covers two copies of the bounds and two record headers
 	size = len(s.open.entries) - before + digestSize + termBytes
 	if before == 0 {
 		size += blockOverhead
@@ -145,8 +147,8 @@ func (s *Store) NeedsLookup(key string) bool {
 }
 
 // Evict drops the oldest blocks while they are older than beforeMs or the store is larger than
-// keepBytes. applied is the last sequence number that the database has; later blocks are never
-// dropped.
+// keepBytes. It never drops a block whose sequence number is above applied, because the database
+// does not contain that block yet.
 func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
 	for len(s.blocks) > 0 {
 		b := s.blocks[0]
@@ -169,7 +171,8 @@ func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
 	}
 }
 
-// Filtered reports whether any evicted key depends on the filter.
+// Filtered reports whether the filter is in use, that is, whether any evicted key had no timestamp
+// or a timestamp in the future.
 func (s *Store) Filtered() bool { return s.evicted.GetFiltered() }
 
 // HasFilter reports whether the filter is complete.

@@ -14,12 +14,14 @@ type Request struct {
 	Write bool
 	// HoldsOther is set if the transaction already has a lock, here or elsewhere.
 	HoldsOther bool
-	// Placeholder marks a transaction that wait-die aborted here. It takes no lock, and only waits for
-	// its turn to restart. That comes when no older holder is left: the restarted transaction may wait
-	// for younger ones, and a stream of young readers must not hold it back forever.
+	// Placeholder marks the restart placeholder of a transaction that wait-die aborted here. It
+	// takes no lock, and only waits for its turn to restart. Its turn comes when no older holder is
+	// left. Younger holders are ignored: the restarted transaction is allowed to wait for them, and
+	// a stream of young readers must not starve it.
 	Placeholder bool
-	// SingleRead marks a transaction that only reads this instance. It takes no lock, so nothing waits
-	// for it. It waits for a writer that holds the lock, but goes before all waiters.
+	// SingleRead marks a transaction that does nothing but read this instance. It takes no lock, so
+	// it blocks no other transaction. It waits for the holder of an exclusive lock, but runs ahead
+	// of all other waiters.
 	SingleRead bool
 }
 
@@ -37,13 +39,13 @@ const (
 	Die
 )
 
-// Queue has the holders and waiters of the lock on one instance. W is the payload of a waiter. The
-// zero value is empty.
+// Queue tracks the holders and waiters of the lock on one instance. W is the payload of a waiter.
+// The zero value is empty.
 //
-// There are no deadlocks. A transaction that has a lock waits only for younger ones, whether they
-// hold the lock or wait ahead of it, so no cycle can form. A transaction without locks cannot block
-// others at another instance. There is no starvation either, because the oldest transaction never
-// dies and the queue is in order of arrival.
+// Deadlock is impossible. A transaction that holds a lock waits only for younger transactions,
+// whether they are holders or earlier waiters, so no cycle can form. A transaction without locks
+// cannot block others at another instance. Starvation is also impossible, because the oldest
+// transaction never dies and the queue is first in, first out.
 type Queue[W any] struct {
 	holders []Request
 	waiters []Waiting[W]
@@ -55,7 +57,7 @@ type Waiting[W any] struct {
 	Value W
 }
 
-// Ask decides a request. It changes nothing.
+// Ask applies wait-die to a request and returns the decision. It does not modify the queue.
 func (q *Queue[W]) Ask(r Request) Decision {
 	upgrade := q.holds(r.Age.ID)
 	queued := !upgrade && slices.ContainsFunc(q.waiters, func(w Waiting[W]) bool { return !w.Placeholder && !w.SingleRead }) && !r.SingleRead
@@ -66,7 +68,8 @@ func (q *Queue[W]) Ask(r Request) Decision {
 		return Wait
 	}
 	for _, h := range q.holders {
-		// A queued request waits for every holder, through the waiters ahead of it.
+		// A request that joins the queue depends on every holder, even a compatible one, because
+		// the waiters ahead of it do.
 		if h.Age.ID != r.Age.ID && (queued || h.Write || r.Write) && !r.Age.Older(h.Age) {
 			return Die
 		}
@@ -103,7 +106,7 @@ func (q *Queue[W]) Enqueue(r Request, value W) {
 	q.waiters = append(q.waiters, w)
 }
 
-// Release removes a holder, and reports whether it was one.
+// Release removes a transaction from the holders, and reports whether it held the lock.
 func (q *Queue[W]) Release(id txn.ID) bool {
 	n := len(q.holders)
 	q.holders = slices.DeleteFunc(q.holders, func(h Request) bool { return h.Age.ID == id })

@@ -37,7 +37,8 @@ type Lock struct {
 	// replacing it.
 	Change *rkcyv1.Change
 
-	// bytes is the size of the lock. In the last lock of a transaction, total is the sum over all of them.
+	// bytes is the size of this lock. total is valid only in a transaction's last lock, where it is
+	// the size of all its locks in the table.
 	bytes, total int
 	// fresh is set until the end of the batch that acquired the lock. Most locks are released before
 	// then, and never become state records.
@@ -67,7 +68,8 @@ func (l *Lock) stateKey() string {
 	return statelog.VisitKey(statelog.KindLock, l.Age.ID, l.Attempt, l.Visit)
 }
 
-// Slot has the holders and waiters of one instance. It exists while there are any.
+// Slot is the table's entry for one instance. It exists as long as the instance has lock holders or
+// waiters.
 type Slot struct {
 	key   string
 	queue Queue[*Waiter]
@@ -87,9 +89,9 @@ type Table struct {
 	log       *statelog.Log
 	instances *cache.Table
 
-	// slots is by instance key.
+	// slots maps instance keys to their slots.
 	slots map[string]*Slot
-	// locks has the locks of each transaction, in the order of their acquisition.
+	// locks lists the locks of each transaction, in the order in which they were acquired.
 	locks map[txn.ID][]*Lock
 	// fresh lists the locks that the batch being built has acquired.
 	fresh []*Lock
@@ -207,8 +209,8 @@ func (t *Table) Acquire(v *rkcyv1.Visit, key string, change *rkcyv1.Change) *Loc
 	return l
 }
 
-// Update records that a lock has changed and now has a size in bytes. It returns the room that the
-// batch has to reserve for SaveFresh.
+// Update records that a lock has changed, and sets its size in bytes. It returns the number of
+// additional bytes that the batch must reserve for the state record that SaveFresh will write.
 func (t *Table) Update(l *Lock, bytes int) (reserve int) {
 	growth := t.resize(l, bytes)
 	if l.fresh {
@@ -218,7 +220,8 @@ func (t *Table) Update(l *Lock, bytes int) (reserve int) {
 	return 0
 }
 
-// SaveFresh ends a batch: it writes the locks that were acquired in it and are still held.
+// SaveFresh is called at the end of a batch. It writes the locks that the batch acquired and still
+// holds to the state log.
 func (t *Table) SaveFresh() {
 	for _, l := range t.fresh {
 		if l.fresh {
@@ -251,9 +254,9 @@ func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.C
 	}
 }
 
-// Release releases the locks of one attempt of a transaction. It calls resolve before each one. If
-// that returns false, the lock and all later ones stay, and Release returns false. The caller must wake
-// the slots of the released locks.
+// Release releases the locks of one attempt of a transaction, calling resolve before it releases
+// each lock. If resolve returns false, that lock and all later ones are kept, and Release returns
+// false. The caller must wake the slots of the released locks.
 func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Slot) bool) (done bool) {
 	done = true
 	var kept []*Lock
@@ -283,8 +286,9 @@ func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Slot) bo
 	return done
 }
 
-// Overdue returns the number of locks that earlier calls first saw at least limit ago, and among them
-// the one with the lowest transaction id.
+// Overdue counts the locks that have been held for at least the given duration, measured from the
+// first call of Overdue that saw them. It also returns the overdue lock with the lowest transaction
+// id.
 func (t *Table) Overdue(nowMs int64, limit time.Duration) (first *Lock, count int) {
 	for l := range t.Locks() {
 		if l.seenMs == 0 {

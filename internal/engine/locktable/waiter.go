@@ -26,7 +26,8 @@ type Waiter struct {
 	// Placeholder is set if wait-die aborted the transaction here. Visit is then the first visit of its
 	// next attempt, which starts when the placeholder's turn comes.
 	Placeholder bool
-	// Err is set if a restored visit is invalid for this program.
+	// Err is set if the visit was restored from the state log but fails validation in this program
+	// version.
 	Err    error
 	Origin origin.Origin
 
@@ -35,7 +36,7 @@ type Waiter struct {
 
 func (w *Waiter) stateKey() string {
 	kind := byte(statelog.KindWaiter)
-	if w.Placeholder { // its visit may later wait under the same attempt and index
+	if w.Placeholder { // use a separate key, since the restarted visit may wait under the same attempt and index
 		kind = statelog.KindPlaceholder
 	}
 	return statelog.VisitKey(kind, txn.ID(w.Visit.GetTxn().GetId()), w.Visit.GetAttempt(), w.Visit.GetVisit())
@@ -72,8 +73,8 @@ func (t *Table) Next(s *Slot) *Waiter {
 	return w.Value
 }
 
-// Cancel removes the waiters of a transaction, except compensations, and calls end for each. The
-// caller must wake their slots.
+// Cancel removes the waiters of a transaction, except compensations, and calls the end callback for
+// each. The caller must wake their slots.
 func (t *Table) Cancel(id txn.ID, end func(*Waiter, *Slot)) {
 	for _, s := range t.slots {
 		for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return w.Age.ID == id && !protocol.Undoing(w.Value.Visit) }) {
@@ -86,8 +87,9 @@ func (t *Table) Cancel(id txn.ID, end func(*Waiter, *Slot)) {
 // ExpiryMs returns a time in Unix ms before which Expire has nothing to do.
 func (t *Table) ExpiryMs() int64 { return t.expiryMs }
 
-// Expire removes the waiters whose deadline is before nowMs in order of arrival, and calls end for each.
-// It stops early when pause returns true. The caller must wake the slots.
+// Expire removes the waiters whose deadline is before nowMs, in order of arrival, and calls the end
+// callback for each. It stops early if the pause callback returns true. The caller must wake the
+// slots.
 func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Slot)) {
 	t.expiryMs = math.MaxInt64
 	var late []*Waiter
@@ -110,7 +112,7 @@ func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Slot))
 		t.forget(s, w)
 		end(w, s)
 	}
-	for s := range slots { // one pass for each queue, however many of its waiters have expired
+	for s := range slots { // filter each queue only once, however many of its waiters have expired
 		s.queue.Remove(func(w Waiting[*Waiter]) bool { return ended[w.Value] })
 	}
 }

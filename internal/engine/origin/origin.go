@@ -42,7 +42,7 @@ func (o *Origin) Suspended() Origin {
 	return suspended
 }
 
-// Follow switches to the trace of a visit's transaction.
+// Follow sets o's trace context to that of the visit's transaction.
 func (o *Origin) Follow(v *rkcyv1.Visit) {
 	h := v.GetTxn().GetHeaders()
 	o.traceparent, o.tracestate = h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]

@@ -30,7 +30,7 @@ const responseTopic = "response"
 
 // Config configures a Rehearsal.
 type Config struct {
-	// Concerns lists the Concerns. The indexes of their unique fields are added.
+	// Concerns lists the Concerns. New adds an index Concern for each of their unique fields.
 	Concerns []concern.Definition
 	Logger   *slog.Logger
 }
@@ -41,15 +41,15 @@ type Rehearsal struct {
 	keys     idempotency.Table // replaces the database's idempotency table
 	engine   *engine.Engine
 	concerns map[string]*engine.Concern // by process topic
-	// processes has the process topic of each storage topic.
+	// processes maps each storage topic to its process topic.
 	processes   map[string]string
 	coordinator string
-	// ends has the end offset of each topic. Every topic has one partition.
+	// ends records the end offset of each topic. Every topic has one partition.
 	ends map[record.TopicPartition]int64
 	// state holds the rows of the database, by Concern and key.
 	state   map[string]map[string]*rkcyv1.Instance
 	waiting []record.Record // unprocessed records of the process topics
-	// applied has the sequence number of the last change, by process partition.
+	// applied maps each process partition to the sequence number of its last change.
 	applied     map[record.TopicPartition]uint64
 	now         time.Time
 	config      *concern.ConfigSet
@@ -142,8 +142,8 @@ func (r *Rehearsal) Put(concern, key string, instance *rkcyv1.Instance) error {
 	return nil
 }
 
-// Instance returns the committed state of an instance, nil if there is none. It
-// must not be changed.
+// Instance returns the committed state of an instance, or nil if it does not exist. The caller must
+// not modify the result.
 func (r *Rehearsal) Instance(concern, key string) *rkcyv1.Instance { return r.state[concern][key] }
 
 // Keys returns the keys of the instances that exist, sorted.
@@ -172,7 +172,8 @@ func (r *Rehearsal) DeadLetters() []*rkcyv1.DeadLetter {
 	return r.deadLetters
 }
 
-// Due returns the earliest time that a transaction waits for. ok is false if none waits.
+// Due returns the earliest time at which a suspended transaction resumes. ok is false if there is
+// no such transaction.
 func (r *Rehearsal) Due() (at time.Time, ok bool) { return r.engine.NextDue() }
 
 // Run processes queued records, and the timers that are due at now, until no work is left.

@@ -29,9 +29,9 @@ import (
 type Table struct {
 	partition record.TopicPartition
 	log       *statelog.Log
-	// undelivered is by parent key and state key.
+	// undelivered is indexed by parent key and then by state key.
 	undelivered map[string]map[string]*rkcyv1.Related
-	// unwritten is by parent key.
+	// unwritten is indexed by parent key.
 	unwritten map[string]*updates
 	// bytes is the size of all unwritten updates.
 	bytes int
@@ -126,8 +126,8 @@ func (t *Table) Undelivered(parent string) (out []*rkcyv1.Related) {
 // AddUnwritten records an update that was applied to its parent in memory only.
 func (t *Table) AddUnwritten(r *rkcyv1.Related) { t.add(r, true) }
 
-// UnwrittenBytesWith returns the size that the unwritten updates of r's parent would have with r,
-// and an upper bound for the total over all parents.
+// UnwrittenBytesWith returns the total size of the unwritten updates of r's parent if r were added,
+// and an upper bound for the corresponding total over all parents.
 func (t *Table) UnwrittenBytesWith(r *rkcyv1.Related) (parent, total int) {
 	n := proto.Size(r)
 	if u := t.unwritten[r.GetParent()]; u != nil {
@@ -136,7 +136,8 @@ func (t *Table) UnwrittenBytesWith(r *rkcyv1.Related) (parent, total int) {
 	return parent + n, t.bytes + n
 }
 
-// Written drops the unwritten updates of a parent, because a change of the parent includes them.
+// Written is called when a change of the parent is emitted. It drops the parent's unwritten
+// updates, which that change includes.
 func (t *Table) Written(parent string) {
 	u := t.unwritten[parent]
 	if u == nil {

@@ -6,8 +6,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// The first byte of a key identifies the part of the engine that owns the record. Checkpoints share
-// the state partition under the key "checkpoint", which is shorter than the key of a cancel.
+// The first byte of a key identifies the part of the engine that owns the record. Checkpoints are
+// stored in the same partition under the key "checkpoint". That key also starts with 'c', but
+// cannot collide with a KindCancel key, which is longer.
 const (
 	KindCancel      = 'c'
 	KindPlaceholder = 'g'

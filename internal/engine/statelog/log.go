@@ -27,19 +27,22 @@ type Emit func(key string, record *rkcyv1.StateRecord)
 // Log holds the state records of one partition. Records must not be modified once they are set.
 type Log struct {
 	partition record.TopicPartition
-	// live includes the changes of the batch being built.
+	// live is the current set of records, including the changes of the batch being built.
 	live map[string]*rkcyv1.StateRecord
-	// journal and topic are the two stages.
+	// journal and topic track the records that still have to be written to the journal and to the
+	// state topic.
 	journal, topic stage
 	// topicRecords counts the records in the state topic since the last snapshot, including checkpoints.
 	topicRecords int
-	// batchBytes is the size of the batch being built, to which Set adds. It is nil during a restore.
+	// batchBytes points to the size of the batch being built, which Set increases. It is nil during
+	// a restore.
 	batchBytes *int
 }
 
 // stage tracks how one destination differs from the live records.
 type stage struct {
-	// written has the keys that are live at the destination.
+	// written is the set of keys that exist at the destination, and so need a tombstone when
+	// deleted.
 	written map[string]bool
 	// pending lists the keys that have changed, in the order of their first change.
 	pending   []string
@@ -96,7 +99,7 @@ func (l *Log) Keys() []string { return slices.Sorted(maps.Keys(l.live)) }
 func (l *Log) Set(key string, r *rkcyv1.StateRecord) {
 	if l.batchBytes != nil {
 		size := proto.Size(r)
-		if l.journal.isPending[key] { // the batch has only the last record of a key
+		if l.journal.isPending[key] { // r replaces the key's pending record, so count only the growth
 			*l.batchBytes += max(size-proto.Size(l.live[key]), 0)
 		} else {
 			*l.batchBytes += size + len(key) + RecordOverhead

@@ -8,11 +8,11 @@ import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 // has a stamp instead, which orders records by owner and then by batch.
 type Reader struct {
 	log *Log
-	// stamps has the highest stamp of each key.
+	// stamps records the highest stamp seen for each key.
 	stamps map[string]uint64
 	// floor is the stamp of the last complete snapshot.
 	floor uint64
-	// snapshots has the snapshots that have begun, by stamp.
+	// snapshots maps a stamp to the snapshot that began with that stamp.
 	snapshots map[uint64]*snapshot
 	// next is the offset after the last record.
 	next int64
@@ -39,7 +39,7 @@ func (r *Reader) Advance(offset int64) {
 // Next returns the offset after the last record.
 func (r *Reader) Next() int64 { return r.next }
 
-// Apply applies a record. One without a kind is a tombstone.
+// Apply applies a record to the log. A record without a kind is a tombstone.
 func (r *Reader) Apply(key string, stamp uint64, record *rkcyv1.StateRecord) {
 	if begin := record.GetSnapshot(); begin != nil {
 		if r.snapshots[stamp] == nil {
@@ -62,8 +62,9 @@ func (r *Reader) Apply(key string, stamp uint64, record *rkcyv1.StateRecord) {
 	}
 }
 
-// applySnapshot drops the records that are older than a snapshot, once all of it has been read.
-// That includes records whose tombstones were deleted while the reader was at work.
+// applySnapshot drops the records that are older than a snapshot, once the whole snapshot has been
+// read. This also removes records whose tombstones the reader missed because the topic was
+// truncated during the read.
 func (r *Reader) applySnapshot(stamp uint64) {
 	s := r.snapshots[stamp]
 	if len(s.seen) < s.records || stamp <= r.floor {

@@ -38,7 +38,8 @@ type Timer struct {
 
 	// The remaining fields are not persisted.
 
-	// Err is set if a restored visit is invalid for this program.
+	// Err is set if the visit was restored from the state log but fails validation in this program
+	// version.
 	Err    error
 	Origin origin.Origin
 	// Calling is set while this owner's call is in progress. Version is the version of the instance
@@ -54,7 +55,7 @@ type Timer struct {
 	bytes int64
 	// index is the position in the heap, or -1 if the timer is not scheduled.
 	index int
-	// queued is set from Add to Remove.
+	// queued is true while the timer belongs to a Queue.
 	queued bool
 }
 
@@ -72,7 +73,7 @@ func (t *Timer) isRetry() bool {
 type Queue struct {
 	partition record.TopicPartition
 	log       *statelog.Log
-	// all is by state key.
+	// all maps state keys to timers.
 	all       map[string]*Timer
 	scheduled timerHeap
 	bytes     int64
@@ -86,8 +87,9 @@ func New(partition record.TopicPartition, log *statelog.Log) *Queue {
 // Len returns the number of timers.
 func (q *Queue) Len() int { return len(q.all) }
 
-// Bytes returns the size of the visits that count against the memory limit. Retries of accepted work
-// do not: they cannot be rejected, and an outage must not displace other timers.
+// Bytes returns the size of the visits that count against the memory limit. Retries of accepted
+// work are excluded: they cannot be rejected, and their buildup during an outage must not cause
+// other timers to be rejected.
 func (q *Queue) Bytes() int64 { return q.bytes }
 
 // All returns all timers, in any order.
