@@ -22,9 +22,9 @@ type callRunner struct {
 
 	// The remaining fields belong to the worker goroutine.
 
-	// pending has the results that wait for the next step of the engine.
+	// pending holds the results to pass to the engine's next Step.
 	pending []*engine.CallResult
-	// scopes has the context of each partition's calls.
+	// scopes maps each partition to the context of its calls.
 	scopes map[record.TopicPartition]callScope
 }
 
@@ -36,7 +36,8 @@ type callQueue struct {
 	waiting []func()
 }
 
-// do queues f, and starts a goroutine to serve the queue if fewer than parallel are running.
+// do queues f. It starts another goroutine to serve the queue, unless the given concurrency limit
+// has been reached.
 func (q *callQueue) do(parallel int, f func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -80,8 +81,8 @@ func (cr *callRunner) start(calls []*engine.Call) {
 	}
 }
 
-// stop cancels the calls of a partition, including queued ones and any that are started before
-// reset. The next owner of the partition repeats them.
+// stop cancels the calls of a partition, including queued calls and any call started before the
+// next reset. The next owner of the partition repeats them.
 func (cr *callRunner) stop(tp record.TopicPartition) {
 	cr.scopeOf(tp).cancel()
 }
@@ -92,7 +93,7 @@ func (cr *callRunner) reset(tp record.TopicPartition) {
 	delete(cr.scopes, tp)
 }
 
-// collect adds first, and all other results that have arrived, to the pending results.
+// collect adds the given result, and any others that have already arrived, to the pending results.
 func (cr *callRunner) collect(first *engine.CallResult) {
 	cr.pending = append(cr.pending, first)
 	for len(cr.results) > 0 {

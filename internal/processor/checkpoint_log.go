@@ -14,8 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// placeBids writes the checkpoints of bids, at most one per partition, and sets the outcome of each.
-// A bid with an error may still be the current checkpoint, but its epoch must not be used.
+// placeBids writes the first checkpoint of each bid, at most one per partition, and sets the bid's
+// Offset and Err. A failed bid's checkpoint may still have become current, but the caller must not
+// use its epoch.
 func placeBids(ctx context.Context, stream kafka.Config, p *kafka.Producer, bids []*engine.Bid) {
 	records := make([]record.Record, len(bids))
 	for i, b := range bids {
@@ -65,7 +66,7 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 	current, read := map[record.TopicPartition]engine.Checkpoint{}, map[record.TopicPartition]int64{}
 	for _, tp := range states {
 		current[tp], read[tp] = c.current[tp], c.read[tp]
-		if ends[tp] < read[tp] { // the topic was recreated, or a former leader has responded
+		if ends[tp] < read[tp] { // the topic was recreated, or a former leader returned a stale offset
 			c.current, c.read = nil, nil
 			return fmt.Errorf("%s[%d] ends at offset %d, but had reached %d", tp.Topic, tp.Partition, ends[tp], read[tp])
 		}
@@ -85,16 +86,16 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 	if err = cmp.Or(err, ctx.Err()); err != nil { // Live returns nil when its context ends
 		return err
 	}
-	// The partition was truncated during the read, so its remaining checkpoint lies beyond the end
-	// offset read above.
+	// If the read stopped short, the partition was truncated in the meantime. Its current
+	// checkpoint then lies beyond the end offset that was fetched above.
 	if i := slices.IndexFunc(states, func(tp record.TopicPartition) bool { return read[tp] < ends[tp] }); i >= 0 {
 		return fmt.Errorf("%s[%d] was truncated before its checkpoint could be read", states[i].Topic, states[i].Partition)
 	}
 	return nil
 }
 
-// JournalStarts returns the first offset of each journal partition that a checkpoint needs. Journals
-// that no checkpoint needs are absent.
+// JournalStarts returns, for each journal partition, the lowest offset that any checkpoint still
+// needs. It omits journals that no checkpoint refers to.
 func (c *Checkpoints) JournalStarts() map[record.TopicPartition]int64 {
 	starts := map[record.TopicPartition]int64{}
 	for _, at := range c.current {
@@ -105,8 +106,9 @@ func (c *Checkpoints) JournalStarts() map[record.TopicPartition]int64 {
 	return starts
 }
 
-// groupPosition returns the group offset that corresponds to a checkpoint. The offset serves lag
-// monitoring and limits the retention of the process partition; owners never read it.
+// groupPosition returns the group offset that corresponds to a checkpoint. It is used only to
+// monitor lag and to determine which process records can be deleted; a new owner resumes from the
+// checkpoint instead.
 func groupPosition(c engine.Checkpoint) kafka.Position {
 	return kafka.Position{Offset: c.Next, Metadata: fmt.Sprint("epoch ", c.Epoch)}
 }

@@ -14,8 +14,8 @@ import (
 // of the journal the next owner has to replay after a crash.
 const checkpointInterval = 500 * time.Millisecond
 
-// checkpointTimeout bounds the wait for checkpoints, which can delay a rebalance. If they arrive late, the
-// next owner only has more of the journal to replay.
+// checkpointTimeout bounds the wait for a checkpoint write, which can delay a rebalance. A timeout
+// is harmless: the next owner merely replays more of the journal.
 const checkpointTimeout = 3 * time.Second
 
 // checkpointer decides when a worker takes checkpoints, and writes them to the state topics in the
@@ -28,20 +28,22 @@ type checkpointer struct {
 	// dirty is set if a checkpoint is needed: the engine has advanced since the last one, or its
 	// write has failed.
 	dirty bool
-	// pending has the checkpoints that wait for the next write, by process partition.
+	// pending maps process partitions to the checkpoints that are queued for the next write.
 	pending map[record.TopicPartition]engine.Checkpoint
 	// running is the write in progress, or nil.
 	running *checkpointWrite
-	// lastSaveFailure is when save last failed.
+	// lastSaveFailure is when the save method last failed.
 	lastSaveFailure time.Time
 }
 
 // checkpointWrite is a set of checkpoints, by process partition, that is being written.
 type checkpointWrite struct {
 	checkpoints map[record.TopicPartition]engine.Checkpoint
-	// offsets has the acknowledged offsets by state partition. It is set before done is closed.
+	// offsets maps state partitions to the offsets of their acknowledged checkpoints. It is valid
+	// once the done channel is closed.
 	offsets map[record.TopicPartition]int64
-	// failed is set before done is closed if a checkpoint or a group offset may not have been written.
+	// failed is true if a checkpoint or a group offset may not have been written. It is valid once
+	// the done channel is closed.
 	failed bool
 	done   chan struct{}
 }
@@ -55,8 +57,8 @@ func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
 func (cp *checkpointer) due() bool { return time.Since(cp.lastBatch) >= checkpointInterval }
 
 // begin reports whether the batch that is about to be closed becomes a checkpoint batch. It does if
-// a checkpoint is wanted and there is progress to record. changed is set if the batch itself has
-// made progress.
+// the caller wants a checkpoint and there is progress to record. The changed argument is true if
+// the batch itself has made progress.
 func (cp *checkpointer) begin(wanted, changed bool) bool {
 	cp.dirty = cp.dirty || changed
 	return wanted && cp.dirty
@@ -130,7 +132,8 @@ func (cp *checkpointer) wait(e *engine.Engine) {
 		if offset, ok := write.offsets[cp.member.p.stateOf(tp)]; ok {
 			e.CheckpointWritten(tp, c, offset)
 		}
-		// Without a retry, the group offset of an idle partition would show a backlog that never moves.
+		// Retry the failed checkpoint. Otherwise an idle partition's group offset would never
+		// advance, and it would appear to lag forever.
 		if write.failed {
 			e.CheckpointFailed(tp)
 			cp.dirty = true
@@ -139,9 +142,9 @@ func (cp *checkpointer) wait(e *engine.Engine) {
 	cp.running = nil
 }
 
-// save synchronously writes a checkpoint that records handler attempts, and returns its offset. For
-// sendTimeout after a failure it does nothing, so that handlers run with unrecorded attempts
-// instead of each waiting for a timeout.
+// save synchronously writes a checkpoint that records handler attempts, and returns its offset.
+// After a failure, it skips all writes for the duration of sendTimeout. Handlers then run without
+// their attempts being recorded, instead of each waiting for a timeout.
 func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (offset int64, ok bool) {
 	if time.Since(cp.lastSaveFailure) < sendTimeout {
 		return 0, false
@@ -158,8 +161,8 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 	return offsets[state], true
 }
 
-// truncate deletes, in the background, the state records that a snapshot has replaced. before has
-// the first offset to keep in each state partition.
+// truncate deletes, in the background, the state records that a snapshot has replaced. The argument
+// maps each state partition to the first offset to keep.
 func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
 	maps.DeleteFunc(before, func(_ record.TopicPartition, offset int64) bool { return offset <= 0 })
 	if len(before) == 0 {

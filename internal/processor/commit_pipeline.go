@@ -61,8 +61,9 @@ type commitPipeline struct {
 
 	// inFlight receives the result of the commit in flight. It is nil if there is none.
 	inFlight chan commitResult
-	// ownWriters has the IDs of journal writers that this worker has released and that checkpoints may
-	// still name. A takeover from one of them does not count as a crash.
+	// ownWriters is the set of writer ids that this worker has used and released, and that
+	// checkpoints may still name. Taking a partition over from one of these writers does not count
+	// as a crash.
 	ownWriters map[uint64]bool
 }
 
@@ -89,9 +90,10 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	})
 }
 
-// acquire acquires a journal unless the worker already has one. It uses the journal of the worker's
-// first partition, preferring the current generation, so two workers compete for a journal only
-// while partitions move. It is safe for concurrent use.
+// acquire acquires a journal unless the worker already has one. It uses the journal of the
+// partition that was assigned to the worker earliest, preferring partitions of the current
+// generation. Two workers therefore compete for a journal only during a rebalance. It is safe for
+// concurrent use.
 func (pl *commitPipeline) acquire(ctx context.Context) error {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()

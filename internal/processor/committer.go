@@ -24,16 +24,17 @@ const (
 	maxUndeliveredBytes   = 2 * engine.MaxBatchBytes
 )
 
-// A produce request covers one partition and costs as much as dozens of records. Under steady load,
-// effects that no caller waits for are therefore collected and flushed together. The pause between
-// flushes is flushInterval plus flushIntervalPerPartition for each partition of the previous flush,
-// up to maxFlushInterval. An idle worker accumulates up to maxFlushCredit of unused time, and
-// flushes immediately until that credit is spent.
+// These constants control how often effects are flushed. A produce request covers one partition and
+// costs as much as dozens of records. Under steady load, effects that no caller waits for are
+// therefore collected and flushed together. The pause between flushes is flushInterval, plus
+// flushIntervalPerPartition for each partition in the previous flush, up to maxFlushInterval. An
+// idle worker saves up its unused time as credit, up to maxFlushCredit, and skips pauses until the
+// credit is spent.
 //
-// Large batches mean that callers are queueing, so the CPU is better spent on them. The pause grows
-// by its base length for every busyBatchResponses responses in the average batch, up to
-// checkpointInterval. A checkpoint batch, or flushBytes of collected batches, ends the pause at
-// once.
+// Large batches indicate that requests are queueing, so CPU time is better spent on them than on
+// flushes. The pause therefore grows by its base length for every busyBatchResponses responses in
+// the average batch, up to checkpointInterval. It ends early when a checkpoint batch arrives or the
+// collected batches reach flushBytes.
 const (
 	flushInterval             = 20 * time.Millisecond
 	flushIntervalPerPartition = time.Millisecond
@@ -50,7 +51,7 @@ type committer struct {
 	journal *journal.Journal
 	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
 	buffer []byte
-	// fast and bulk are the producers of the member.
+	// fast and bulk are the worker's two producers; see member.
 	fast, bulk *kafka.Producer
 
 	// ctx ends when the committer is closed or fails. Its cause is the failure.
@@ -67,14 +68,15 @@ type committer struct {
 	unacknowledged atomic.Int64
 
 	responses responseQueue
-	// capacity enforces maxUndeliveredBytes. commit acquires it and flushLoop releases it.
+	// capacity enforces maxUndeliveredBytes. The commit method acquires each batch's share, and
+	// flushLoop releases it.
 	capacity *semaphore.Weighted
 
-	// mu guards undelivered and delivered.
+	// mu guards the next two fields.
 	mu sync.Mutex
 	// undelivered counts the committed batches whose effects are not all acknowledged.
 	undelivered int
-	// delivered has the delivered batches that the worker has not taken yet.
+	// delivered lists the delivered batches that the worker has not taken yet.
 	delivered []*committedBatch
 	// wake is signaled after a flush or a failure.
 	wake chan struct{}
@@ -88,14 +90,15 @@ type committedBatch struct {
 	from int64
 	// bytes is the batch's share of committer.capacity.
 	bytes int64
-	// copies are the batch's submissions, addressed to their process partitions.
+	// copies are the batch's submissions, to be written to their process partitions; see
+	// engine.Batch.Copies.
 	copies []record.Record
 	// messages tracks the delivery of the batch's messages.
 	messages *kafka.Delivery
 	// responded is set once the responses have been released.
 	responded bool
-	// last has the offset of the last record that the flush wrote to each partition. It is set only
-	// for the final batch of a flush.
+	// last maps each partition to the offset of the last record that the flush wrote there. It is
+	// set only for the final batch of a flush.
 	last map[record.TopicPartition]int64
 }
 
@@ -103,9 +106,9 @@ type committedBatch struct {
 // immediately or with the next flush.
 type responseQueue struct {
 	mu sync.Mutex
-	// unsent has the responses that wait for the next send.
+	// unsent holds the responses that have not been passed to the producer yet.
 	unsent []record.Record
-	// sent has the deliveries that the next flush must wait for.
+	// sent lists the deliveries that the next flush must wait for.
 	sent []*kafka.Delivery
 }
 
@@ -196,8 +199,8 @@ func (c *committer) respondLoop() {
 	}
 }
 
-// respond releases the responses of a batch. If all of them reach their edges directly, their
-// copies in the response topic wait for the next flush.
+// respond releases the responses of a batch. If all of them are returned directly to their edges,
+// writing them to the response topic is postponed until the next flush.
 func (c *committer) respond(s *committedBatch) {
 	s.responded = true
 	setTimestamps(s.batch.Responses)
@@ -210,8 +213,8 @@ func (c *committer) respond(s *committedBatch) {
 	}
 }
 
-// setTimestamps stamps records with the current time, so that the wait for a flush does not appear
-// in timelines or in the durations of the transaction history.
+// setTimestamps stamps records with the current time. Otherwise they would be stamped when flushed,
+// and the wait for the flush would inflate the durations in the transaction history.
 func setTimestamps(lists ...[]record.Record) {
 	now := time.Now()
 	for _, list := range lists {
@@ -309,8 +312,8 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 	for _, s := range batches {
 		lists = append(lists, s.batch.StateRecords)
 	}
-	// Send one topic after the other, because a consumer refetches all its partitions for as long
-	// as records keep trickling in.
+	// Send the records grouped by topic, so that each topic gets one burst. A consumer refetches
+	// all its partitions for as long as records keep trickling in.
 	for _, s := range batches {
 		lists = append(lists, s.copies)
 	}
@@ -349,7 +352,7 @@ func (c *committer) backlog() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failure() != nil {
-		return 0 // the next owner sends them
+		return 0 // the next owner resends their effects
 	}
 	return c.undelivered
 }

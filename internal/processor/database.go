@@ -12,11 +12,12 @@ import (
 
 // KeyLoader reads completed idempotency records from a database. It must be safe for concurrent use.
 type KeyLoader interface {
-	// LoadKeys returns the records of keys that were written within the window,
-	// and the start of the window by the database's clock. Errors are as for Load.
+	// LoadKeys returns the idempotency records that were written for keys within the window, and
+	// the start of the window by the database's clock. It reports errors as Loader.Load does.
 	LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
-	// ScanKeys calls add with the index terms of each row that has hash terms and belongs either to
-	// the partition or to another generation. It may include other rows as well.
+	// ScanKeys reads the data for a partition's Bloom filter of idempotency keys. It calls add with
+	// the index terms (see idempotency.Row) of each row that is indexed by key hashes and belongs
+	// either to the partition or to another generation. It may include other rows as well.
 	ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error
 }
 
@@ -25,7 +26,8 @@ const (
 	keyScanPause   = time.Second // after a failed scan
 )
 
-// keyScan rebuilds the filter of one partition in the background. A worker runs one at a time.
+// keyScan rebuilds one partition's Bloom filter of idempotency keys in the background. A worker
+// runs one scan at a time.
 type keyScan struct {
 	scan   *engine.KeyScan
 	cancel context.CancelFunc
@@ -42,17 +44,20 @@ type database struct {
 	// offers carries the rows that direct reads have loaded to the worker goroutine.
 	offers chan engine.Offer
 
-	// mu guards the remaining fields, which background goroutines set and fill clears.
+	// mu guards the remaining fields. Background goroutines set them, and the fill method clears
+	// them.
 	mu sync.Mutex
-	// applied has, by process partition, the sequence number of the last change in the database.
+	// applied maps each process partition to the sequence number of the last change that the
+	// database has applied.
 	applied map[record.TopicPartition]uint64
-	// stale has, by Concern, the keys of rows that other programs have changed.
+	// stale maps Concern names to the keys of rows that other programs have changed.
 	stale map[string][]string
 	// allStale is set if other programs may have changed any row.
 	allStale bool
 }
 
-// fill moves the applied offsets, stale keys and offers collected since the last call into in.
+// fill transfers the applied offsets, stale keys and offers collected since the last call to the
+// engine's input.
 func (d *database) fill(in *engine.Input) {
 	d.mu.Lock()
 	in.Applied, in.Stale, in.AllStale = d.applied, d.stale, d.allStale
@@ -81,7 +86,7 @@ func (d *database) LoadKeys(keys []string, window time.Duration) engine.KeyLooku
 	return engine.KeyLookup{Found: found, Since: since, Err: err}
 }
 
-// finishedKeyScan returns the running scan if it has ended, and otherwise nil.
+// finishedKeyScan returns the current scan if it has finished, and nil otherwise.
 func (d *database) finishedKeyScan() *engine.KeyScan {
 	s := d.keyScan
 	if s == nil {
@@ -182,8 +187,9 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 // concern.Definition.Keep.
 type Follower interface {
 	// Changed returns, by Concern, the keys of the rows that other programs have changed after the
-	// position since, and the position to pass to the next call. A nil map means that any row may
-	// have changed, because since is empty or comes from another database.
+	// given position. It also returns the position to pass to the next call. If the given position
+	// is empty or comes from another database, the map is nil, which means that any row may have
+	// changed.
 	Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error)
 }
 

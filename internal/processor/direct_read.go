@@ -24,13 +24,14 @@ type Read struct {
 	Concern string
 	// Keys lists 1 to MaxReadKeys instance keys.
 	Keys []string
-	// Session makes the result reflect every single-visit transaction whose outcome any client has
-	// seen, and the transactions in After. Without it, the result may lack the batch in flight.
+	// If Session is true, the result reflects the transactions listed in After, and every
+	// single-visit transaction whose outcome any client has seen. Otherwise it may miss the changes
+	// of the batch that is being committed.
 	Session bool
-	// After lists the latest transactions, at most cache.MaxSession, whose outcome the caller has
-	// seen and whose effects the read must reflect. A full list may be incomplete. The read of an
-	// instance that an unlisted transaction is about to change can then fail with
-	// errdetail.NotOwner, and the caller must read through the log.
+	// After lists the most recent transactions, at most cache.MaxSession, whose outcome the caller
+	// has seen and whose effects the read must reflect. A list of the maximum length is assumed to
+	// be truncated. If an unlisted transaction is then about to change the instance, the read can
+	// fail with errdetail.NotOwner, and the caller must read through the log instead.
 	After []txn.ID
 }
 
@@ -144,7 +145,7 @@ func (p *Processor) Serves(concern string) bool {
 	return slices.ContainsFunc(p.cfg.Concerns, func(s Served) bool { return s.Definition.Name == concern })
 }
 
-// await looks up key, and waits until the view has all writes that r must see.
+// await looks up key, blocking until the view includes all writes that r must see.
 func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Result, error) {
 	for {
 		lookup := s.view.Lookup(key, r.Session, r.After)
@@ -170,9 +171,10 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 	}
 }
 
-// result returns value if the worker certainly owned the partition when value was read. The lease
-// alone does not prove that, since it may belong to a later assignment. The views of an assignment
-// are closed before the next one begins, so result checks the view after the lease.
+// result returns value if the worker is known to have owned the partition when value was read, and
+// a NotOwner error otherwise. A valid lease alone is no proof, since it may belong to a later
+// assignment. But the views of an assignment are closed before the next assignment begins, so it
+// suffices to check the lease first and the view second.
 func (s *servedView) result(concern, key string, value *rkcyv1.Instance) Found {
 	if !s.worker.member.lease.valid() || s.view.Closed() {
 		return Found{Err: errNotOwner(concern, key)}
@@ -195,7 +197,8 @@ func loadError(logger *slog.Logger, concern string, instances int, err error) er
 	return redacted
 }
 
-// load reads instances with the Loader. It logs errors, and replaces them with errors for clients.
+// load reads instances with the Loader. It logs errors, and replaces them with redacted errors that
+// are safe to show to clients.
 func (p *Processor) load(ctx context.Context, concern string, keys []string) engine.Rows {
 	found, err := p.cfg.Loader.Load(ctx, concern, keys)
 	if err == nil {

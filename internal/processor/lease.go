@@ -8,11 +8,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// lease is the period during which a worker is certain that no other member owns its partitions. It
-// is renewed by a request that the group coordinator accepts only from members, and lasts for
-// slightly less than the session timeout from the moment that request was sent. The coordinator's
-// timer starts no earlier, so the membership cannot end within the lease unless the worker is
-// notified. It is safe for concurrent use.
+// lease is the period during which a worker is certain that no other member owns its partitions,
+// and may therefore serve direct reads. The worker renews it with a request that the group
+// coordinator accepts only from current members. The lease lasts for slightly less than the session
+// timeout, counted from when that request was sent. The coordinator's session timer starts no
+// earlier, so the session cannot expire during the lease. It is safe for concurrent use.
 type lease struct {
 	mu sync.Mutex
 	// assignment counts the assignments that have ended. A renewal that was requested during an
@@ -27,7 +27,7 @@ func (l *lease) currentAssignment() uint64 {
 	return l.assignment
 }
 
-// renew extends the lease to until, unless the given assignment has ended.
+// renew extends the lease to the given time, unless the given assignment has ended.
 func (l *lease) renew(assignment uint64, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -44,8 +44,8 @@ func (l *lease) end() {
 	l.until = time.Time{}
 }
 
-// valid reports whether the lease is in force. Call it after reading a value: the result then also
-// covers the time of the read.
+// valid reports whether the lease is in force. Call it after reading a value, so that a true result
+// shows that the lease had not expired at the time of the read.
 func (l *lease) valid() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -61,8 +61,8 @@ func (m *member) requestLease() {
 }
 
 // leasePartition returns the state partition on which confirmMembership commits an offset. It
-// returns false if owned has no partition of the current generation; retired partitions need no
-// lease.
+// returns false if none of the owned partitions belongs to the current generation; retired
+// partitions need no lease.
 func (p *Processor) leasePartition(owned []record.TopicPartition) (record.TopicPartition, bool) {
 	for _, tp := range owned {
 		if c := p.served[tp.Topic]; c.Retired == nil {

@@ -11,7 +11,7 @@ import (
 
 // member is a worker's membership in the consumer group: its Kafka clients, the partitions assigned
 // to it, and the lifetime of its goroutines. All parts of the worker share it. It is safe for
-// concurrent use once worker.run has set the clients and base.
+// concurrent use once worker.run has set the clients and the base context.
 type member struct {
 	p   *Processor
 	cfg Config
@@ -20,11 +20,12 @@ type member struct {
 	admin *kafka.Admin
 	// fast produces the records that a caller waits for: journal records, messages and responses.
 	fast *kafka.Producer
-	// bulk produces flushes and checkpoints. It lingers to fill its requests.
+	// bulk produces flushed effects and checkpoints. It uses a longer linger time to batch more
+	// records per request.
 	bulk *kafka.Producer
 
-	// base is the context of background work. It ends when the worker has stopped, at the latest
-	// finishWait after the context of Run.
+	// base is the context for background work. It is canceled when the worker stops, and no later
+	// than finishWait after the context passed to Run.
 	base context.Context //nolint:containedctx // rebalance callbacks start work and have no context
 	// wg tracks the background goroutines. worker.run waits for them.
 	wg sync.WaitGroup
@@ -62,11 +63,11 @@ func (m *member) ownedPartitions() []record.TopicPartition {
 	return slices.Clone(m.owned)
 }
 
-// confirmMembership returns an error if the worker is no longer a member of its group. This keeps a
-// worker that was frozen from fencing the new owners of its partitions. It commits a dummy offset
-// for a state partition, which the group never consumes; the coordinator accepts the commit only if
-// member ID and generation are current. If the worker owns no partition of the current generation,
-// nothing is checked.
+// confirmMembership returns an error if the worker is no longer a member of its group. The check
+// prevents a worker that was frozen from fencing the new owners of its partitions. It works by
+// committing a dummy offset for a state partition, which the group never consumes: the coordinator
+// accepts the commit only if the member ID and group generation are current. The check is skipped
+// if the worker owns only retired partitions, or none.
 func (m *member) confirmMembership() error {
 	at, owned := m.p.leasePartition(m.ownedPartitions())
 	if !owned {

@@ -13,8 +13,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// restartAfterFailure counts a failure that leaves memory and log possibly inconsistent, such as a
-// commit with an unknown outcome or a failed send, and restarts the worker.
+// restartAfterFailure counts and logs a failure, and restarts the worker. It handles failures after
+// which the in-memory state may differ from the log, such as a commit with an unknown outcome or a
+// failed send.
 func (w *worker) restartAfterFailure(reason error) {
 	w.status.counts.Lost++
 	w.failures.add(reason, time.Now())
@@ -43,7 +44,8 @@ func (w *worker) restart() {
 	w.releaseJournal()
 	tps := w.member.ownedPartitions()
 	if err := w.member.group.Pause(tps...); err != nil {
-		// This only wastes work: the engine drops the records of partitions that it does not have.
+		// This failure only wastes work, because the engine drops records of partitions that it
+		// does not own.
 		w.cfg.Logger.Warn("cannot pause partitions", "error", err)
 	}
 	w.status.pastStats = w.status.pastStats.Add(w.engine.Status().Stats)
@@ -71,9 +73,9 @@ func (w *worker) onAssigned(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		w.restore(tp)
 	}
-	w.publish() // first, so that Ready sees the restores
+	w.publish() // before setting joined, so that Processor.Ready sees the restores
 	w.status.joined.Store(true)
-	w.member.requestLease() // for the partitions that the worker has kept
+	w.member.requestLease() // resume direct reads on the partitions kept through the rebalance
 }
 
 // onRevoked releases revoked partitions. It first tries to commit the input that the engine has
@@ -118,7 +120,7 @@ func (w *worker) changeJournal() {
 			w.restartAfterFailure(b.Err)
 			return
 		}
-		w.checkpointer.pending[b.Partition] = w.engine.SwitchJournal(b) // for the group offset
+		w.checkpointer.pending[b.Partition] = w.engine.SwitchJournal(b) // writing this checkpoint also updates the group offset
 	}
 }
 
@@ -197,8 +199,9 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 		offsets[r.partition] = groupPosition(r.checkpoint)
 	}
 	if err == nil {
-		// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
-		// had read the checkpoints, so it cannot displace a later owner that serves direct reads under a lease.
+		// Commit the group offsets before bidding. This repairs offsets that were reset or have
+		// expired. It also proves that the worker was still a member after it read the checkpoints,
+		// so its bids cannot displace a later owner that is serving direct reads under a lease.
 		err = w.member.group.Commit(offsets)
 	}
 	if err != nil {
@@ -211,9 +214,10 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 	return bids
 }
 
-// retainedPosition returns the position of the worker's next commit, at an offset that maintenance has
-// not deleted. Only the checkpoints of the partitions in the engine protect that offset. Without any,
-// others may have extended the journal and maintenance may have trimmed it, so the worker acquires it again.
+// retainedPosition returns the journal position of the worker's next commit, and ensures that
+// maintenance has not trimmed the journal past it. Only the checkpoints of the engine's partitions
+// protect that offset. If the engine has no partitions, other workers may have appended to the
+// journal and maintenance may have trimmed it, so the worker acquires it again.
 func (w *worker) retainedPosition() (engine.JournalPosition, error) {
 	if w.engine.Status().Partitions == 0 {
 		w.releaseJournal()
@@ -234,8 +238,8 @@ func (w *worker) checkFetched(records []record.Record) error {
 			n++
 		}
 		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}
-		// A gap alone proves nothing: the control records of another program's Kafka transactions
-		// also leave gaps.
+		// A gap in the offsets does not prove data loss, because the control records of another
+		// program's Kafka transactions also leave gaps. Check the partition's start offset.
 		if want := w.fetched[tp]; first.Offset > want && w.engine.View(tp) != nil {
 			ctx, cancel := context.WithTimeout(w.member.base, sendTimeout)
 			lows, err := w.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})

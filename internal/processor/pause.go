@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// PauseSet is a set of paused partitions and of fenced edges, whose requests are rejected. It is
+// PauseSet lists the paused partitions, and the fenced edges whose requests must be rejected. It is
 // immutable. A nil *PauseSet is empty.
 type PauseSet struct {
 	concerns   map[string]bool
@@ -31,7 +31,7 @@ func (s *PauseSet) With(concern string, partition int32) *PauseSet {
 	return out
 }
 
-// WithFenced returns a copy of s in which edges are also fenced.
+// WithFenced returns a copy of s with the given edges added to the fenced set.
 func (s *PauseSet) WithFenced(edges []uint64) *PauseSet {
 	out := s.clone()
 	for _, e := range edges {
@@ -81,7 +81,8 @@ func (w *worker) applyPauses() {
 		switch was, is := before.Has(name, tp.Partition), next.Has(name, tp.Partition); {
 		case is && !was:
 			if err := w.member.group.Pause(tp); err != nil {
-				// The engine drops the records of partitions that it does not have.
+				// This failure is harmless, because the engine drops records of partitions that it
+				// does not own.
 				w.cfg.Logger.Warn("cannot pause partition", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			}
 			w.restorer.cancel(tp)

@@ -14,7 +14,8 @@ type poller struct {
 	worker *worker
 	group  *kafka.Group
 
-	// requests carries the maximum number of records of each poll to the polling goroutine.
+	// requests carries poll requests to the polling goroutine. Each value is the maximum number of
+	// records to return.
 	requests chan int
 	// results carries the outcome of each poll to the worker goroutine.
 	results chan pollResult
@@ -23,7 +24,7 @@ type poller struct {
 
 	// The remaining fields are written only by the worker goroutine.
 
-	// busy is set from a request until its result is taken.
+	// busy is true from the time a poll is requested until its result is taken.
 	busy bool
 	// stale is set if the engine was replaced during the poll, whose records must then be dropped.
 	stale bool

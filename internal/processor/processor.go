@@ -36,7 +36,7 @@ type Loader interface {
 
 // Served is a Concern that a processor serves.
 type Served struct {
-	// Definition has the Concern's name and commands.
+	// Definition describes the Concern's name and commands.
 	Definition concern.Definition
 	// Topics are the Concern's current topics.
 	Topics engine.Topics
@@ -65,7 +65,8 @@ type Config struct {
 	Concerns []Served
 	// ResponseTopic is the topic to which responses are written.
 	ResponseTopic string
-	// History adds the transaction to each response record, for the transaction history.
+	// If History is true, each response record also carries its transaction, for use by the
+	// transaction history.
 	History bool
 	// Router maps instances to process partitions. It is required.
 	Router txnplan.Router
@@ -99,11 +100,12 @@ type Config struct {
 	StateRecords int
 	// IdempotencyWindow returns how long idempotency records are kept. Default 24 h.
 	IdempotencyWindow func() time.Duration
-	// IdempotencyBytes bounds the idempotency records of a partition that are running
-	// or not yet in the database. Beyond it, new keys are rejected. Default 64 MiB.
+	// IdempotencyBytes bounds the size of a partition's idempotency records whose transactions are
+	// still running or that the database has not stored yet. Beyond it, new keys are rejected.
+	// Default 64 MiB.
 	IdempotencyBytes int64
-	// IdempotencyFilterBytes is the size of a partition's filter for keys that
-	// are not UUIDv7s. Default 4 MiB.
+	// IdempotencyFilterBytes is the size of each partition's Bloom filter, which avoids database
+	// lookups for new idempotency keys that are not UUIDv7s. Default 4 MiB.
 	IdempotencyFilterBytes int64
 	// ConfigSet returns the current instances of config Concerns. It is called before each step of
 	// an engine. Default: none.
@@ -112,9 +114,10 @@ type Config struct {
 	// iteration of its loop, and compares the pointer to detect a change. Default: none.
 	Pauses func() *PauseSet
 	// Outdated reports whether a repartitioning has replaced the topics of this processor. It is
-	// called before the takeover of a partition that a repartitioning has taken over, with the
-	// offset of its announcement. Before it returns false, it must ensure that no repartitioning
-	// announced up to that offset can still publish its version. Default: never outdated.
+	// called before taking over a partition whose checkpoint names a repartitioning; the argument
+	// is the offset at which that repartitioning was announced. Before Outdated returns false, it
+	// must ensure that no repartitioning announced at or before that offset can still publish its
+	// version. Default: never outdated.
 	Outdated func(ctx context.Context, announcement int64) (bool, error)
 	// Logger receives the processor's log. Default: discard.
 	Logger *slog.Logger
@@ -122,7 +125,7 @@ type Config struct {
 	Now func() time.Time
 	// TracerProvider, if set, receives spans for steps, commits and external calls.
 	TracerProvider trace.TracerProvider
-	// MeterProvider, if set, receives their durations.
+	// MeterProvider, if set, receives the durations of steps, commits and external calls.
 	MeterProvider metric.MeterProvider
 }
 
@@ -208,13 +211,14 @@ func (c Config) Validate() error {
 // safe for concurrent use.
 type Processor struct {
 	cfg Config
-	// served has the Concern of each process topic, including retired topics.
+	// served maps each process topic, including retired ones, to its Concern.
 	served    map[string]*engine.Concern
 	telemetry *processorTelemetry
-	// storage has the configuration of each current process topic, for its storage group.
+	// storage maps each current process topic to its configuration, which names the storage
+	// worker's consumer group.
 	storage map[string]Served
 	parents map[string]bool // names of the Concerns that other Concerns refer to
-	// queues has the call queue of each external command.
+	// queues maps each external command to its call queue.
 	queues map[*engine.Command]*callQueue
 
 	// mu guards workers.
@@ -286,12 +290,12 @@ func (p *Processor) Ready() bool {
 }
 
 // Retired names the topics of an earlier generation of a Concern. The processor forwards records
-// that still arrive in the retired process topic to the current one, and resolves addresses that
-// refer to it.
+// that still arrive in the retired process topic to the current one, and redirects references to
+// its partitions, such as a transaction's participants.
 type Retired struct {
 	Process, State, Journal string
-	// Ends has, by partition, the offset up to which the repartitioning has moved records to the
-	// current topic.
+	// Ends holds an offset for each retired partition. The repartitioning has already moved the
+	// records before that offset to the current topic.
 	Ends []int64
 }
 

@@ -9,9 +9,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Recover takes over the process partitions of a group, of which the caller is the only member, and replays the
-// journals of their owners. announcement is the offset at which the caller announced its repartitioning. The
-// checkpoints record it, so no processor serves these partitions again until that repartitioning is decided.
+// Recover prepares process partitions for a repartitioning: it takes them over and replays the
+// journals of their previous owners. The caller must be the only member of the group. The
+// announcement argument is the offset at which the caller announced its repartitioning. The new
+// checkpoints record that offset, so no processor serves these partitions again until the
+// repartitioning has succeeded or failed.
 func Recover(
 	ctx context.Context, stream kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]engine.Topics, partitions []record.TopicPartition,
 	announcement int64,
@@ -54,7 +56,8 @@ func Recover(
 			}
 			c = c.Follow(tp, storages[i], recovered.tail, recovered.last)
 		}
-		// An owner that missed the announcement may have gone beyond the end that was read.
+		// An owner that missed the announcement may have processed records beyond the end offset
+		// fetched above, so c.Next can exceed it.
 		if err := c.CheckRetained(tp, lows[tp], max(ends[tp], c.Next), read+ends[storages[i]] > 0); err != nil {
 			return nil, err
 		}

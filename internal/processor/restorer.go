@@ -26,8 +26,8 @@ type restorer struct {
 	// stalls receives the reasons for which restores fail.
 	stalls *stallSet
 
-	// running has the cancel function of each partition that is being restored or awaits adoption.
-	// It belongs to the worker goroutine.
+	// running maps each partition that is being restored or awaits adoption to the function that
+	// cancels its restore. It belongs to the worker goroutine.
 	running map[record.TopicPartition]context.CancelFunc
 	// results carries restored partitions to the worker goroutine.
 	results chan restoredPartition
@@ -145,8 +145,8 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	}
 	if err == nil && served.Retired == nil {
 		r.SetBacklog(ends[tp])
-		// A former leader may have reported an outdated end offset; the checkpoint has a lower
-		// bound.
+		// A former leader may have reported a stale end offset, so read at least to the end
+		// recorded in the checkpoint.
 		err = rs.readChanges(ctx, reader, r, c, tp, storage, max(ends[storage], c.StorageEnd))
 	}
 	if err != nil {
@@ -180,8 +180,8 @@ func (rs *restorer) appliedOffset(ctx context.Context, served Served, storage re
 		served.StorageGroup, storage.Topic, storage.Partition, dbErr)
 }
 
-// readChanges passes to r the changes before offset end that the primary target has not applied
-// yet.
+// readChanges passes to r the changes that the primary target has not applied yet, reading up to
+// the given end offset.
 func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint, tp, storage record.TopicPartition, end int64) (err error) {
 	var applied record.AppliedOffset
 	if end > 0 {
@@ -190,14 +190,14 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 		}
 	}
 	r.SetApplied(applied.Number)
-	// Many changes may affect few instances, so cap the allocation at the partition's share of
-	// Config.UnflushedBytes.
+	// Preallocate one cache entry per change. Many changes may affect only a few instances, so cap
+	// the allocation at the partition's share of Config.UnflushedBytes.
 	siblings := slices.DeleteFunc(rs.member.ownedPartitions(), func(o record.TopicPartition) bool { return o.Topic != tp.Topic })
 	changes := max(end-applied.Next, int64(c.Changes-applied.Number)) //nolint:gosec // negative if the checkpoint is out of date
 	r.Reserve(min(changes, rs.member.cfg.UnflushedBytes/int64(cache.EntryOverhead*rs.member.cfg.Workers*max(len(siblings), 1))))
 	change := func(rec record.Record) error {
 		if rec.Sequence%64 == 0 {
-			runtime.Gosched() // otherwise each restore delays every step of other requests by a 10 ms time slice
+			runtime.Gosched() // yield, or each restore would delay other requests by whole 10 ms time slices
 		}
 		return r.AddChange(rec)
 	}

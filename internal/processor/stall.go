@@ -100,7 +100,8 @@ func (s *stallSet) clear(tp record.TopicPartition, reasons ...string) {
 	}
 }
 
-// setDerived replaces the conditions passed to the previous call.
+// setDerived replaces all conditions from its previous call with the given ones. Conditions
+// recorded with the set method are not removed.
 func (s *stallSet) setDerived(conditions []engine.Condition, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,9 +125,10 @@ func (s *stallSet) lasting(now time.Time) (out []observedCondition) {
 	return out
 }
 
-// A worker's commits count as failing after failedCommitsLimit failures, unless it served all its
-// partitions for failedCommitsReset in between. One successful commit proves little: other
-// partitions may commit before the record that causes the failure is read again.
+// A worker reports a stall after failedCommitsLimit failed commits. The count is reset once the
+// worker has served all its partitions for failedCommitsReset. A single successful commit does not
+// reset it, because other partitions may commit before the record that causes the failure is read
+// again.
 const (
 	failedCommitsLimit = 3
 	failedCommitsReset = 5 * time.Second

@@ -9,7 +9,7 @@ import (
 
 // Status is a snapshot of a processor's state and counters.
 type Status struct {
-	// Stats has the counters of the engines.
+	// Stats is the sum of the engines' counters.
 	Stats engine.Stats
 	// Partitions is the number of owned partitions.
 	Partitions int
@@ -21,7 +21,8 @@ type Status struct {
 	PinnedBytes int64
 	// Instances is the number of cached instances.
 	Instances int
-	// Blocked is the number of handlers that have been running for 10 s, including abandoned ones.
+	// Blocked is the number of handlers that have been running for at least 10 s, including
+	// abandoned ones.
 	Blocked int
 	// Commits counts the committed batches.
 	Commits uint64
@@ -78,13 +79,13 @@ type workerStatus struct {
 
 	// The remaining fields belong to the worker goroutine.
 
-	// counts has the counters Commits, Records and Lost.
+	// counts holds the Commits, Records and Lost counters; its other fields are unused.
 	counts Status
 	// pastStats is the sum of the statistics of discarded engines.
 	pastStats engine.Stats
 	// waiting caches the result of engine.Waiting, which is expensive.
 	waiting engine.Waiting
-	// waitingTime is when waiting was computed.
+	// waitingTime is when the cached result was computed.
 	waitingTime time.Time
 }
 

@@ -16,7 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// submission is an engine.Submission whose edge waits for the result. It is its own Tag.
+// submission is an engine.Submission whose edge is waiting for the result. Its Tag field points
+// back to this struct.
 type submission struct {
 	engine.Submission
 	edge   uint64
@@ -44,13 +45,13 @@ func (s *submission) finish(responses [][]byte, err error) {
 	s.done <- submissionResult{responses, err}
 }
 
-// Submit passes records with first visits directly to the workers that own their partitions,
+// Submit passes records containing first visits directly to the workers that own their partitions,
 // bypassing the log. The records must have sequence numbers from a kafka.Aggregator.
 //
-// If err is nil, each record is either committed or marked in declined, and responses has the
-// responses for the edge that were ready at the commit. The caller must send declined records
-// through the log. After an error it must send all records through the log, with the same sequence
-// numbers, because some may have been committed.
+// If err is nil, record i was committed unless declined[i] is true, and the caller must send the
+// declined records through the log. Submit also returns the edge's responses that were ready at the
+// time of the commit. After an error, the caller must send all records through the log. It must
+// keep their sequence numbers, because some of them may have been committed.
 func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, declined []bool, err error) {
 	all, byWorker := make([]submission, len(records)), map[*worker][]*engine.Submission{}
 	for i, r := range records {
@@ -87,8 +88,8 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 	return responses, declined, nil
 }
 
-// onlyIdempotencyKeys reports whether all messages in r are addressed to idempotency keys. Unlike
-// visits to a parent, they need not queue after the updates from its children.
+// onlyIdempotencyKeys reports whether all messages in r are idempotency checks. Unlike visits to a
+// parent, such messages may overtake the updates from its children.
 func onlyIdempotencyKeys(r *record.Record) bool {
 	prefix := []byte(protocol.CoordinatorKey(""))
 	return !slices.ContainsFunc(r.Split(), func(one record.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
@@ -111,8 +112,8 @@ func (s *submission) wait(ctx context.Context) submissionResult {
 // to a few hundred requests.
 const maxSubmissionBytes = 128 << 10
 
-// gatherSubmissions appends queued submissions to all until their size reaches maxSubmissionBytes.
-// It does not block.
+// gatherSubmissions appends queued submissions to the given slice until the total size reaches
+// maxSubmissionBytes. It does not block.
 func (w *worker) gatherSubmissions(all []*engine.Submission) []*engine.Submission {
 	for i, size := 0, 0; i < len(all); i++ {
 		if size += len(all[i].Record.Value); i == len(all)-1 && size < maxSubmissionBytes && len(w.submissions) > 0 {

@@ -35,7 +35,7 @@ func (w *worker) supervise(ctx context.Context) error {
 			if len(timedOut) == 0 {
 				return err
 			}
-			w.abandon(<-timedOut) // it returned just after its timeout
+			w.abandon(<-timedOut) // the handler returned just after it timed out
 		case h := <-timedOut:
 			w.abandon(h)
 		}
@@ -62,7 +62,7 @@ func (w *worker) abandon(h runningHandler) {
 	w.cfg.Logger.Error("abandoning a handler that timed out; restoring the worker's partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
 	w.engine.AbandonAttempt()
 	if w.pipeline.inFlight != nil {
-		<-w.pipeline.inFlight // the restore reads the outcome from the journal
+		<-w.pipeline.inFlight // discard the result; the restore learns it from the journal
 		w.pipeline.inFlight = nil
 	}
 	w.restart()

@@ -30,7 +30,7 @@ func (t *tailCache) forget() {
 // once done is closed.
 type recoveredTail struct {
 	tail *engine.Tail
-	// last has the offset of the last resent record in each partition.
+	// last maps each partition to the offset of the last record that was resent to it.
 	last map[record.TopicPartition]int64
 	err  error
 	done chan struct{}

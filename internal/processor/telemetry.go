@@ -66,8 +66,8 @@ func recordOption(labels ...attribute.KeyValue) []metric.RecordOption {
 }
 
 // stepRecorder implements engine.Observer. It buffers the steps of the open batch, because their
-// durations are known only after the commit. It belongs to the worker goroutine, except for finish.
-// A nil *stepRecorder records nothing.
+// durations are known only after the commit. All methods except finish must be called on the worker
+// goroutine. A nil *stepRecorder records nothing.
 type stepRecorder struct {
 	t        *processorTelemetry
 	began    time.Time
@@ -127,8 +127,8 @@ func (r *stepRecorder) Finished(s engine.Execution) {
 	r.building.steps = append(r.building.steps, times)
 }
 
-// take returns the steps of the open batch and begins a new one. The caller passes the result to
-// finish.
+// take returns the steps of the open batch and begins a new batch. The caller must pass the result
+// to the finish method.
 func (r *stepRecorder) take() *stepBatch {
 	if r == nil {
 		return nil
@@ -156,8 +156,8 @@ func (b *stepBatch) reset() {
 	b.steps, b.traced = b.steps[:0], 0
 }
 
-// finish emits the metrics and spans of a batch whose commit ran from began to ended, and recycles
-// b. It may run concurrently with the other methods.
+// finish emits the metrics and spans of a batch, given the start and end times of its commit, and
+// recycles b. It may run concurrently with the other methods.
 func (r *stepRecorder) finish(b *stepBatch, began, ended time.Time, err error) {
 	if r == nil {
 		return
@@ -189,7 +189,7 @@ func (t *processorTelemetry) measure(s *stepTimes, committed time.Time) {
 	}
 	start := s.began
 	if !s.queued.IsZero() {
-		// queued may come from another machine, whose clock can be ahead.
+		// s.queued may have been set on another machine, whose clock can be ahead of ours.
 		if s.queued.Before(start) {
 			start = s.queued
 		}

@@ -34,7 +34,8 @@ type watchdog struct {
 	calls   uint64
 	// blocked is set while the running handler is slow.
 	blocked atomic.Bool
-	// late is the call for which blocked was last set, and lateSince when it was first seen.
+	// late is the most recent handler call that was found to be slow. lateSince is when the
+	// watchdog first saw that call running.
 	late      runningHandler
 	lateSince time.Time
 }
@@ -67,9 +68,10 @@ func (d *watchdog) End(sequence uint64) {
 	d.running.sequence = 0
 }
 
-// watch logs a handler that has run for slowAfter. After timeout it abandons the handler and sends
-// it to timedOut, which must have room for one element. It measures time by counting ticks, so
-// periods in which the process was frozen or starved do not count. It returns when ctx ends.
+// watch monitors handlers until ctx ends. It logs a handler that has run for slowAfter. Once the
+// handler exceeds the timeout, watch abandons it and sends it to timedOut, which must have room for
+// one element. Time is measured by counting ticks, so periods in which the process was frozen or
+// starved of CPU do not count.
 func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, timeout time.Duration, timedOut chan<- runningHandler) {
 	interval := slowAfter / 10
 	tick := time.NewTicker(interval)
@@ -95,7 +97,7 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 		if ran >= timeout {
 			d.running.sequence = 0
 			d.abandoned.Add(1)
-			timedOut <- at // before the handler's goroutine can end
+			timedOut <- at // send under the lock, so that it is queued before the handler's goroutine exits
 		}
 		d.mu.Unlock()
 		switch {

@@ -18,11 +18,11 @@ import (
 const pollWait = 50 * time.Millisecond
 
 const (
-	// sendTimeout is the time within which the brokers must acknowledge a record. After that the
-	// commit counts as lost.
+	// sendTimeout is the time within which the brokers must acknowledge a record. After that, the
+	// worker treats the commit as failed and restores its partitions.
 	sendTimeout = 10 * time.Second
-	// bulkLinger is long enough to pass all records of a flush for one partition to the client
-	// library before it sends a request.
+	// bulkLinger is the linger time of the bulk producer. It is long enough for all of a flush's
+	// records for one partition to be queued before the client library sends a request.
 	bulkLinger = 3 * time.Millisecond
 )
 
@@ -38,7 +38,8 @@ type worker struct {
 	p   *Processor
 	cfg Config
 
-	// The parts are set once. Each documents which goroutines may use its fields.
+	// These components are set once and never replaced. Each documents which goroutines may use its
+	// fields.
 	member       *member
 	poller       *poller
 	pipeline     *commitPipeline
@@ -56,13 +57,13 @@ type worker struct {
 
 	// The remaining fields belong to the worker goroutine.
 
-	// engine holds the state of the running partitions. restart replaces it.
+	// engine holds the state of the running partitions. The restart method replaces it.
 	engine *engine.Engine
 	// paused is the set of pauses that the worker has applied.
 	paused *PauseSet
-	// stopped has the partitions in which an invariant of the engine was violated.
+	// stopped is the set of partitions in which an invariant of the engine was violated.
 	stopped map[record.TopicPartition]bool
-	// fetched has the offset after the last record that was polled from each process partition.
+	// fetched maps each process partition to the offset after the last record polled from it.
 	fetched map[record.TopicPartition]int64
 	// failures tracks failed commits in order to report a stall.
 	failures commitFailures
@@ -102,8 +103,8 @@ func (w *worker) newEngine() *engine.Engine {
 
 // run connects to Kafka, joins the group, and runs the poll loop until ctx ends.
 func (w *worker) run(ctx context.Context) (err error) {
-	// Accepted work is finished after ctx has ended, but only for finishWait, because the brokers
-	// may be unavailable.
+	// The base context outlives ctx so that work in progress can finish. It does so by at most
+	// finishWait, because the brokers may be unavailable.
 	base, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	w.member.base = base
@@ -142,7 +143,8 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.member.wg.Go(func() { w.poller.run(ctx) })
 	defer func() {
 		w.poller.close()
-		// Closing the group revokes the partitions, which needs the other clients.
+		// Close the group first: that revokes the partitions, and releasing them requires the other
+		// Kafka clients.
 		err = errors.Join(err, w.member.group.Close())
 		w.calls.close()
 		stop()
@@ -179,13 +181,13 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	if !full && !w.poller.busy && !w.engine.Backlogged() {
 		w.poller.request(room)
 	}
-	if !full && pending { // the last batch was full
+	if !full && pending { // resume work that did not fit in the last batch
 		w.process(nil, nil)
 	} else if err := w.await(tick, full); err != nil {
 		return err
 	}
 	if w.pipeline.inFlight == nil {
-		w.engine.Tick() // not in drain: handlers must not run inside a rebalance, where they could not be abandoned
+		w.engine.Tick() // drain skips this: a handler run during a rebalance could not be abandoned
 		w.startCommit(w.checkpointer.due())
 		w.publish()
 	}
@@ -242,8 +244,9 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	w.database.startKeyScan(w.engine)
 }
 
-// startCommit closes the open batch and passes it to the commit pipeline, unless it is empty and no
-// checkpoint is needed. checkpoint requests a checkpoint batch. No commit may be in flight.
+// startCommit closes the open batch and passes it to the commit pipeline, unless the batch is empty
+// and no checkpoint is needed. The argument requests a checkpoint batch. No commit may be in
+// flight.
 func (w *worker) startCommit(checkpoint bool) {
 	c := w.pipeline.committer.Load() // nil until a partition is taken over
 	checkpoint = w.checkpointer.begin(checkpoint && c != nil, w.engine.Dirty())
@@ -258,7 +261,7 @@ func (w *worker) startCommit(checkpoint bool) {
 		return
 	}
 	if b.IsEmpty() && !checkpoint {
-		completeSubmissions(b) // they duplicate submissions that are already committed
+		completeSubmissions(b) // any submissions in an empty batch are duplicates of committed ones
 		w.engine.Committed()
 		return
 	}
@@ -318,7 +321,8 @@ func (w *worker) takeDelivered() (undelivered int) {
 		return 0
 	}
 	if err := c.failure(); err != nil {
-		// The result of a commit in flight belongs to the current engine, so it is handled first.
+		// If a commit is in flight, postpone the restart: its result must be reported to the
+		// current engine first.
 		if w.pipeline.inFlight == nil {
 			w.restartAfterFailure(err)
 		}
