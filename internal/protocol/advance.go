@@ -35,9 +35,9 @@ type Transition struct {
 	Response *rkcyv1.Response
 }
 
-// Advance returns the transition after all steps of v have succeeded. results holds the
-// transaction's results so far, by step index. at is the partition in which the visit ran, and held
-// reports whether the transaction keeps a lock there if it continues. Advance does not modify v.
+// Advance returns the transition after all steps of v have succeeded. The results argument holds
+// the transaction's results so far, by step index. The visit ran in the given partition, and held
+// is true if the transaction keeps a lock there when it continues. Advance does not modify v.
 //
 // The last visit is the commit point. The markers for all participants are committed together with
 // the response, and are sent before it. Any request that a client sends after receiving the
@@ -97,8 +97,9 @@ func Die(v *rkcyv1.Visit) Transition {
 	}
 }
 
-// Submitted returns t without the steps that processors have added. Those depend on the state that
-// an attempt saw.
+// Submitted returns t as the client submitted it, without the steps that processors added to
+// enforce constraints. Those steps depend on the state that one attempt saw, so a restart must drop
+// them.
 func Submitted(t *rkcyv1.Transaction) *rkcyv1.Transaction {
 	n := submitted(t, len(t.GetSteps()))
 	if n == len(t.GetSteps()) {
@@ -109,9 +110,9 @@ func Submitted(t *rkcyv1.Transaction) *rkcyv1.Transaction {
 	}), 0)
 }
 
-// WithPlan returns a shallow copy of t with the given steps and visits. submitted is the number of
-// leading steps that came from the client, or 0 for all. All other fields are preserved, including
-// unknown ones.
+// WithPlan returns a shallow copy of t with the given steps and visits. The submitted argument is
+// the number of leading steps that came from the client, or 0 if all did. All other fields are
+// preserved, including unknown ones.
 func WithPlan(t *rkcyv1.Transaction, steps []*rkcyv1.Step, visits []*rkcyv1.VisitPlan, submitted uint32) *rkcyv1.Transaction {
 	out := &rkcyv1.Transaction{}
 	to := out.ProtoReflect()

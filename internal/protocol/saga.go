@@ -113,7 +113,8 @@ func sagaError(v *rkcyv1.Visit, details map[string]string) *rkcyv1.Error {
 	return withDetails(proto.CloneOf(v.GetUndo()), details)
 }
 
-// withDetails adds details to e, even if the handler has already used up the limit on details.
+// withDetails adds details to e. They are added even if the handler's own details have already
+// reached the limit.
 func withDetails(e *rkcyv1.Error, details map[string]string) *rkcyv1.Error {
 	if e.Details == nil && len(details) > 0 {
 		e.Details = map[string]string{}

@@ -34,8 +34,8 @@ func IDFromBytes(b []byte) (txn.ID, error) {
 	return txn.ID(b), nil
 }
 
-// MayRunAgain reports whether a transaction ended without effect, for a reason that may be gone
-// when the request is retried. Such an outcome removes the idempotency record.
+// MayRunAgain reports whether err means that a transaction had no effect and failed for a transient
+// reason. Its idempotency record is then removed, so that a retry runs the transaction again.
 func MayRunAgain(err *rkcyv1.Error) bool {
 	switch err.GetCode() {
 	case errcode.Unavailable, errcode.ResourceExhausted, errcode.Aborted, errcode.Cancelled, errcode.DeadlineExceeded:

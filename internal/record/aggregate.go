@@ -24,8 +24,8 @@ const (
 	MaxAggregateBytes = 256 << 10
 	// maxAggregateRecords bounds the number of inner records.
 	maxAggregateRecords = 512
-	// maxAggregateChanges is the bound for storage topics. More would save little, and their readers
-	// limit their work by offsets.
+	// maxAggregateChanges bounds the number of inner records in storage topics. A higher bound
+	// would save little, and readers of those topics size their batches by counting offsets.
 	maxAggregateChanges = 32
 )
 
@@ -43,7 +43,7 @@ func canAggregate(key, value []byte) bool {
 	return value != nil && len(key)+len(value) <= MaxAggregateBytes/2
 }
 
-// load counts the contents of an aggregated record.
+// load counts the records and bytes in an aggregated record.
 type load struct{ records, bytes int }
 
 // add reports whether one more record fits, and counts it if so.
@@ -96,8 +96,8 @@ func appendBytes(to []byte, field protowire.Number, value []byte) []byte {
 
 var errMalformed = errors.New("malformed aggregated record")
 
-// fields calls fn for each field of a message. For the varints fieldNumber and fieldTime, value
-// begins with the varint.
+// fields calls fn for each field of a serialized message. For the two varint fields, fieldNumber
+// and fieldTime, the value passed to fn starts with the undecoded varint.
 func fields(raw []byte, fn func(field protowire.Number, value []byte) error) error {
 	for len(raw) > 0 {
 		field, kind, n := protowire.ConsumeTag(raw)
@@ -129,7 +129,7 @@ func split(to []Record, aggregate Record) ([]Record, error) {
 	to = slices.Grow(to, min(n, maxAggregateRecords))
 	err := fields(aggregate.Value, func(field protowire.Number, value []byte) error {
 		if field != fieldRecords {
-			return nil // a field of a later version
+			return nil // skip a field added by a later version
 		}
 		r := aggregate
 		r.Key, r.Value, r.Headers, r.more = []byte{}, []byte{}, slices.Clip(aggregate.Headers), true
@@ -137,7 +137,7 @@ func split(to []Record, aggregate Record) ([]Record, error) {
 		return fields(value, to[len(to)-1].decodeField)
 	})
 	if err == nil && len(to) == before {
-		err = errMalformed // an empty one would vanish silently
+		err = errMalformed // an aggregate without records would otherwise be dropped silently
 	}
 	if err != nil {
 		return to[:before], err
@@ -146,8 +146,8 @@ func split(to []Record, aggregate Record) ([]Record, error) {
 	return to, nil
 }
 
-// Split returns the inner records of an aggregated record. It returns any other record unchanged, as
-// it does a malformed one, which the caller then fails to decode.
+// Split returns the inner records of an aggregated record. If r is not aggregated, or is malformed,
+// Split returns r alone; the caller detects a malformed record when it tries to decode it.
 func (r Record) Split() []Record { return r.SplitTo(nil) }
 
 // SplitTo appends the result of Split to a slice.
@@ -190,23 +190,24 @@ func (r *Record) decodeField(field protowire.Number, value []byte) error {
 }
 
 // Aggregate combines the aggregatable records of each partition, keeping their order. An aggregated
-// record takes the place of its first inner record. The result overwrites records.
+// record takes the place of its first inner record. The result reuses the memory of the input
+// slice.
 func Aggregate(records []Record) []Record {
 	if !slices.ContainsFunc(records, func(r Record) bool { return r.Aggregatable }) {
 		return records
 	}
 	type aggregate struct {
 		load
-		size  int // of its value
+		size  int // size of the encoded value, in bytes
 		value []byte
-		at    int // in out
+		at    int // index of the aggregated record in the result
 	}
 	open, of := map[TopicPartition]*aggregate{}, make([]*aggregate, len(records))
 	for i := range records {
 		r := &records[i]
 		tp := TopicPartition{r.Topic, r.Partition}
 		if !r.Aggregatable || !canAggregate(r.Key, r.Value) {
-			delete(open, tp) // nothing overtakes it
+			delete(open, tp) // close the aggregate, so that later records cannot overtake r
 			continue
 		}
 		p := open[tp]
@@ -236,9 +237,9 @@ func Aggregate(records []Record) []Record {
 	return out
 }
 
-// AggregateChanges groups records of storage topics by partition and aggregates them. Each keeps its
-// sequence number and time. The keys in an aggregated record differ, so an offset and a key identify
-// a change.
+// AggregateChanges groups records of storage topics by partition and aggregates them. Each inner
+// record keeps its sequence number and time. The keys within an aggregated record are distinct, so
+// an offset and a key together identify a change.
 func AggregateChanges(lists ...[]Record) (out []Record) {
 	keys, seed := make([]uint64, 0, maxAggregateChanges), maphash.MakeSeed()
 	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
@@ -255,7 +256,8 @@ func AggregateChanges(lists ...[]Record) (out []Record) {
 			out, rest = append(out, *first), rest[1:]
 			continue
 		}
-		// It gets the time of its last change, so that a search by time misses no change.
+		// Give the aggregate the timestamp of its last change, so that a search by time misses no
+		// change.
 		aggregate := Record{Topic: first.Topic, Partition: first.Partition, Key: []byte(aggregateKey), Value: make([]byte, 0, size), CreateTimeMs: rest[taken.records-1].CreateTimeMs}
 		for _, r := range rest[:taken.records] {
 			aggregate.Value = appendInner(aggregate.Value, r)
@@ -274,7 +276,8 @@ type Builder struct {
 	result Record
 }
 
-// Add adds a record that is not a tombstone, and reports whether it fit. The first one always does.
+// Add adds a record, which must not be a tombstone, and reports whether it fit. The first record
+// always fits.
 func (b *Builder) Add(r *Record) bool {
 	switch {
 	case !b.load.add(r.Key, r.Value):

@@ -14,7 +14,8 @@ type Header struct {
 	Value []byte
 }
 
-// Again is the key of a header that marks a record which may already be in the log.
+// Again is the key of a header that marks a resent record, which may duplicate an earlier record in
+// the log.
 const Again = "again"
 
 // Record is one record of the log.
@@ -44,7 +45,8 @@ type Record struct {
 	CreateTimeMs int64
 }
 
-// Date sets the timestamp of a record that is sent later.
+// Date sets the timestamp with which the record will be written. By default, a record gets the time
+// at which it is sent.
 func (r *Record) Date(at time.Time) { r.CreateTimeMs = at.UnixMilli() }
 
 // Next returns the offset at which to resume after this record. That is its own offset if more

@@ -11,19 +11,20 @@ func SplitSequenceNumber(number uint64) (epoch, n uint64) {
 	return number >> epochShift, number & (1<<epochShift - 1)
 }
 
-// Sequence accepts the records of one ordered stream exactly once and in order. The log can
-// contain a record several times, or ahead of one whose send failed; in that case the writer
-// sends both again.
+// Sequence accepts the records of one ordered stream exactly once and in order. The log can contain
+// a record several times. It can also contain a record whose predecessor failed to send; the writer
+// then resends both.
 //
-// The next record has either the next number or the first number of a later epoch. A writer
-// starts an epoch only after all records of the previous one have been acknowledged.
+// The next record has either the next number or the first number of a later epoch. A writer starts
+// an epoch only after all records of the previous one have been acknowledged.
 //
 // The zero value starts with the first record that it sees.
 type Sequence struct {
 	started bool
 	// last is the number of the last accepted record.
 	last uint64
-	// offset is its offset. Records in an aggregated record can share both number and offset.
+	// offset is the offset of the last accepted record. The records in an aggregated record can
+	// share both sequence number and offset.
 	offset int64
 }
 
@@ -55,7 +56,8 @@ func (s *Sequence) Take(r *Record) bool {
 type AppliedOffset struct {
 	// Next is the offset at which to resume.
 	Next int64
-	// Number is the sequence number of the last applied record, or 0 if there is none or the records
-	// have no sequence numbers. Its successor is at Next or later.
+	// Number is the sequence number of the last applied record, or 0 if there is none or the
+	// records have no sequence numbers. The record with the following sequence number is at offset
+	// Next or later.
 	Number uint64
 }

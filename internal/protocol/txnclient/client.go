@@ -33,7 +33,7 @@ type Config struct {
 	Router txnplan.Router
 	// Sender appends records to the process topics. It is required.
 	Sender Sender
-	// ReplyPartition is the partition of the response topic that the client's owner reads.
+	// ReplyPartition is the partition of the response topic that receives this client's responses.
 	ReplyPartition int32
 	// EdgeID distinguishes this client's responses from others in the same partition. It should be
 	// random.
@@ -143,9 +143,9 @@ type submission struct {
 	changes []instance
 }
 
-// build builds a transaction. waits reports whether the caller will wait for the outcome. If ctx
-// has no deadline, the returned context expires shortly after the transaction does, so that the
-// processor's response to an expired transaction arrives before the caller gives up.
+// build builds a transaction. The waits argument is true if the caller will wait for the outcome.
+// If ctx has no deadline, the returned context expires shortly after the transaction does, so that
+// the processor's response to an expired transaction arrives before the caller gives up.
 func (c *Client) build(ctx context.Context, b *txn.Builder, waits bool) (context.Context, context.CancelFunc, *rkcyv1.Transaction, error) {
 	id, now := txn.NewID(), c.cfg.Now()
 	timeout, delay := c.cfg.DefaultTimeout, time.Duration(0)
@@ -201,8 +201,8 @@ func (c *Client) send(ctx context.Context, p submission) error {
 }
 
 // Submit submits a transaction without waiting for its outcome. Processors retry it throughout an
-// outage; each attempt may take as long as the time now remaining in ctx. The result can be looked
-// up by id for an hour after the transaction ends.
+// outage. The time remaining in ctx when Submit is called becomes the timeout of each attempt. The
+// result can be looked up by id for an hour after the transaction ends.
 func (c *Client) Submit(ctx context.Context, b *txn.Builder) (txn.ID, error) {
 	_, id, err := c.run(ctx, b, waitMode{never: true, accept: true})
 	return id, err
@@ -219,9 +219,9 @@ func (c *Client) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return result, err
 }
 
-// RunFor is like Submit, but waits up to wait for the outcome. The result is nil if the transaction
-// is still running by then. If wait is not positive, the transaction does not count toward
-// MaxInFlight.
+// RunFor is like Submit, but waits for the outcome for up to the given duration. The result is nil
+// if the transaction is still running by then. If the duration is not positive, the transaction
+// does not count toward MaxInFlight.
 func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	if wait <= 0 && !txnctx.Explaining(ctx) {
 		id, err := c.Submit(ctx, b)
@@ -232,8 +232,9 @@ func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 	return c.run(ctx, b, waitMode{until: timer.C, accept: true})
 }
 
-// TryFor is like RunFor with a positive wait, but an outage makes the transaction fail as with Run.
-// It is for callers that retry with an idempotency key until they have a result.
+// TryFor is like RunFor with a positive duration, except that processors do not retry the
+// transaction during an outage: it fails, as with Run. It is intended for callers that retry with
+// an idempotency key until they get a result.
 func (c *Client) TryFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, error) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
@@ -244,9 +245,9 @@ func (c *Client) TryFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 // waitMode controls how long a caller waits for a response. The zero value waits until the context
 // is done.
 type waitMode struct {
-	// never returns as soon as the transaction is in the log.
+	// If never is true, the call returns as soon as the transaction is in the log.
 	never bool
-	// until, if not nil, ends the wait.
+	// If the until channel is not nil, the wait ends when it delivers a value.
 	until <-chan time.Time
 	// accept marks the transaction as accepted, so that processors retry it throughout an outage.
 	accept bool
@@ -289,7 +290,8 @@ func (c *Client) run(ctx context.Context, b *txn.Builder, w waitMode) (*txn.Resu
 	return result, id, nil
 }
 
-// exchange submits a transaction and returns its response, or nil if w ends first.
+// exchange submits a transaction and returns its response, or nil if the wait specified by w ends
+// before the response arrives.
 func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
 	first, err := c.firstRecord(t)
 	if err != nil {

@@ -17,8 +17,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// explain adds the plan of a transaction to e. It returns nil if the transaction is read-only and
-// should run. Otherwise it returns the error that carries all plans so far.
+// explain adds the plan of a transaction to e. If the transaction is read-only, explain returns nil
+// and the transaction should run. Otherwise it returns an error containing all plans collected so
+// far, which stops the request.
 func explain(e *txnctx.Explanation, b *txn.Builder, router txnplan.Router) error {
 	once := *b // a builder is single-use, and b may still have to run
 	once.Router = router

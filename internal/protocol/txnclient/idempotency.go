@@ -15,7 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// probePause is the time between two probes for an idempotency record that does not exist yet.
+// probePause is the pause before Client.verify asks again for an idempotency record that does not
+// exist yet.
 const probePause = 50 * time.Millisecond
 
 // writes reports whether a transaction may have an effect.
@@ -25,8 +26,8 @@ func writes(t *rkcyv1.Transaction) bool {
 	})
 }
 
-// exchangeKeyed is exchange for a transaction of a request that has an idempotency key.
-// See txnctx.Request for the rules.
+// exchangeKeyed is like exchange, but for a transaction whose request has an idempotency key. See
+// txnctx.Request for the rules.
 func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
 	var err error
 	if !writes(t) {
@@ -60,7 +61,7 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 	case r == nil:
 		contested := request.Contested(record)
 		request.Pass(record)
-		if contested { // it must not be reported as accepted if it was dropped
+		if contested { // the other transaction may own the record, so this one may have been dropped
 			err = c.verify(ctx, request, t)
 		}
 		if err != nil && request.Stopped() == nil {
@@ -76,7 +77,8 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 		request.Pass(nil)
 		return r, nil
 	case r.GetError().GetDetails()[errdetail.Precondition] != "" && !errdetail.KeptEffects(r.GetError().GetDetails()):
-		// The original lost an optimistic race here and probably tried again. So may this request.
+		// The original request failed a precondition at this position, and probably went on to try
+		// again. Report the same failure, so that this request can do likewise.
 		request.Pass(nil)
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"an earlier request with this idempotency key failed a precondition in the corresponding transaction; nothing was done").
@@ -86,9 +88,13 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 	}
 }
 
-// verify checks the signature of the previous write of a request, if its response was not awaited.
-// In a retry, that write may have been dropped as the duplicate of a different transaction, and
-// next could be that transaction. The probe carries the steps of next, but never runs them.
+// verify checks that the request's previous write matches the idempotency record at its position.
+// The check is needed only if the client did not wait for that write's response. In a retry, the
+// write may have been dropped as a duplicate of a different original transaction. The transaction
+// about to be submitted could be that original, and would then take effect twice.
+//
+// To read the record, verify sends a probe: a copy of the upcoming transaction that only looks up
+// an idempotency key and never runs its steps.
 func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcyv1.Transaction) error {
 	record := request.Unverified()
 	if record == nil {
@@ -110,7 +116,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 			return stop(request, errorOf(id, r))
 		case r.GetError() != nil && r.GetError().GetCode() != errcode.NotFound:
 			return errorOf(id, r)
-		case len(r.GetOriginalTxnId()) == 0: // the probe has overtaken the write
+		case len(r.GetOriginalTxnId()) == 0: // the probe arrived before the write; ask again
 		case request.Matches(record, r):
 			return nil
 		default:
@@ -134,7 +140,8 @@ func keyReused(r *rkcyv1.Response) bool {
 	return r.GetError().GetDetails()[errdetail.Field] == "idempotency_key" && len(r.GetOriginalTxnId()) == 0
 }
 
-// errDiverged returns the error for a retry that runs another transaction than the original request did.
+// errDiverged returns the error for a retry that has diverged: it runs a different transaction than
+// the original request did.
 func errDiverged(original *rkcyv1.Response) *txn.Error {
 	id, _ := protocol.IDFromBytes(original.GetOriginalTxnId()) // the coordinator has validated it
 	outcome := "took effect"

@@ -12,8 +12,9 @@ import (
 )
 
 // Position asks a process partition how many changes it has made. The count includes every
-// transaction whose response was sent before the call. When Position returns, the messages of all
-// transactions that the partition's worker had decided have been delivered.
+// transaction whose response was sent before the call. By the time Position returns, the
+// partition's worker has delivered the messages of all transactions that it decided before the
+// request.
 //
 // If readEpoch is not 0, all transactions that the worker decides from then on belong to that read
 // epoch or a later one. The error has errcode.Aborted if the partition was replaced by

@@ -13,37 +13,44 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A Request assigns idempotency records to the transactions of one execution of a keyed request.
+// A Request assigns idempotency records to the transactions of a request that has an idempotency
+// key. The original request and each retry have their own Request.
 //
-// Transactions that write take consecutive positions, one at a time, and each position has a record.
-// A position is passed only once its record is known to exist. So the records of a request are a
-// prefix of its positions, and a retry meets all of them before it can cause a new effect. Each record
-// has the signature of its transaction; a retry that arrives with another one has diverged and
-// writes no more.
+// Transactions that write run one at a time, and are numbered 1, 2, and so on. That number is the
+// transaction's position, and each position has its own record. The request advances to the next
+// position only once the current position's record is known to exist. The records therefore have no
+// gaps, and a retry encounters all of them before it can cause a new effect.
 //
-// Transactions that only read take no position. Their records are named by their content.
+// Each record stores a signature, which is a hash of its transaction. A retry whose transaction
+// does not match the signature has diverged from the original request, and may make no further
+// writes.
+//
+// Read-only transactions have no position. Their records are keyed by a hash of their content.
 type Request struct {
 	key         string
-	branch      string // empty for the request itself
-	fingerprint []byte // nil: each transaction has its own
+	branch      string // key prefix set by WithBranch; empty outside a branch
+	fingerprint []byte // if nil, computed from each transaction
 
 	// mu guards the three maps.
 	mu       sync.Mutex
-	reads    map[uint64]int   // number of reads so far, by content
+	reads    map[uint64]int   // number of reads so far, by content hash
 	created  map[instance]int // instances that the request creates, numbered from 1
 	branches map[string]*Request
 
-	// turn is the lock of Lock and Unlock. It guards the remaining fields.
+	// turn is the semaphore that implements Lock and Unlock. It guards the remaining fields.
 	turn chan struct{}
-	// passed is the number of positions that have been passed.
+	// passed is the number of completed positions. The current position is passed+1.
 	passed int
-	// failed is the signature of the first transaction that left no known record at the current position.
+	// failed is the signature of the first transaction that failed at the current position without
+	// a known record, or nil.
 	failed []byte
-	// unverified is the record of the previous position, if its response was not awaited.
+	// unverified is the record of the previous position if the client did not wait for its
+	// response, and nil otherwise.
 	unverified *rkcyv1.Idempotency
-	// substituted has the original transactions that were replayed for transactions with other payloads.
+	// substituted lists the original responses that were replayed to this request although the
+	// payloads of its transactions differed.
 	substituted []*rkcyv1.Response
-	// stopped is the error for all further writes.
+	// stopped, if not nil, is the error with which all further writes fail.
 	stopped error
 }
 
@@ -63,7 +70,8 @@ func WithoutIdempotency(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requestKey{}, nil)
 }
 
-// WithBranch returns a context whose transactions have their own positions within the request of ctx.
+// WithBranch returns a context whose transactions are numbered independently of the other
+// transactions in the request, under the given branch name.
 func WithBranch(ctx context.Context, name string) context.Context {
 	r := RequestOf(ctx)
 	if r == nil {
@@ -90,8 +98,9 @@ func RequestOf(ctx context.Context) *Request {
 	return r
 }
 
-// record returns the idempotency record of t with the given suffix. Suffixes contain no "#", and a
-// key is used without one only if it contains no "#" either, so different requests never share a record.
+// record returns the idempotency record of t, whose key is the request's key followed by "#" and
+// the suffix. The first write uses the request's key unchanged, unless that key contains "#" or the
+// write is in a branch. Suffixes never contain "#", so different requests never share a record.
 func (r *Request) record(t *rkcyv1.Transaction, suffix string) (*rkcyv1.Idempotency, error) {
 	out := &rkcyv1.Idempotency{Key: r.key, Fingerprint: r.fingerprint}
 	if suffix != "1" || r.branch != "" || strings.Contains(r.key, "#") {
@@ -125,7 +134,7 @@ func (r *Request) Lock(ctx context.Context) bool {
 	select {
 	case r.turn <- struct{}{}:
 		return true
-	default: // the usual case, which need not allocate the channel of ctx
+	default: // try without ctx first, because ctx.Done may allocate a channel
 	}
 	select {
 	case r.turn <- struct{}{}:
@@ -149,29 +158,31 @@ func (r *Request) Write(t *rkcyv1.Transaction) (*rkcyv1.Idempotency, error) {
 	out, err := r.record(t, strconv.Itoa(r.passed+1))
 	out.Signature = signature(shape, content)
 	if r.Contested(out) {
-		// A retry may arrive here with the transaction that failed. It must not
-		// match this one, even if only their payloads differ.
+		// A different transaction has already failed at this position, and a retry may submit that
+		// one here again. It must not match this record even if only the payloads differ, so
+		// replace the shape hash with one derived from the content.
 		out.Signature = signature(^content, content)
 	}
 	return out, err
 }
 
-// Contested reports whether a different transaction has failed at the current position.
-// If its outcome is unknown, it may have the record.
+// Contested reports whether a different transaction has already failed at the current position. If
+// that transaction's outcome is unknown, it may have created the position's record.
 func (r *Request) Contested(record *rkcyv1.Idempotency) bool {
 	return r.failed != nil && !bytes.Equal(r.failed, record.GetSignature())
 }
 
-// Failed records that a transaction left no idempotency record, or may not have. The next
-// transaction gets the same position.
+// Failed notes that a transaction failed without creating its idempotency record, or with an
+// unknown outcome. The next transaction gets the same position.
 func (r *Request) Failed(record *rkcyv1.Idempotency) {
 	if r.failed == nil {
 		r.failed = record.GetSignature()
 	}
 }
 
-// Pass moves on to the next position. unverified is the record of the current one if the
-// caller has not seen its signature, and otherwise nil.
+// Pass advances to the next position. If the caller has not compared the stored signature of the
+// current position, it must pass that position's record, to be verified later. Otherwise it passes
+// nil.
 func (r *Request) Pass(unverified *rkcyv1.Idempotency) {
 	r.passed++
 	r.failed, r.unverified = nil, unverified
@@ -180,8 +191,8 @@ func (r *Request) Pass(unverified *rkcyv1.Idempotency) {
 // Unverified returns the record whose signature must be checked with Matches before the next write, or nil.
 func (r *Request) Unverified() *rkcyv1.Idempotency { return r.unverified }
 
-// Matches reports whether the original transaction of a response is equivalent to the transaction
-// with the given record.
+// Matches reports whether the original transaction, whose response is being replayed, used the same
+// commands and instances as the transaction with the given record. Their payloads may differ.
 func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response) bool {
 	if !sameShape(record.GetSignature(), original.GetSignature()) {
 		return false
@@ -193,9 +204,10 @@ func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response)
 	return true
 }
 
-// Substituted returns the response of an original transaction that has exactly the content of record,
-// but was replayed at an earlier position for other payloads. Those were not new timestamps, then,
-// but another transaction. It returns nil if there is no such response.
+// Substituted detects a retry that has diverged although Matches accepted it. Matches tolerates
+// different payloads, because a retry may generate new timestamps or keys. If a later transaction
+// has exactly the content of an original that was accepted in this way, the earlier match was
+// wrong. Substituted returns that original's response, or nil if there is none.
 func (r *Request) Substituted(record *rkcyv1.Idempotency) *rkcyv1.Response {
 	i := slices.IndexFunc(r.substituted, func(original *rkcyv1.Response) bool {
 		return sameContent(record.GetSignature(), original.GetSignature())

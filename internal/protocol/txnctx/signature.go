@@ -11,10 +11,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A signature consists of two hashes of a transaction, of hashBytes each. The shape covers its commands
-// and instances, which a retry must repeat. The content also covers payloads, conditions and the start time,
-// which may contain new timestamps or keys. The hash need not resist attacks, since only the
-// transactions of one request are compared.
+// A signature identifies a transaction, so that a retry can be compared with the original request.
+// It consists of two hashes of hashBytes each. The shape hash covers the commands and instances,
+// which a retry must repeat exactly. The content hash also covers payloads, conditions and the
+// start time, which may differ in a retry because of new timestamps or keys. The hashes need not be
+// cryptographic, since only the transactions of one request are compared.
 const hashBytes = 8
 
 // commandCreate is txn.CommandCreate, which this package cannot import.
@@ -34,8 +35,9 @@ func sameContent(a, b []byte) bool {
 	return len(a) == 2*hashBytes && len(b) == len(a) && bytes.Equal(a[hashBytes:], b[hashBytes:])
 }
 
-// digest returns the two hashes of t. An instance that the request creates is identified by its
-// number, since a retry may generate another key for it. The caller holds r.mu.
+// digest returns the shape and content hashes of t. An instance that the request creates is hashed
+// by its order of creation instead of its key, since a retry may generate a different key. The
+// caller holds r.mu.
 func (r *Request) digest(t *rkcyv1.Transaction) (shape, content uint64, err error) {
 	for _, s := range t.GetSteps() {
 		if at := (instance{s.GetConcern(), s.GetKey()}); s.GetCommand() == commandCreate && r.created[at] == 0 {
@@ -75,7 +77,8 @@ func appendField[T string | []byte](to []byte, field T) []byte {
 	return append(binary.AppendVarint(to, int64(len(field))), field...)
 }
 
-// fingerprintOf returns the fingerprint of a transaction whose request has none.
+// fingerprintOf hashes the steps of t. The result is the fingerprint that detects a reused
+// idempotency key if the request supplied none.
 func fingerprintOf(t *rkcyv1.Transaction) ([]byte, error) {
 	h := sha256.New()
 	for _, s := range t.GetSteps() {

@@ -49,7 +49,8 @@ func copyField(src protoreflect.Message, from string, dst protoreflect.Message, 
 	var value protoreflect.Value
 	if sf != nil {
 		holder := parentOf(src, from)
-		// If only the destination has presence, copy a zero value instead of clearing the field.
+		// If the destination field tracks presence and the source field does not, copy a zero value
+		// instead of clearing the field.
 		zero := df != nil && df.HasPresence() && !sf.HasPresence()
 		if !holder.Has(sf) && !zero {
 			switch {

@@ -50,7 +50,8 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 	latest := make(map[instance]int, len(steps))
 	var stack []int
 	seen, search := make([]int, len(steps)), 0 // seen[v] is the last search that reached visit v
-	// comesAfter reports whether visit a depends on visit b, directly or indirectly.
+	// comesAfter reports whether the visit with index a depends on the visit with index b, directly
+	// or indirectly.
 	comesAfter := func(a, b int) bool {
 		search++
 		stack = append(stack[:0], a)
@@ -72,8 +73,8 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 	external := -1 // index of the latest external call, which all later steps must follow
 	for i, s := range steps {
 		at := instance{s.GetConcern(), s.GetKey()}
-		// The step joins the latest visit to its instance, unless it needs a result from a visit
-		// that depends on that visit.
+		// Add the step to the latest visit to its instance, unless that would create a cycle: the
+		// step may need a result from another visit that itself depends on the latest one.
 		v, ok := latest[at]
 		sources := append(SourcesOf(s), after[i]...)
 		if external >= 0 {

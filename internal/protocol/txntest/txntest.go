@@ -9,7 +9,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// NewVisit returns an empty result.
+// NewVisit returns an empty Visit, which the test steps use as their result type.
 func NewVisit() *rkcyv1.Visit { return &rkcyv1.Visit{} }
 
 // VisitStep returns a step whose payload and result have nested messages.
@@ -34,7 +34,7 @@ func (OneTopic) Route(concern, _ string) (string, int32, error) {
 
 func (OneTopic) IdempotencyCoordinator() string { return "thing" }
 
-// Thing returns a step that writes.
+// Thing returns a write step with the given command and key on the Concern "thing".
 func Thing(command, key string) txn.TypedStep[*rkcyv1.Visit] {
 	return txn.NewStep("thing", key, command, rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{Attempt: 1}, func() *rkcyv1.Visit { return &rkcyv1.Visit{} })
 }

@@ -1,6 +1,7 @@
-// Package order deduplicates numbered records for readers that must not wait for a missing one:
-// observers, which start anywhere in the log, and receivers of requests, whose order is irrelevant.
-// A reader that needs the records in order uses record.Sequence.
+// Package order deduplicates records by sequence number without requiring them to arrive in order.
+// It serves readers that must not wait for a missing record: observers, which can start anywhere in
+// the log, and receivers of requests, whose order is irrelevant. A reader that needs the records in
+// order uses record.Sequence.
 package order
 
 import (
@@ -59,9 +60,9 @@ func (o *Once) Take(r *record.Record) bool {
 	return true
 }
 
-// maxRuns limits the number of gaps tracked for a writer; the oldest gap is closed first. Some gaps
-// never fill, because not every request that an edge sends directly to an owner is copied to the
-// log.
+// maxRuns limits the number of ranges of sequence numbers tracked for a writer. Above it, the
+// oldest gap between ranges is treated as received. Some gaps never fill, because not every request
+// that an edge sends directly to an owner is copied to the log.
 const maxRuns = 1024
 
 // Newest filters a storage topic for readers that need only the latest state of each instance. It
@@ -105,8 +106,9 @@ type part struct {
 	seen    map[string]bool
 }
 
-// Replace passes r to s.Take and deletes the entries of live, indexed by record key, that r makes
-// obsolete. It reports whether r was accepted, in which case the caller should store its value.
+// Replace passes r to s.Take, and deletes the entries that r makes obsolete from the caller's map,
+// which is indexed by record key. It reports whether r was accepted, in which case the caller
+// should store its value.
 func Replace[T any](s *State, live map[string]T, r *record.Record) bool {
 	accepted, ended := s.Take(r)
 	if accepted {

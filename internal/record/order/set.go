@@ -57,7 +57,8 @@ func (s *Set) Trim(limit int) uint64 {
 	return highest
 }
 
-// Encode returns the first and last number of each range, each as the difference to the one before.
+// Encode returns the first and last number of each range, delta-encoded: each value is the
+// difference from the previous number.
 func (s *Set) Encode() []uint64 {
 	deltas, previous := make([]uint64, 0, 2*len(s.runs)), uint64(0)
 	for _, r := range s.runs {

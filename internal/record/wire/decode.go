@@ -22,7 +22,7 @@ func (r *reader) other(into proto.Message) {
 }
 
 // text returns the current field as a string. It avoids an allocation if the value equals one of
-// known.
+// the known strings.
 func (r *reader) text(of proto.Message, known ...string) string {
 	for _, s := range known {
 		if s == string(r.bytes) {
@@ -63,7 +63,8 @@ func (r *reader) count() int {
 	return n
 }
 
-// add appends a new element to a repeated field and returns it. spare holds preallocated elements.
+// add appends a new element to a repeated field and returns it. It takes the element from *spare,
+// which it refills in bulk.
 func add[T any](r *reader, list *[]*T, spare *[]T) *T {
 	if len(*spare) == 0 {
 		*spare = make([]T, r.count())
@@ -188,9 +189,9 @@ func result(raw []byte, out *rkcyv1.StepResult) error {
 	return r.err
 }
 
-// ProcessRecord decodes a process-topic record, with the same result as proto.Unmarshal. record
-// does not alias raw, since a visit may be kept for months. txn, if not nil, is the slice of raw
-// that encodes the visit's transaction.
+// ProcessRecord decodes a process-topic record, with the same result as proto.Unmarshal. The
+// decoded record does not alias raw, since a visit may be kept for months. The txn result, if not
+// nil, is the part of raw that encodes the visit's transaction.
 func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn []byte, err error) {
 	r := reader{rest: raw}
 	if !r.next() || r.tag != 1<<3|sized || len(r.rest) > 0 {
@@ -322,7 +323,8 @@ func plan(raw []byte, p *rkcyv1.VisitPlan) error {
 	return r.err
 }
 
-// step decodes raw into s. a and b are the two previous steps, whose key strings s can often share.
+// step decodes raw into s. The arguments a and b are the two previous steps; if either has the same
+// key, s reuses its string.
 func step(raw []byte, s, a, b *rkcyv1.Step, names *Names) error {
 	r := reader{rest: raw}
 	for r.next() {

@@ -67,8 +67,8 @@ func (w *Writer) fixed(field protowire.Number, n uint64) {
 	}
 }
 
-// unusual encodes m with the protobuf library if rare is true or m has unknown fields. It reports
-// whether it did.
+// unusual is the slow path of the encoders. If m has unknown fields, or the caller has found a
+// rarely used field in it, unusual encodes m with the protobuf library and returns true.
 func (w *Writer) unusual(m proto.Message, rare bool) bool {
 	if !rare && len(m.ProtoReflect().GetUnknown()) == 0 {
 		return false
@@ -79,7 +79,7 @@ func (w *Writer) unusual(m proto.Message, rare bool) bool {
 	return true
 }
 
-// AppendChange appends the encoding of c to to. The bytes and errors are the same as
+// AppendChange appends the encoding of c to the given buffer. The bytes and errors are the same as
 // proto.Marshal's.
 func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	w := Writer{Bytes: to}

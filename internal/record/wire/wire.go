@@ -1,5 +1,6 @@
-// Package wire has hand-written protobuf encoders and decoders for the path of every transaction,
-// where the library and reflection are too slow. Fuzz tests compare each function with the library.
+// Package wire provides hand-written protobuf encoders and decoders for the hot path of
+// transactions, where the library and reflection are too slow. Fuzz tests compare each function
+// with the library.
 package wire
 
 import (
@@ -25,7 +26,7 @@ type reader struct {
 	// bytes and tag is 0.
 	field []byte
 	tag   uint64
-	// Depending on the wire type, the field's value is in number or in bytes.
+	// Depending on the wire type, the current field's value is in r.number or r.bytes.
 	number uint64
 	bytes  []byte
 	err    error
@@ -118,8 +119,8 @@ func (s shape) knows(raw []byte) bool {
 	return true
 }
 
-// shapeOf returns the shape of a message type. begun holds the types already visited, since types
-// can be recursive.
+// shapeOf returns the shape of a message type. The visited map holds the types already seen, since
+// types can be recursive.
 func shapeOf(d protoreflect.MessageDescriptor, visited map[protoreflect.MessageDescriptor]*shape) *shape {
 	if s := visited[d]; s != nil {
 		return s

@@ -27,17 +27,17 @@ func Journal() uint64 { return rand.Uint64() | 2 } //nolint:gosec // a name, not
 // Partition returns the id under which the owner of a process partition sends messages.
 func Partition(topic string, partition int32) uint64 { return hash(topic, partition)&^kindMask | 2 }
 
-// Edge returns a new id for the requests that an edge sends to one partition. Ids sort by time,
-// which only decides the order in which a partition evicts them.
+// Edge returns a new id for the requests that an edge sends to one partition. Ids sort by creation
+// time. This affects only the order in which a partition evicts their deduplication state.
 func Edge(now time.Time) uint64 {
 	return uint64(now.Unix())<<32 | uint64(rand.Uint32()&^kindMask) | kindEdge //nolint:gosec // a name, not a secret
 }
 
-// Redrive returns the id and the sequence number under which a dead letter is redriven. They
-// depend only on the dead letter, so every attempt to redrive it uses the same ones.
+// Redrive returns the writer id and the sequence number under which a dead letter is redriven. They
+// depend only on the dead letter, so a repeated redrive is recognized as a duplicate.
 //
-// Neighboring dead letters share an id, which keeps the receivers' state small. The time
-// distinguishes the records of a topic that was deleted and created again.
+// Neighboring dead letters share an id, which keeps the receivers' state small. The id also depends
+// on the dead letter's time, because offsets repeat if the topic is deleted and recreated.
 func Redrive(topic string, offset, timeMs int64) (id, number uint64) {
 	const block = 4096
 	return hash(topic, offset/block, timeMs/time.Hour.Milliseconds()) | kindRedrive, uint64(offset%block) + 1 //nolint:gosec // not negative
