@@ -18,15 +18,17 @@ import (
 // accept the second. librdkafka concludes that the first request was written too, and reports its
 // records with no error and no offset ("implicit acknowledgement").
 //
-// This file has two defenses. ackChecker makes the false report harmless, and firstRecord makes it
-// rare. Only the former is needed for safety: a broker also forgets a producer that has been idle
-// for producer.id.expiration.ms, and the client cannot see that.
+// This file implements two defenses. ackChecker makes the false report harmless, and firstRecord
+// makes it rare. Safety depends on ackChecker alone. firstRecord cannot prevent every case, because
+// a broker also forgets a producer that has been idle for producer.id.expiration.ms, and the client
+// cannot detect that.
 
 // errNoOffset is the outcome of a record that librdkafka reports as delivered without an offset
 // from a broker. The record may or may not have been written.
 var errNoOffset = errors.New("no broker confirmed the record with an offset, so it may not have been written")
 
-// ackChecker turns delivery reports into outcomes. It must see all reports of one producer, in order.
+// ackChecker decides whether each delivery report proves that its record was written. It must see
+// all reports of one producer, in order.
 type ackChecker struct {
 	// unconfirmed is the previous report if its offset did not come from a broker, else nil.
 	unconfirmed *kafka.TopicPartition
@@ -63,7 +65,7 @@ type firstRecord struct {
 func (f *firstRecord) report(tp record.TopicPartition, offset int64, err error) {
 	if err != nil {
 		f.producer.firstMu.Lock()
-		delete(f.producer.first, tp) // the next record takes its place
+		delete(f.producer.first, tp) // the partition's next record becomes its first record
 		f.producer.firstMu.Unlock()
 	}
 	f.err = err
@@ -71,8 +73,9 @@ func (f *firstRecord) report(tp record.TopicPartition, offset int64, err error) 
 	f.sender.report(tp, offset, err)
 }
 
-// wait blocks until the record has an outcome, and returns its error if that would also be the
-// error of any other record for the partition.
+// wait blocks until the record is acknowledged or fails. It returns the record's error only if
+// other records for the partition would fail in the same way, so not if this record was merely
+// invalid.
 func (f *firstRecord) wait(ctx context.Context) (acknowledged bool, err error) {
 	select {
 	case <-f.done:
@@ -91,10 +94,10 @@ func (f *firstRecord) wait(ctx context.Context) (acknowledged bool, err error) {
 	return false, fmt.Errorf("an earlier record for the partition failed: %w", f.err)
 }
 
-// produce queues a record whose outcome goes to sender. It blocks while the partition's first
-// record is in flight. An error means that the record was not written.
+// produce queues a record, and reports its outcome to sender later. It blocks while the partition's
+// first record is in flight. An error means that the record was not written.
 func (i *idempotent) produce(ctx context.Context, m *kafka.Message, sender reporter) error {
-	// The partition of a record is unknown here if the library chooses it.
+	// Skip the first-record check if the library chooses the partition, which is then unknown here.
 	for m.TopicPartition.Partition != kafka.PartitionAny && !failpoint.Off(failpoint.FirstRecord) {
 		earlier, err := i.produceFirst(m, sender)
 		if earlier == nil {
@@ -128,7 +131,7 @@ func (i *idempotent) produceFirst(m *kafka.Message, sender reporter) (earlier *f
 	return nil, nil
 }
 
-// isNew reports whether the next record for a partition would be its first.
+// isNew reports whether the producer has no record in flight or acknowledged for a partition.
 func (i *idempotent) isNew(tp record.TopicPartition) bool {
 	i.firstMu.Lock()
 	defer i.firstMu.Unlock()

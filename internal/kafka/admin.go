@@ -253,8 +253,9 @@ const leaderTimeout = 30 * time.Second
 // uses the request after freeing it (rd_kafka_admin_coord_request).
 const coordinatorTimeout = time.Hour
 
-// locate makes the library look up the leaders of each topic once. A request would trigger the
-// lookup itself, but a new client can miss the response and then waits for a 3 s timer.
+// locate makes the library look up the partition leaders of each topic, unless it has already done
+// so. An admin request would trigger the lookup by itself, but a new client can miss the response
+// and then stalls until a 3 s timer fires.
 func (a *Admin) locate(ctx context.Context, tps []record.TopicPartition) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()

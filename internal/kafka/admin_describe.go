@@ -150,9 +150,9 @@ func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]m
 	return out, nil
 }
 
-// OffsetsSince returns, for each partition, the offset of the first record whose timestamp is at or
-// after at, or the high watermark if there is no such record. Timestamps come from the producers'
-// clocks.
+// OffsetsSince returns, for each partition, the offset of the first record whose timestamp is not
+// before the given time, or the high watermark if there is no such record. Timestamps come from the
+// producers' clocks.
 func (a *Admin) OffsetsSince(ctx context.Context, tps []record.TopicPartition, at time.Time) (map[record.TopicPartition]int64, error) {
 	// Fetch the end offsets first, so that a record appended between the two requests is not
 	// skipped.

@@ -15,19 +15,21 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Owner sends a record directly to the worker that owns its partition, bypassing the log. If it
-// returns nil, the record has taken effect, and the worker copies its visits to the log. After any
-// error other than ErrNotTaken, the outcome is unknown.
+// Owner is a function that sends a record directly to the worker that owns its partition, bypassing
+// the log. If it returns nil, the record has taken effect, and the worker copies its visits to the
+// log. After any error other than ErrNotTaken, the outcome is unknown.
 type Owner func(ctx context.Context, r record.Record) error
 
 // ErrNotTaken is returned by an Owner that has not accepted a record and never will.
 var ErrNotTaken = errors.New("kafka: the owner did not accept the record; send it through the log")
 
 const (
-	// ownerPause is the time for which a lane uses only the log after an owner failed to respond.
+	// ownerPause is how long a partition's records go straight to the log after its owner has
+	// failed to respond.
 	ownerPause = time.Second
-	// laneLife is the lifetime of a lane's writer id. Partitions evict the oldest ids first, so
-	// renewing the id keeps a long-running edge from being evicted.
+	// laneLife is how long a partition's send queue uses the same writer id. Partitions evict the
+	// deduplication state of the oldest ids first, so renewing the id keeps a long-running edge
+	// from being evicted.
 	laneLife = 12 * time.Hour
 )
 
@@ -50,11 +52,12 @@ type Aggregator struct {
 
 // lane is the send queue of one partition.
 type lane struct {
-	// busy is set while a drain goroutine is running.
+	// busy is true while a goroutine is running Aggregator.drain for this lane.
 	busy    bool
 	waiting []*batch
 	size    int // size of the last record sent, in bytes
-	// writer is the writer id of the lane's requests. It is replaced after expires.
+	// writer is the writer id of the lane's requests. It is replaced once its expiry time has
+	// passed.
 	writer  uint64
 	expires time.Time
 	// sequence is the sequence number of the last request.

@@ -70,8 +70,8 @@ func (c Config) common() kafka.ConfigMap {
 		"bootstrap.servers":   c.Bootstrap,
 		"client.id":           c.ClientID,
 		"enable.metrics.push": false,
-		// Important problems are also reported as error events. Receiving the library's log would
-		// cost a thread per client that wakes up ten times a second.
+		// Disable the library's log. Receiving it would cost each client a thread that wakes up ten
+		// times a second, and important problems are also reported as error events.
 		"log_level":            0,
 		"log.connection.close": false,
 		"socket.nagle.disable": true,
@@ -106,9 +106,9 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"queue.buffering.max.messages": 1_000_000,
 		"retry.backoff.ms":             20,
 		"retry.backoff.max.ms":         1000,
-		// The Go client's channels default to a million elements each, 24 MB that every garbage
-		// collection scans. The produce channel is unused, and delivery reports wait in the library
-		// while the events channel is full.
+		// Shrink the Go client's channels. They default to a million elements each, 24 MB that
+		// every garbage collection scans. This is safe: the produce channel is unused, and delivery
+		// reports wait in the library while the events channel is full.
 		"go.events.channel.size":  4096,
 		"go.produce.channel.size": 1,
 	}

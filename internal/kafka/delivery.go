@@ -25,14 +25,16 @@ type Delivery struct {
 }
 
 func newDelivery(records int) *Delivery {
-	// The sender holds one extra count until it has queued all records.
+	// Count one extra record, so that the Delivery cannot finish early. The sender releases that
+	// count once it has queued all records.
 	return &Delivery{done: make(chan struct{}), left: records + 1, last: map[record.TopicPartition]int64{}}
 }
 
-// Deliver sends records, each partition's in order. It blocks only while the queue is full, or while
-// the producer's first record for one of the partitions is in flight. It does not retry: a record
-// that cannot be written is an error of the Delivery, and later records may still arrive, so readers
-// must check sequence numbers. Records must not be changed until the Delivery has ended.
+// Deliver sends records, preserving their order within each partition. It blocks only while the
+// queue is full, or while the producer's first record for one of the partitions is in flight. It
+// does not retry. If a record cannot be written, the Delivery fails, but later records may still be
+// written, so readers must check sequence numbers. The caller must not modify the records until the
+// Delivery has finished.
 func (p *Producer) Deliver(ctx context.Context, lists ...[]record.Record) *Delivery {
 	cur, err := p.current()
 	if err != nil {
@@ -76,7 +78,7 @@ func (i *idempotent) sendOrder(groups [][]*record.Record) []*record.Record {
 	return slices.Concat(append(groups, waiting...)...)
 }
 
-// queue is produce, but waits while the queue is full.
+// queue is like produce, but blocks while the library's queue is full.
 func (i *idempotent) queue(ctx context.Context, m *kafka.Message, sender reporter) error {
 	for {
 		err := i.produce(ctx, m, sender)

@@ -24,8 +24,8 @@ type Listener interface {
 	// Assigned reports new partitions, which start paused. Call Group.Start for each when it is
 	// ready to be read. tps may be empty if the group has more members than partitions.
 	Assigned(tps []record.TopicPartition)
-	// Revoked reports partitions that the member no longer owns. lost suggests that other members
-	// may own them already. It can be wrong either way, so rely on fencing.
+	// Revoked reports partitions that the member no longer owns. If lost is true, other members may
+	// own them already. That flag can be wrong in either direction, so rely on fencing instead.
 	Revoked(tps []record.TopicPartition, lost bool)
 }
 
@@ -43,7 +43,8 @@ type GroupConfig struct {
 	// the partitions that it keeps. Otherwise every rebalance revokes all partitions. All members
 	// of a group must use the same value.
 	Cooperative bool
-	// AwaitTransactions makes Committed wait for pending transactional offset commits.
+	// If AwaitTransactions is true, Group.Committed blocks until pending transactional offset
+	// commits have finished.
 	AwaitTransactions bool
 }
 
@@ -69,7 +70,7 @@ type Group struct {
 	// partitions.
 	membership atomic.Pointer[kafka.ConsumerGroupMetadata]
 
-	// mu guards closed and calls.
+	// mu guards the next two fields.
 	mu sync.Mutex
 	// closed is set once the consumer is about to be closed.
 	closed bool
@@ -80,8 +81,8 @@ type Group struct {
 // errLeft is returned by calls on a closed Group.
 var errLeft = errors.New("this member has left its group")
 
-// enter registers a library call that must not overlap with closing the consumer. Call exit when it
-// returns.
+// enter registers a library call that must not overlap with closing the consumer. If enter
+// succeeds, call exit after the library call returns.
 func (g *Group) enter() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -231,10 +232,10 @@ func toKafkaPartitions(in []record.TopicPartition) []kafka.TopicPartition {
 // pollBytes is the amount of data after which Poll returns.
 const pollBytes = 16 << 20
 
-// Poll waits up to wait for a record, and returns it with any others that are immediately
-// available. It stops at maximum records or 16 MiB, but may exceed both because it never divides an
-// aggregated record. It returns no records from a partition after Listener.Revoked was called for
-// it.
+// Poll waits up to the given duration for a record, and returns it with any others that are
+// immediately available. It stops at the given maximum number of records or at 16 MiB, but may
+// exceed both because it never divides an aggregated record. It returns no records from a partition
+// after Listener.Revoked was called for it.
 //
 // Any error is fatal for the member. The next call overwrites the returned slice, but not the keys
 // and values of its records.

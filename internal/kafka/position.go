@@ -6,12 +6,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// IsGenuine reports whether a member of the group committed the position. Members of groups whose
-// positions others rely on always add metadata; the tools that reset offsets do not.
+// IsGenuine reports whether the position was committed by a member of the group, rather than set by
+// an offset-reset tool. It checks for metadata: members always add it when other components rely on
+// their positions, and the tools do not.
 func (at Position) IsGenuine() bool { return at.Offset >= 0 && at.Metadata != "" }
 
-// Done returns the offset before which the group is known to have handled all records: 0 unless the
-// position is genuine.
+// Done returns the offset before which the group is known to have handled all records. It returns 0
+// if the offset is missing or was reset; see IsGenuine.
 func (at Position) Done() int64 {
 	if !at.IsGenuine() {
 		return 0

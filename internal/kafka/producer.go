@@ -54,8 +54,9 @@ func NewProducer(cfg Config) (*Producer, error) {
 	return &Producer{cfg: cfg, cur: cur}, nil
 }
 
-// newIdempotent creates every librdkafka producer that writes records, so that all delivery reports
-// pass through an ackChecker. The settings in more override the defaults.
+// newIdempotent creates a librdkafka producer, with the given settings overriding the defaults.
+// Every producer that writes records must be created here, so that all delivery reports pass
+// through an ackChecker.
 func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 	settings := kafka.ConfigMap{
 		"delivery.timeout.ms":       int(cfg.SendTimeout.Milliseconds()),
@@ -72,12 +73,12 @@ func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 	return i, nil
 }
 
-// connect speeds up the start of a producer by half a second. The library requests a producer id
-// only after that delay, or when metadata arrives on an open connection. Two requests are needed,
-// because the first response closes the bootstrap connection.
+// connect requests metadata in order to speed up a new producer. The library requests a producer id
+// only after a half-second timer, or when metadata arrives on an open connection. Two requests are
+// needed, because the first response closes the bootstrap connection.
 func connect(p *kafka.Producer) {
 	for range 2 {
-		_, _ = p.GetMetadata(nil, false, 200) // after a failure, the timer requests the id
+		_, _ = p.GetMetadata(nil, false, 200) // on failure, the library's timer still requests the id
 	}
 }
 

@@ -21,10 +21,10 @@ const (
 // Reader reads partitions without joining a consumer group. It is not safe for concurrent use.
 type Reader struct {
 	cfg Config
-	// c serves bounded reads. admin shares its connections.
+	// c is the client for reads that stop at an end offset. The admin shares its connections.
 	c     *kafka.Consumer
 	admin *Admin
-	// follower serves unbounded reads. It is created on first use.
+	// follower is the client for reads that have no end offset. It is created on first use.
 	follower *kafka.Consumer
 }
 
@@ -62,7 +62,7 @@ func (r *Reader) open() error {
 // openFollower returns the client for unbounded reads.
 func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
 	if r.follower == nil {
-		r.closeBounded() // it would stay idle
+		r.closeBounded() // the client for bounded reads would sit idle from now on
 		r.follower, err = r.consumer(kafka.ConfigMap{})
 	}
 	return r.follower, err
@@ -86,9 +86,9 @@ func (r *Reader) consumer(more kafka.ConfigMap) (*kafka.Consumer, error) {
 	return c, nil
 }
 
-// ReadTo calls fn for each record from offset from up to the partition's current high watermark,
-// and returns the offset that it reached. If from has been deleted, reading starts at the oldest
-// retained record.
+// ReadTo calls fn for each record between the given offset and the partition's current high
+// watermark, and returns the offset that it reached. If the given offset has been deleted, reading
+// starts at the oldest retained record.
 //
 // A deposed leader can report a stale high watermark. A caller that must not miss a record should
 // first write one, which only the current leader can acknowledge, or get the end offset from the
@@ -97,7 +97,8 @@ func (r *Reader) ReadTo(ctx context.Context, tp record.TopicPartition, from int6
 	return r.ReadPast(ctx, tp, from, 0, fn)
 }
 
-// ReadPast is like ReadTo, but reads at least up to the offset least.
+// ReadPast is like ReadTo, but takes a minimum end offset. It reads up to that offset or the high
+// watermark, whichever is greater.
 func (r *Reader) ReadPast(ctx context.Context, tp record.TopicPartition, from, least int64, fn func(record.Record) error) (int64, error) {
 	end, err := r.end(ctx, tp)
 	if err != nil {
@@ -106,7 +107,7 @@ func (r *Reader) ReadPast(ctx context.Context, tp record.TopicPartition, from, l
 	return r.ReadUntil(ctx, tp, from, max(end, least), fn)
 }
 
-// ReadUntil is like ReadTo, but reads up to the offset end, exclusive.
+// ReadUntil is like ReadTo, but reads up to the given end offset, exclusive.
 func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) (int64, error) {
 	if end == 0 || from >= end {
 		return end, nil
@@ -177,9 +178,9 @@ func assign(c *kafka.Consumer, tp record.TopicPartition, from int64) error {
 	return nil
 }
 
-// Follow calls fn for each record of a partition, starting at offset from, until ctx is done. If
-// started is not nil, it is called once the start position is fixed; every record written after
-// that is delivered.
+// Follow calls fn for each record of a partition, starting at the given offset, until ctx is done.
+// The started callback, if not nil, is called once the start position is fixed; every record
+// written after that is delivered.
 func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int64, started func(), fn func(record.Record)) error {
 	if from == OffsetEnd {
 		end, err := r.end(ctx, tp)

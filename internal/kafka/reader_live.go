@@ -14,16 +14,16 @@ import (
 const (
 	// liveRecords is the number of records at which a batch is passed to the callback.
 	liveRecords = 5000
-	// manyWait is the time for which FollowMany collects a batch.
+	// manyWait is how long FollowMany collects records before it passes them to the callback.
 	manyWait = 100 * time.Millisecond
 )
 
-// Live calls fn with batches of records from several partitions as they arrive, starting at the
-// offsets in from. Records are ordered only within a partition. If an offset has been deleted,
-// reading starts at the oldest retained record.
+// Live calls fn with batches of records from several partitions as they arrive. The "from" map
+// gives the start offset of each partition. If that offset has been deleted, reading starts at the
+// oldest retained record. Records are ordered only within a partition.
 //
-// Live returns when ctx is done or, if until is not nil, when every partition in until has reached
-// its offset. It keeps one connection to each broker while it runs.
+// Live returns when ctx is done or, if the "until" map is not nil, when every partition in that map
+// has reached its end offset. It keeps one connection to each broker while it runs.
 func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
 	r, err := NewReader(c)
 	if err != nil {
@@ -33,8 +33,8 @@ func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]
 	return r.readMany(ctx, from, until, 0, fn)
 }
 
-// FollowMany is like Config.Live but uses the clients of r. If until is nil, it collects records
-// for up to 100 ms before it calls fn.
+// FollowMany is like Config.Live but uses the clients of r. If no end offsets are given, it
+// collects records for up to 100 ms before it calls fn.
 func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
 	if until != nil {
 		return r.readMany(ctx, from, until, 0, fn)
@@ -100,7 +100,7 @@ func (g *multiRead) reached(tp record.TopicPartition, position int64) {
 
 func (g *multiRead) done() bool { return g.left != nil && len(g.left) == 0 }
 
-// batch waits for a record, and returns it with all others that arrive within gather.
+// batch waits for a record, and returns it with all others that arrive within the given duration.
 func (g *multiRead) batch(gather time.Duration) (batch []record.Record, err error) {
 	wait, deadline := 100*time.Millisecond, time.Time{}
 	for len(batch) < liveRecords && !g.done() {

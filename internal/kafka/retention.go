@@ -17,14 +17,15 @@ type Retention struct {
 	// or the processors. Records that any group has not processed are kept. An offset that was
 	// reset counts as 0.
 	Groups []string
-	// NoReaders allows deletion when Groups is empty. Otherwise an empty list keeps all records.
+	// If NoReaders is true, records are deleted even though Groups is empty. Otherwise an empty
+	// Groups list keeps all records.
 	NoReaders bool
-	// Margin is the number of records to keep before the slowest group's offset, for the next owner
-	// of a partition.
+	// Margin is the number of records to keep before the slowest group's offset, because the next
+	// owner of a partition may need to read them.
 	Margin int64
 }
 
-// Apply deletes the records older than before that no group needs.
+// Apply deletes the records that are older than the given time and that no group needs.
 func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) error {
 	if len(r.Groups) == 0 && !r.NoReaders {
 		return nil

@@ -32,7 +32,8 @@ type Security struct {
 const systemCA = "system"
 
 // mechanisms returns the valid values of Security.Mechanism, the default first. PLAIN sends the
-// password itself to the brokers, and is for services that support nothing else.
+// password itself to the brokers; it is supported only because some hosted services offer nothing
+// else.
 func mechanisms() []string { return []string{"SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN"} }
 
 // Enabled reports whether any field is set.
@@ -152,7 +153,8 @@ func (a *Admin) recordAuthError(event kafka.Event) {
 	if !ok || !isAuthCode(e.Code()) {
 		return
 	}
-	// The library uses the same codes for a connection that drops during the handshake.
+	// Ignore a connection that dropped during the handshake, for which the library uses the same
+	// error codes.
 	if text := e.String(); strings.Contains(text, "Local: ") || strings.Contains(text, "isconnected") {
 		return
 	}

@@ -48,8 +48,8 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 	return t, nil
 }
 
-// Commit atomically writes records, partitioned by key, and commits the positions at for the member
-// g.
+// Commit atomically writes records, partitioned by key, and commits the given positions for the
+// group member g.
 func (t *Transactor) Commit(ctx context.Context, records []record.Record, g *Group, at map[record.TopicPartition]Position) error {
 	if err := t.p.BeginTransaction(); err != nil {
 		return fmt.Errorf("kafka: transaction: %w", err)
@@ -81,7 +81,8 @@ func (t *Transactor) commit(ctx context.Context, records []record.Record, g *Gro
 	if err := t.p.SendOffsetsToTransaction(ctx, offsetsOf(at), member); err != nil {
 		return err
 	}
-	// CommitTransaction would trust the library's acknowledgements.
+	// Wait for our own check of the delivery reports. CommitTransaction alone would trust the
+	// library's, which can be false; see ackChecker.
 	if _, err := d.Wait(ctx); err != nil {
 		return err
 	}

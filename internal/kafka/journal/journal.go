@@ -58,7 +58,8 @@ func parseJournalKey(key []byte) (kind byte, writer uint64) {
 	return key[0], binary.BigEndian.Uint64(key[1:])
 }
 
-// fences reports whether a record with the given kind and writer id (by) fences writer.
+// fences reports whether the given writer is fenced by a journal record. The other two arguments
+// are the kind and writer id from that record's key.
 func fences(writer uint64, kind byte, by uint64) bool {
 	return kind == journalAcquire && by != writer || kind == journalSeal && by == writer
 }
@@ -104,10 +105,10 @@ func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 	return at, nil
 }
 
-// checkGap returns an error if the records between the writer's last record and the offset before
-// fence the writer. Seals for earlier writers and their late records are harmless. A deleted record
-// is an error: retention keeps everything that the current writer's partitions need, so this writer
-// must have been frozen and replaced.
+// checkGap reads the records between the writer's previous record and the given offset, and returns
+// an error if one of them fences the writer. Seals for earlier writers, and late records from those
+// writers, are harmless. A deleted record is an error: retention keeps everything that the current
+// writer's partitions need, so this writer must have been frozen and replaced.
 func (j *Journal) checkGap(ctx context.Context, before int64) error {
 	next := j.next.Load()
 	if before < next {
@@ -119,7 +120,8 @@ func (j *Journal) checkGap(ctx context.Context, before int64) error {
 	}
 	defer r.Close()
 	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
-		// A record with this writer's id comes from an append whose response was lost.
+		// Also fail on a record with this writer's own id. It comes from an append whose response
+		// was lost.
 		if kind, by := parseJournalKey(r.Key); fences(j.writer, kind, by) || by == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
@@ -134,9 +136,9 @@ func (j *Journal) checkGap(ctx context.Context, before int64) error {
 	return err
 }
 
-// Read fences writer and calls fn for each of its committed records, starting at offset from, which
-// must be after the writer's acquisition. If a required record was deleted, Read returns a
-// DATA_LOSS error.
+// Read fences the given writer and calls fn for each of its committed records. It starts at the
+// given offset, which must be after the writer's acquisition. If a required record was deleted,
+// Read returns a DATA_LOSS error.
 func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition, writer uint64, from int64, fn func(value []byte) error) error {
 	r, err := kafka.NewReader(cfg)
 	if err != nil {
