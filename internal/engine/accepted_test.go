@@ -15,15 +15,16 @@ import (
 
 const week = 7 * 24 * time.Hour
 
-// checkAccepted fails if an outage has ended accepted work in a simulation.
+// checkAccepted returns an error for each accepted transaction that failed because of an outage.
 func (ch *simChecker) checkAccepted() (errs []error) {
 	for _, x := range ch.sim.edge.order {
 		failure := x.response.GetError()
 		switch code := failure.GetCode(); {
 		case !x.accepted || failure.GetDetails()[errdetail.LimitBytes] != "":
 		case x.response.GetOriginalTxnId() != nil && errdetail.KeptEffects(failure.GetDetails()):
-			// It is a retry of a saga that kept effects, so it must get that saga's response.
-		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay was given up"): // the provider's outage
+			// This failure is allowed: the transaction is a retry of a saga that kept some effects,
+			// so it must get that saga's response.
+		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay was given up"): // allowed: the external service was down, not the platform
 		case code == errcode.Unavailable, code == errcode.DeadlineExceeded, code == errcode.ResourceExhausted:
 			errs = append(errs, fmt.Errorf("%v was accepted, and failed: %v", x.id, failure))
 		}

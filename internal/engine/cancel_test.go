@@ -197,7 +197,7 @@ func TestCancelsAreBounded(t *testing.T) {
 	if c := x.part("alpha").cancels; len(c.expiresMs) != maxCancels || len(c.order) != maxCancels {
 		t.Errorf("%d cancels, %d in order", len(c.expiresMs), len(c.order))
 	}
-	x.show(hidden) // its cancel was the oldest
+	x.show(hidden) // this transaction's cancel was the oldest, so it was dropped
 	x.restAll()
 	wantCode(t, s, 0)
 	x.forget()

@@ -168,7 +168,7 @@ func TestAddedStepsDoNotOutliveTheirAttempt(t *testing.T) {
 	// still in the log.
 	older := k.submitSteps(rename("parent", "p1", "zoe"))
 	k.work("parent", false)
-	k.persist() // evicts the names, so that the transaction hops
+	k.persist() // evict the index entries, so that visits to them go through the log
 	k.work("parent_name", false)
 	if k.part("parent_name").locks.Holders() != 1 {
 		t.Fatal("the index entry is not locked")

@@ -54,9 +54,10 @@ type request struct {
 	saga      bool
 	notBefore time.Time
 	accepted  bool
-	// key is an idempotency key, print the fingerprint.
+	// key is the idempotency key, and the other field is the request's fingerprint.
 	key, print string
-	// require is a precondition on the instance of the step with index about.
+	// require is a precondition, and the following field is the index of the step whose instance it
+	// applies to.
 	require *txn.Precondition
 	about   int
 }
@@ -481,8 +482,8 @@ func TestDuplicateSecondVisitIsDropped(t *testing.T) {
 	x.wantFree()
 }
 
-// A reader that has seen a lock, and is then overtaken by a truncation that deletes the lock's
-// tombstone, must not restore the lock.
+// A restorer reads a lock, and then the state partition is truncated past the lock's tombstone
+// before the restorer reads that. The restorer must not restore the lock.
 func TestRestoreOvertakenByTruncation(t *testing.T) {
 	x := newTable(t)
 	stuck := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
@@ -649,7 +650,7 @@ func (fixedRoute) Route(concern, _ string) (string, int32, error) {
 func (fixedRoute) IdempotencyCoordinator() string { return "alpha" }
 
 // hide removes the unread records from the process log of a Concern and returns them. Their absence
-// causes no sequence gap. show appends them again.
+// causes no sequence gap. Pass them to x.show to append them again.
 func (x *table) hide(concern string) (hidden []record.Record) {
 	tp := record.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next

@@ -14,7 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// version is a program with one version of a message type, which both parents and children use.
+// version models one version of a program. It defines the message type that both parents and
+// children use.
 type version struct {
 	t    *testing.T
 	desc protoreflect.MessageDescriptor
@@ -149,7 +150,7 @@ func TestFieldsAreAdded(t *testing.T) {
 				k.t.Errorf("the parent has children %q, want %q", have, want)
 			}
 		}
-		// slow starts a transaction and stops while it has the child locked.
+		// slow starts a transaction, and leaves it unfinished while it holds the lock on the child.
 		slow := func(v version, parent, child []string) txn.ID {
 			id := k.submitHeroes(v.step("parent", "p1", "Set", v.hero(parent...)), v.step("child", "c1", "Set", v.hero(child...)))
 			if !k.together {
@@ -194,7 +195,7 @@ func TestFieldsAreAdded(t *testing.T) {
 		is(after, "parent", "p1", "name", "carla", "rank", "general")
 		is(after, "child", "c1", "name", "z", "rank", "major")
 		// The old program did not copy the unknown field to the parent. The next change of the
-		// child does.
+		// child copies it.
 		id = k.submitHeroes(after.step("child", "c1", "Set", after.hero("name", "zz")))
 		k.rest()
 		k.ended(id, 0)

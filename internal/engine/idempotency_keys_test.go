@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// runKeyed runs a request with a key to its end.
+// runKeyed runs a request with the given idempotency key to completion.
 func (x *table) runKeyed(key string) *simTxn {
 	s := x.submitAs(request{key: key, print: "a"}, "alpha/k0 Append")
 	x.restAll()
@@ -54,7 +54,7 @@ func TestNewKeysDoNotNeedTheDatabase(t *testing.T) {
 	x.evictKeys()
 	x.idempotency.down = true
 	wantCode(t, x.runKeyed("order-2"), 0)
-	wantCode(t, x.runKeyed(datedKey(x.now, 3)), 0) // although another key is dated in the future
+	wantCode(t, x.runKeyed(datedKey(x.now, 3)), 0) // succeeds although another key has a timestamp in the future
 
 	// The new owner cannot rebuild its filter, so only a UUIDv7 is provably new.
 	x.takeOver("alpha")
@@ -93,10 +93,11 @@ func TestExpiredUUIDv7IsRejected(t *testing.T) {
 	if got := retry.response.GetError().GetDetails()[errdetail.Outcome]; got != errdetail.OutcomeUnknown {
 		t.Errorf("outcome = %q, want %q", got, errdetail.OutcomeUnknown)
 	}
-	wantCode(t, x.runKeyed("ship-"+key), 0) // an old id within a key does not date it
+	wantCode(t, x.runKeyed("ship-"+key), 0) // a key that merely contains an old UUIDv7 has no timestamp
 }
 
-// Keys used to stay in memory for the whole window, and a full partition rejected new ones.
+// A partition keeps accepting new keys after their total size exceeds its memory limit, because it
+// evicts the records that the database has stored.
 func TestKeysDoNotRunOut(t *testing.T) {
 	const limit, rounds, perRound = 128 << 10, 60, 100
 	x := newTable(t)

@@ -10,7 +10,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// inboundRig restores its inbound from the state records after every record, like a takeover.
+// inboundRig tests an inbound. It rebuilds the inbound from the state records after every record,
+// as a takeover would.
 type inboundRig struct {
 	t      *testing.T
 	state  map[string]*rkcyv1.StateRecord
@@ -37,7 +38,8 @@ func (r *inboundRig) save(in *inbound) {
 	})
 }
 
-// want receives a record, with room for three edges and two ranges.
+// want passes a record to the inbound, limited to three edges and two ranges, and checks the
+// verdict.
 func (r *inboundRig) want(want verdict, writer, number uint64) *gap {
 	r.t.Helper()
 	in := r.inbound()
@@ -58,7 +60,7 @@ func TestRequestsAreAcceptedOnceInAnyOrder(t *testing.T) {
 	r.want(accepted, edge, 1)
 	r.want(duplicate, edge, 2)
 	r.want(accepted, edge, 4)
-	r.want(accepted, edge, 6) // a third range evicts 1 to 2
+	r.want(accepted, edge, 6) // a third range evicts the range 1-2
 	r.want(uncertain, edge, 2)
 	r.want(accepted, edge, 3)
 	r.want(duplicate, edge, 4)
@@ -78,7 +80,7 @@ func TestEvictedEdgeIsUncertain(t *testing.T) {
 	r.want(uncertain, oldest, 2)
 	r.want(duplicate, future, 1)
 	r.want(duplicate, redrive, number)
-	if want := 3 + 1 + 1; len(r.state) != want { // edges, the redrive, the floor
+	if want := 3 + 1 + 1; len(r.state) != want { // three edges, one redrive, and the highest evicted edge id
 		t.Errorf("%d state records, want %d", len(r.state), want)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// The replay of a tail moves the end of the storage partition only if it wrote there. Otherwise a new owner
-// would wait forever for a record that does not exist.
+// Replaying a journal tail advances the checkpoint's StorageEnd only if the replay wrote to the
+// storage partition. Otherwise a new owner would wait forever for a record that does not exist.
 func TestCheckpointAfterATail(t *testing.T) {
 	storage := record.TopicPartition{Topic: "storage"}
 	for name, c := range map[string]struct {

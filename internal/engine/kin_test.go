@@ -34,7 +34,7 @@ type kin struct {
 	clock     int
 	// unavailable makes loads from the database fail.
 	unavailable bool
-	// together puts all Concerns on one engine, so that visits stay in memory.
+	// If together is true, all Concerns share one engine, so that visits stay in memory.
 	together bool
 	// config is the config set that handlers see.
 	config *concern.ConfigSet
@@ -271,7 +271,7 @@ func (k *kin) append(r record.Record) {
 	}
 }
 
-// rest works until there is nothing left to do.
+// rest runs the engines until they are idle.
 func (k *kin) rest() {
 	k.t.Helper()
 	for busy, n := true, 0; busy; n++ {
@@ -334,7 +334,7 @@ func addTo(parent, key, name string) func(b *txn.Builder) {
 	}
 }
 
-// tied makes the steps run in the order given.
+// tied returns a transaction whose steps run in the order given.
 func tied(steps ...txn.TypedStep[*person]) func(b *txn.Builder) {
 	return func(b *txn.Builder) {
 		var before *txn.Handle[*person]
@@ -400,7 +400,7 @@ func (k *kin) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 	return a
 }
 
-// knows checks the copies that a parent has of its children.
+// knows checks the copies of its children that a parent stores.
 func (k *kin) knows(parent, want string) {
 	k.t.Helper()
 	a := k.run(0, do("parent", parent, "Show", &person{}))
@@ -439,7 +439,8 @@ func (k *kin) free() {
 	for _, c := range kinConcerns {
 		p, unwritten := k.part(c), 0
 		for _, key := range p.state.Keys() {
-			// The record counts only if the table still has unwritten updates for its parent.
+			// Count the state record only if the relations table still has unwritten updates for
+			// its parent.
 			if r := p.state.Get(key).GetRelated(); r.GetKnown() {
 				if bytes, _ := p.relations.UnwrittenBytesWith(&rkcyv1.Related{Parent: r.GetParent()}); bytes > proto.Size(r) {
 					unwritten++

@@ -194,7 +194,8 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 				x := newTable(t)
 				saga := x.submitAs(request{saga: true, timeout: time.Minute}, "alpha/k0 Append", "beta/k0 Append <0", "alpha/k1 Refuse <1")
 				x.work("alpha")
-				// The lock holder itself has to wait for a long time.
+				// Block the future lock holder behind another transaction, so that it cannot finish
+				// for a long time.
 				front := x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append <0")
 				x.work("alpha")
 				var holder *simTxn
@@ -436,7 +437,8 @@ func TestDuplicateReadVisitOfSagaRespondsOnce(t *testing.T) {
 	x.wantFree()
 }
 
-// The saga's status survives in the error details even if the handler's error has too many.
+// The saga's status survives in the error details even if the handler's error exceeds the limit on
+// details.
 func TestSagaStatusSurvivesManyErrorDetails(t *testing.T) {
 	def := enginetest.ListDefinition("beta")
 	for i := range def.Commands {
@@ -510,7 +512,7 @@ func TestStartedSagaIsNotShed(t *testing.T) {
 	x.work("alpha")
 	tp := record.TopicPartition{Topic: processTopic("beta")}
 	held := x.brokers.log[tp]
-	x.brokers.log[tp] = nil // delay the next visit of front
+	x.brokers.log[tp] = nil // delay the next visit of the "front" transaction
 	saga := x.submitAs(request{saga: true}, "beta/k1 Append", "alpha/k1 Append <0")
 	x.work("beta")
 	x.work("alpha") // waits although the limit is exceeded

@@ -98,8 +98,8 @@ func (p *simProvider) pay(key string) error {
 	return nil
 }
 
-// call runs some of a worker's pending calls, or all if calm is set, and passes the results to its
-// engine.
+// call runs a random subset of a worker's pending external calls, and passes the results to its
+// engine. If calm is true, meaning that no faults are injected, it runs all of them.
 func (cl *simCluster) call(w *simWorker, calm bool) {
 	for i := 0; i < len(w.calls); {
 		if !calm && cl.sim.rng.IntN(2) == 0 {
@@ -115,8 +115,8 @@ func (cl *simCluster) call(w *simWorker, calm bool) {
 	}
 }
 
-// forgetCalls injects the forgetful bug, if it is enabled: the engine assumes that no previous
-// owner has made a call.
+// forgetCalls injects a bug, if the test has enabled it: the engine assumes that no previous owner
+// has made an external call.
 func (cl *simCluster) forgetCalls(e *Engine) {
 	for _, p := range e.env.sorted {
 		for w := range p.timers.All() {

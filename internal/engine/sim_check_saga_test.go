@@ -13,7 +13,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ran reports whether a transaction that committed ran a command.
+// ran reports whether the committed transaction x executed a step with the given command.
 func (x *simTxn) ran(command string) bool {
 	for i, step := range x.steps {
 		if step.Command == command && !x.response.GetResults()[i].GetSkipped() {
@@ -81,7 +81,7 @@ func (ch *simChecker) checkSagas() (errs []error) {
 			continue
 		}
 		n := len(x.plan)
-		var done []*simPart // not undone
+		var done []*simPart // visits that have not been undone
 		for _, p := range x.parts {
 			change := count(p.after, x.id) - count(p.before, x.id)
 			if !sameBut(p.before, p.after, x.id) {

@@ -68,8 +68,9 @@ func (ch *simChecker) check() error {
 
 // serialize returns an order of the committed transactions that respects writes, reads and real
 // time, or an error if there is none. If readEpochs is set, the order must also respect read
-// epochs, because a snapshot can separate any two of them. Real time then constrains only writers,
-// since a single read may pass an instance that another transaction has locked.
+// epochs, because a snapshot can be taken between any two read epochs. Real time then constrains
+// only writers, since a transaction that only reads one instance may read it while another
+// transaction has it locked.
 func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
 	before := map[*simTxn]map[*simTxn]bool{} // predecessors of each transaction
 	edge := func(a, b *simTxn) {

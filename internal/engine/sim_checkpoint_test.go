@@ -33,14 +33,15 @@ func (br *simBrokers) checkpoint(tp record.TopicPartition) (c Checkpoint) {
 	return c
 }
 
-// sendLate lets a record whose send has timed out arrive later, or never.
+// sendLate models a send that has timed out: the record either arrives later or is lost.
 func (cl *simCluster) sendLate(r record.Record) {
 	if cl.sim.rng.IntN(2) == 0 {
 		cl.zombies = append(cl.zombies, &simOutbox{items: []simItem{{Record: r, bulk: true, last: map[record.TopicPartition]int64{}}}})
 	}
 }
 
-// writeCheckpoints appends checkpoints. Nothing stops a worker that was removed from the group.
+// writeCheckpoints appends checkpoints. As in production, a worker that was removed from the group
+// can still write them.
 func (cl *simCluster) writeCheckpoints(w *simWorker, checkpoints map[record.TopicPartition]Checkpoint) {
 	for _, tp := range sortedPartitions(checkpoints) {
 		c, state := checkpoints[tp], w.engine.env.partitions[tp].stateTP()

@@ -11,9 +11,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// checkDirect verifies read-your-writes for the responses of a batch that is in the journal, before
-// its worker knows that. A client that has a response may at once read the written instances from
-// their owners. Each read must wait, or return that write or a later one.
+// checkDirect verifies read-your-writes for the responses of a batch that is in the journal, at a
+// time when its worker has not yet learned of the commit. A client that has a response may
+// immediately read the written instances from their owners. Each read must wait, or return that
+// write or a later one.
 func (ch *simChecker) checkDirect(records []record.Record) {
 	if ch.sim.moving.on { // the check supports only the first generation of topics
 		return

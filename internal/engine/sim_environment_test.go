@@ -12,8 +12,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// simEnvironment models the Kafka client, the brokers and the clocks. Every run has false
-// acknowledgements, resends and restarting edges; deliver reorders records across partitions.
+// simEnvironment models the Kafka client, the brokers and the clocks. Every run injects false
+// acknowledgements, resent records and edge restarts. simCluster.deliver also reorders records
+// across partitions.
 type simEnvironment struct {
 	// outages enables outages of up to two months.
 	outages bool
@@ -21,7 +22,7 @@ type simEnvironment struct {
 	maxSkew time.Duration
 	// edgeSkew is how far the edge's clock is ahead.
 	edgeSkew time.Duration
-	// recent has all appended records, in order.
+	// recent lists all appended records, in order.
 	recent []record.Record
 
 	// trustAcks reintroduces a bug: an acknowledgement without an offset counts as success.
@@ -29,7 +30,7 @@ type simEnvironment struct {
 	// forgetWriters reintroduces a bug: when a new writer appears, a partition forgets the writers
 	// that started more than 48 hours earlier.
 	forgetWriters bool
-	// started has the time of the first message of each writer and epoch.
+	// started maps each pair of writer id and epoch to the time of its first message.
 	started map[[2]uint64]time.Time
 }
 
@@ -81,7 +82,7 @@ func (br *simBrokers) resend() {
 	}
 }
 
-// resendCommit does the same for a journal.
+// resendCommit is like resend, but duplicates a journal record.
 func (br *simBrokers) resendCommit() {
 	w := br.sim.cluster.workers[br.sim.rng.IntN(len(br.sim.cluster.workers))]
 	journal := br.journals[w.journal]
@@ -127,8 +128,8 @@ func (s *sim) setClocks(limit time.Duration) {
 	}
 }
 
-// skipIdleTime advances the clock to the next timer if that is far away, as it is after a wrong
-// clock has set it.
+// skipIdleTime advances the clock to the next timer if that is far in the future, which happens
+// when a skewed clock has scheduled it.
 func (s *sim) skipIdleTime() {
 	if s.env.maxSkew == 0 || s.clock%20 != 0 {
 		return
@@ -164,7 +165,7 @@ func (cl *simCluster) dropNumbers(e *Engine, in *message) {
 	}
 	if off {
 		r.Sequence = 0
-		again := e.decoder.decode(*r) // a duplicate was not decoded
+		again := e.decoder.decode(*r) // decode it now; the decoder skipped it as a duplicate
 		again.submission = in.submission
 		*in = *again
 	}

@@ -46,7 +46,8 @@ func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool 
 }
 
 // land appends the batch in flight to the journal. The writer may turn out to be fenced, and the
-// worker may crash before or after the append. land reports whether the worker has lost its memory.
+// worker may crash before or after the append. The result reports whether the worker has lost its
+// in-memory state.
 func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 	b := w.flight
 	w.flight = nil
@@ -163,8 +164,8 @@ func (cl *simCluster) arrived(w *simWorker, item simItem) {
 	cl.writeCheckpoints(w, w.engine.checkpoints(item.batch, JournalPosition{w.writer, w.journal, item.from}))
 }
 
-// rebalance reassigns the partitions. Unless all is set, some workers miss the rebalance and keep
-// running until they are fenced.
+// rebalance reassigns the partitions. If the argument is false, some workers miss the rebalance and
+// keep running until they are fenced.
 func (cl *simCluster) rebalance(all bool) {
 	orderly := map[*simWorker]bool{}
 	for _, w := range cl.workers {
@@ -245,7 +246,7 @@ func (cl *simCluster) crash(w *simWorker) {
 	}
 }
 
-// restore rebuilds a worker at once.
+// restore restores all partitions of a worker in a single step.
 func (cl *simCluster) restore(w *simWorker) {
 	if w.engine == nil {
 		w.engine = cl.newEngine()
@@ -256,8 +257,9 @@ func (cl *simCluster) restore(w *simWorker) {
 	}
 }
 
-// adopt advances the restores of a worker by one step each: read the partition and prove the membership, or place the
-// bid. A worker that was removed from the group after its proof still places its bid.
+// adopt advances each of a worker's restores by one step. The first step reads the partition and
+// confirms the group membership; the second places the bid. A worker that is removed from the group
+// between the two steps still places its bid.
 func (cl *simCluster) adopt(w *simWorker, calm bool) {
 	if w.flight != nil {
 		return

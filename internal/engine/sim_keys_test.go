@@ -15,16 +15,17 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// simIdempotency is the database's side of idempotency keys.
+// simIdempotency models the database table that stores idempotency records.
 type simIdempotency struct {
 	table idempotency.Table
 	// customWindow replaces the default window if it is not zero.
 	customWindow time.Duration
-	// down makes lookups and scans fail.
+	// If down is true, lookups and scans fail.
 	down bool
-	// scans are the scans in progress. Their filters hold the table as it was at their start.
+	// scans holds the scans in progress. Each scan's filter reflects the table as it was when the
+	// scan started.
 	scans map[*Engine]*KeyScan
-	// failed has the transactions whose key could not be looked up.
+	// failed is the set of transactions whose key could not be looked up.
 	failed map[txn.ID]bool
 
 	lookupsOff, boundsOff, evictUnflushed, scansOff bool
@@ -52,7 +53,7 @@ func (ed *simEdge) newKey() string {
 
 // storeKeys writes a block of a storage partition to the database.
 func (db *simDatabase) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
-	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first has no number
+	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first generation's topic has no number suffix
 	db.sim.must(db.sim.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, db.sim.now))
 }
 
@@ -103,8 +104,8 @@ func (ch *simChecker) lookupFailed(x *simTxn) bool {
 	return ch.sim.idempotency.failed[x.id] && x.response.GetError().GetCode() == errcode.Unavailable
 }
 
-// flushKeys writes the idempotency records in the storage topic to the database.
-// It applies the other changes too, without the checks of persist.
+// flushKeys copies the idempotency records from the storage topic to the database. It applies the
+// other changes too, without the checks that simDatabase.persist makes.
 func (x *table) flushKeys() {
 	for _, c := range simConcerns {
 		for i := range x.partitions {

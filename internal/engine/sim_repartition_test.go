@@ -19,9 +19,9 @@ type simMoving struct {
 	generations map[string]int
 	counts      map[string]int32
 	retired     map[string]string // process topic -> Concern
-	// former has the retired generations of each Concern, oldest first.
+	// former lists the retired generations of each Concern, oldest first.
 	former map[string][]simFormer
-	// copied has, for each new storage partition, the offset after the moved changes.
+	// copied maps each new storage partition to the offset after the moved changes.
 	copied map[record.TopicPartition]int64
 	moves  int
 	// forget names a kind of state to omit from a move, to show that the checks notice.
@@ -176,7 +176,8 @@ func (s *sim) repartition() {
 	s.cluster.rebalance(true)
 }
 
-// receivedOf returns the Received of a state record, or nil.
+// receivedOf decodes a state record and returns its rkcyv1.Received message, or nil if it is of
+// another kind.
 func receivedOf(r record.Record) *rkcyv1.Received {
 	state := &rkcyv1.StateRecord{}
 	if proto.Unmarshal(r.Value, state) != nil {

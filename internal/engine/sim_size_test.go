@@ -17,7 +17,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// simSizes makes a simulation run with small size limits, which its events and before-images reach.
+// simSizes makes a simulation run with size limits that are small enough for its events and
+// before-images to reach them.
 type simSizes struct {
 	// limits is zero for the production limits.
 	limits sizeLimits
@@ -69,9 +70,9 @@ func (ed *simEdge) inventBulk(x *simTxn) bool {
 	return true
 }
 
-// stopsAt reports whether a worker would leave an input for the next batch. With the production
-// limits it never does, so that more messages are deferred. last has the offset of the last input
-// taken from each partition.
+// stopsAt reports whether a worker would leave an input record for the next batch. With the
+// production limits it always returns false, so that the simulation exercises deferred messages
+// more often. The map holds the offset of the last input taken from each partition.
 func (cl *simCluster) stopsAt(e *Engine, in *message, last map[*partition]int64) bool {
 	offset, ok := last[in.part]
 	if cl.sim.sizes.limits.record != 0 && e.out.isFull() && (!ok || offset != in.record.Offset) {

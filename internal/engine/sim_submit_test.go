@@ -24,7 +24,7 @@ func (ed *simEdge) submit() {
 	}
 	if len(ed.keyed) > 0 && ed.sim.rng.IntN(6) == 0 {
 		first := ed.keyed[max(0, len(ed.keyed)-1-ed.sim.rng.IntN(6))]
-		if ed.sim.rng.IntN(2) == 0 { // its record may have left memory
+		if ed.sim.rng.IntN(2) == 0 { // the original's idempotency record may have been evicted
 			first = ed.keyed[ed.sim.rng.IntN(len(ed.keyed))]
 		}
 		x.steps, x.inputs, x.skips, x.saga, x.reversed = first.steps, first.inputs, first.skips, first.saga, first.reversed
@@ -296,7 +296,8 @@ func (ed *simEdge) requestPosition() {
 	})})
 }
 
-// checkPosition fails if an earlier position should have counted a change that is committed only now.
+// checkPosition fails if a change is committed now that the response to an earlier position request
+// should already have counted.
 func (ch *simChecker) checkPosition(r record.Record, c *rkcyv1.Change) {
 	for i, request := range ch.sim.edge.positionRequests {
 		if request.response == nil || tpOf(request.response.GetPartition()) != request.tp || r.Sequence <= request.response.GetChanges() ||

@@ -21,7 +21,8 @@ type simLethal struct {
 	kills map[txn.ID]int
 	// tooMany is a transaction that has killed more than maxSimKills processes.
 	tooMany *txn.ID
-	// counted makes takeovers count crashes, which is the fix.
+	// If counted is true, takeovers count crashes, as they do in production. Otherwise lethal
+	// handlers go undetected.
 	counted bool
 	// dead is set from the kill until the worker is replaced. The engine keeps running, but its
 	// output is discarded.
@@ -45,7 +46,8 @@ func (s *sim) makeLethal(counted bool) {
 	}
 }
 
-// maxSimKills leaves room for the other crashes of the simulation, which can delay a dead letter.
+// maxSimKills is the number of processes that one transaction may kill before the test fails. It is
+// generous because the simulation's other crashes can delay the dead letter.
 const maxSimKills = 40
 
 func (s *sim) kill(id txn.ID) error {
@@ -55,7 +57,7 @@ func (s *sim) kill(id txn.ID) error {
 	}
 	s.lethal.dead = true
 	if s.lethal.kills[id]++; s.lethal.kills[id] > maxSimKills {
-		s.lethal.tooMany = &id // not s.fail, whose panic the engine would recover
+		s.lethal.tooMany = &id // don't call s.fail here: the engine would recover its panic
 	}
 	return txn.Errorf(errcode.Internal, "the process is dead")
 }
@@ -67,7 +69,7 @@ func (s *sim) killInCall(c *Call) {
 	}
 }
 
-// died replaces a worker whose process a handler has killed.
+// died replaces a worker if a handler has killed its process, and reports whether it did.
 func (cl *simCluster) died(w *simWorker) bool {
 	if !cl.sim.lethal.dead {
 		return false

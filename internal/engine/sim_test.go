@@ -70,10 +70,11 @@ type sim struct {
 	t       *testing.T
 	rng     *rand.Rand
 	verbose bool
-	// table is set if a test drives the engines by hand, without random faults.
+	// table is true if a test drives the engines by hand, without random faults; see the table
+	// type.
 	table bool
 	now   time.Time
-	// clock counts events, for the real-time order.
+	// clock is a logical clock that counts events. It defines the real-time order of transactions.
 	clock int
 
 	edge     simEdge
@@ -107,23 +108,26 @@ type simEdge struct {
 	sim *sim
 	// keys is the number of instances of each Concern.
 	keys int
-	// sagas enables sagas and disables creates and deletes, which could remove what a saga has to undo.
+	// If sagas is true, the workload includes sagas but no creates or deletes, which could remove
+	// an instance that a saga has to compensate.
 	sagas bool
 	// plain disables sagas, idempotency keys, cancels and delayed transactions.
 	plain bool
-	// readers makes half of all transactions read one instance. Some are sagas, which wait for no lock.
+	// If readers is true, half of all transactions only read one instance. Some of those are sagas,
+	// which do not wait for locks.
 	readers bool
 
 	lanes map[record.TopicPartition]*simLane
 	txns  map[txn.ID]*simTxn
-	// order has the transactions in order of submission, and keyed those with an idempotency key.
+	// These list, in order of submission, all transactions and those with an idempotency key.
 	order, keyed []*simTxn
 	redriven     []simRedriven
-	// reluctant has the sagas whose compensation fails until the end of the run.
+	// reluctant maps sagas to the error code with which their compensations fail until the end of
+	// the run.
 	reluctant map[txn.ID]errcode.Code
 	// retried counts the retries of each stuck saga.
 	retried map[txn.ID]int
-	// positionRequests have begun the read epochs 1, 2, and so on.
+	// positionRequests lists the position requests sent so far. Request i started read epoch i+1.
 	positionRequests []simPositionRequest
 	// knownReadEpoch is the highest read epoch in a response.
 	knownReadEpoch uint64
@@ -133,12 +137,13 @@ type simEdge struct {
 type simCluster struct {
 	sim     *sim
 	workers []*simWorker
-	// generation is the generation of the consumer group, and deal its assignment.
+	// These are the consumer group's current generation and its assignment of partitions to
+	// workers.
 	generation int
 	deal       map[*simWorker][]record.TopicPartition
-	// zombies are effects that their worker has abandoned, but that still arrive.
+	// zombies holds the effects that a worker has abandoned, but that will still reach the log.
 	zombies []*simOutbox
-	// strays are the external calls of workers that are gone.
+	// strays lists the external calls that are still running although their workers have crashed.
 	strays []*Call
 	// stateRecords is Config.StateRecords.
 	stateRecords int
@@ -150,12 +155,13 @@ type simCluster struct {
 type simBrokers struct {
 	sim *sim
 	log map[record.TopicPartition][]record.Record
-	// start has the first offset of each truncated partition.
+	// start maps each truncated partition to its first offset.
 	start map[record.TopicPartition]int64
-	// truncations have been requested, but not carried out yet.
+	// truncations lists the truncations that have been requested but not carried out yet.
 	truncations []truncation
 	journals    map[record.TopicPartition][]journaled
-	// offsets has the group offsets, as if they held whole checkpoints.
+	// offsets holds the group offsets. Each stores a whole checkpoint, so that simBugs.offsetsOnly
+	// can resume from it.
 	offsets map[record.TopicPartition]Checkpoint
 	// writers counts the writer ids in use.
 	writers uint64
@@ -164,7 +170,7 @@ type simBrokers struct {
 // simDatabase models the primary storage target and its writer.
 type simDatabase struct {
 	sim *sim
-	// rows is by "concern/key".
+	// rows is indexed by "concern/key".
 	rows    map[string]*rkcyv1.Instance
 	applied map[record.TopicPartition]record.AppliedOffset
 	// unreadable is a Concern whose instances cannot be loaded.
@@ -174,9 +180,9 @@ type simDatabase struct {
 // simChecker records what was committed, and verifies the guarantees.
 type simChecker struct {
 	sim *sim
-	// history has the committed states of each instance, by "concern/key".
+	// history lists the committed states of each instance, by "concern/key".
 	history map[string][]state
-	// feed has the committed changes of each storage partition.
+	// feed lists the committed changes of each storage partition.
 	feed  map[record.TopicPartition][]*rkcyv1.Change
 	parts map[txn.ID]*simPart
 	// directReads counts the checked direct reads that returned a value, and directWaits those that waited.
@@ -190,7 +196,8 @@ type simBugs struct {
 	earlyResponses, earlyCalls, forgetful                bool
 	readsPastLocks, readsPastCommits, overtakingOff      bool
 	readEpochsOff, positionsIgnoreLocks                  bool
-	// acceptedOff submits accepted work like any other.
+	// If acceptedOff is true, accepted work is submitted as an ordinary transaction, so it is not
+	// retried.
 	acceptedOff bool
 	// indirect sends every request through the log.
 	indirect bool
@@ -216,11 +223,11 @@ type simWorker struct {
 	skew time.Duration
 	// flight is the batch being appended to the journal while the next one is built.
 	flight *Batch
-	// direct has the submissions that wait for a batch, and taken the submissions in the batch
-	// being built.
+	// The first field lists the direct submissions that are waiting for a batch, and the second
+	// those in the batch being built.
 	direct []record.Record
 	taken  []*Submission
-	// calls has the external calls in progress.
+	// calls lists the external calls in progress.
 	calls []*Call
 	// journal, writer and next are the worker's journal partition, writer id and next offset.
 	// writer is 0 if the worker has no journal.
@@ -258,12 +265,12 @@ type simTxn struct {
 	// readEpoch is the read epoch of its changes. It is valid only if wrote is set.
 	readEpoch uint64
 	wrote     bool
-	// parts has the changes that the visits of a saga made, in order.
+	// parts lists the changes that the visits of a saga made, in order.
 	parts []*simPart
 }
 
-// simSkip is the condition for skipping a step: the result of step from has paths (if set is true)
-// or has none (if it is false).
+// simSkip is the condition for skipping a step. It tests the result of the step with index "from":
+// if "set" is true, the step is skipped when that result has paths, and otherwise when it has none.
 type simSkip struct {
 	from int
 	set  bool
@@ -397,7 +404,7 @@ func (cl *simCluster) newEngine() *Engine {
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
 	})
-	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // which may be 0
+	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // assigned after New, which would replace 0 with the default
 	return e
 }
 

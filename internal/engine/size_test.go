@@ -15,8 +15,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// newSmallTable returns a table with the limits of shrink, on which each Append publishes the given
-// number of bytes. The table fails the test if a commit or a record exceeds its limit.
+// newSmallTable returns a table with the small size limits of sim.shrink, on which each Append
+// publishes an event of the given size. The table fails the test if a commit or a record exceeds
+// its limit.
 func newSmallTable(t *testing.T, eventBytes int) *table {
 	x := newTable(t)
 	x.shrink()

@@ -16,9 +16,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// fakeDatabase has a list for every key.
+// fakeDatabase is a Database in which every key exists and holds a list.
 type fakeDatabase struct {
-	// loads has the keys of each call of Load.
+	// loads records the keys passed to each call of Load.
 	loads [][]string
 	// onLoad, if not nil, runs during Load.
 	onLoad func()
@@ -43,7 +43,7 @@ type stepper struct {
 	tb       testing.TB
 	tp       record.TopicPartition
 	database *fakeDatabase
-	// requests counts the requests so far, and offset those in the log.
+	// These count all requests so far, and the requests that went through the log.
 	requests uint64
 	offset   int64
 }

@@ -86,7 +86,7 @@ func TestCancelOvertakesDelayedTransaction(t *testing.T) {
 	x.now = x.now.Add(101 * 24 * time.Hour)
 	x.restAll()
 	x.wantPaths(s, 0, "alpha/k0")
-	x.forget() // beta has read the cancel only now
+	x.forget() // beta has only just read the cancel, so let it expire there too
 	x.wantFree()
 }
 

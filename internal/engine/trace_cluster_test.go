@@ -35,12 +35,12 @@ type traceCluster struct {
 	concern *engine.Concern
 	// now advances with each submission, so that an earlier transaction is older.
 	now time.Time
-	// routes has the partition of each instance key and coordinator key.
+	// routes maps each instance key and coordinator key to its partition.
 	routes map[string]int32
 	// rows is the database. No storage worker runs, so it keeps its initial contents.
 	rows map[string]*rkcyv1.Instance
 	log  map[record.TopicPartition][]record.Record
-	// requests has the edge's last sequence number for each partition.
+	// requests maps each partition to the edge's last sequence number.
 	requests map[int32]uint64
 	// workers is indexed by writer id minus 1, and includes the workers that have crashed.
 	workers []*traceWorker
@@ -49,7 +49,8 @@ type traceCluster struct {
 	out strings.Builder
 	// sequenceNumbers is set if the output includes sequence numbers.
 	sequenceNumbers bool
-	// stateNames has the names of the state records so far, since a deletion has only an opaque key.
+	// stateNames maps the key of each state record to its readable name, because a tombstone
+	// carries only the opaque key.
 	stateNames map[string]string
 }
 
@@ -59,9 +60,9 @@ type traceWorker struct {
 	writer uint64
 	// engine is nil after a crash.
 	engine *engine.Engine
-	// next has the next process offset of each partition that the worker owns.
+	// next maps each partition that the worker owns to the offset of its next process record.
 	next map[int32]int64
-	// journal has the worker's commits.
+	// journal lists the worker's commits.
 	journal [][]byte
 }
 

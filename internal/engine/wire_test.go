@@ -46,7 +46,7 @@ func wireMessages() map[string]proto.Message {
 	return out
 }
 
-// Every recorded envelope still decodes to the same field values. Recordings have every field set.
+// Every recorded message still decodes to the same field values. Recordings have every field set.
 func TestRecordedEnvelopes(t *testing.T) {
 	seen := map[string]bool{}
 	for name, empty := range wireMessages() {

@@ -45,15 +45,16 @@ func newScriptedFixture(t *testing.T) (*fixture, *scriptedBroker) {
 	s.Cluster = must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.ListenFn(listen), kfake.GroupMinSessionTimeout(time.Second)))
 	t.Cleanup(s.Close)
 	b := newFixtureOn(t, kafka.Config{Bootstrap: s.ListenAddrs()[0]}, 1)
-	// This broker insists on sequence number 0 while a partition is empty (KAFKA-15591).
+	// Write a record first: while a partition is empty, this broker accepts only sequence number 0
+	// (KAFKA-15591).
 	other := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer other.Close()
 	noError(t, other.Send(within(t, time.Minute), b.topic, 0, nil, []byte("old")))
 	return b, s
 }
 
-// readAheadListener shows incoming data to observe at once. The broker itself does not read a
-// request until it has responded to the previous one.
+// readAheadListener passes incoming data to its observe function as soon as the data arrives. The
+// broker itself does not read a request until it has responded to the previous one.
 type readAheadListener struct {
 	net.Listener
 	observe func([]byte)
@@ -146,7 +147,7 @@ func TestRejectedFirstRecordIsRetriedInOrder(t *testing.T) {
 	t.Parallel()
 	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
-	rejected := cluster.rejectFirstProduce(within(t, time.Second)) // no second request may come
+	rejected := cluster.rejectFirstProduce(within(t, time.Second)) // use a timeout, since the producer should send no second request
 	first := b.p.Deliver(ctx, []record.Record{b.record(0, "first")})
 	<-rejected
 	b.write(ctx, t, b.record(0, "second"))
@@ -154,9 +155,10 @@ func TestRejectedFirstRecordIsRetriedInOrder(t *testing.T) {
 	b.wantValues(ctx, t, "old", "first", "second")
 }
 
-// Without FirstRecord, the producer behaves like one that the broker has forgotten.
+// With the failpoint.FirstRecord mechanism disabled, the producer behaves like one that the broker
+// has forgotten. The false acknowledgement must be reported as an unknown outcome.
 func TestImplicitAckIsAnUnknownOutcome(t *testing.T) {
-	// lose sends one record with send, and makes the broker drop it.
+	// lose sends one record with the given function, and makes the broker drop it.
 	lose := func(t *testing.T, send func(context.Context, *fixture) error) error {
 		t.Helper()
 		b, cluster := newScriptedFixture(t)
@@ -214,7 +216,8 @@ func TestImplicitAckAbortsTheTransaction(t *testing.T) {
 	}
 }
 
-// The library reports the three records of the batch at offsets -1, 0 and 1.
+// After DUPLICATE_SEQUENCE_NUMBER, the library reports the batch's three records at offsets -1, 0
+// and 1. None of these may count as an acknowledgement.
 func TestDuplicateSequenceIsAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	b, cluster := newScriptedFixture(t)

@@ -60,7 +60,8 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	}
 }
 
-// This is the same scenario for group requests, which must first find the coordinator.
+// This is like TestOffsetsNearDeadline, but for group requests, which must first find the
+// coordinator.
 func TestGroupRequestsNearDeadline(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)

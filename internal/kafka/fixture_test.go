@@ -113,7 +113,7 @@ type member struct {
 	taken   []record.TopicPartition // every partition that was ever revoked
 	records []record.Record
 	lost    bool
-	busy    time.Duration // delay of the next revocation
+	busy    time.Duration // how long the next revocation callback blocks
 
 	stop func()
 }

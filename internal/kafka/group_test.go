@@ -130,8 +130,9 @@ func TestCloseWithPendingAssignment(t *testing.T) {
 	withBothProtocols(t, func(t *testing.T, cooperative bool) {
 		b := newFixture(t, 2)
 		b.cooperative = cooperative
-		// The second member is never polled, so it takes part in one rebalance only. The first must not
-		// miss that one because its session expired on a busy machine.
+		// Use a long session timeout. The second member is never polled, so it takes part in only
+		// one rebalance, and the first member must not miss that rebalance because its session
+		// expired on a busy machine.
 		b.cfg.Extra = map[string]string{"session.timeout.ms": "30000"}
 		ctx := within(t, 2*time.Minute)
 		group := kafkatest.Name("g")
@@ -146,8 +147,9 @@ func TestCloseWithPendingAssignment(t *testing.T) {
 	})
 }
 
-// A member that does not rejoin delays a rebalance until the rebalance timeout. A member that waits
-// for it must get a response, or else be disconnected so that it joins again.
+// A member that does not rejoin delays a rebalance until the rebalance timeout. Another member that
+// is waiting for the rebalance must either get a response or be disconnected, so that it joins
+// again.
 func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(kafkatest.EnvKafka) != "" {

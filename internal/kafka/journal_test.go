@@ -108,7 +108,8 @@ func TestSealOfPreviousWriterIsIgnored(t *testing.T) {
 	c := b.acquire(ctx, t)
 	second := c.Next()
 	must[int64](t)(c.Append(ctx, []byte("c1")))
-	// Start after the acquisition, like a reader that fetched the end offset before it.
+	// Start reading after the new writer's acquisition, so that Read does not see the record that
+	// fenced the first writer.
 	before := c.Next()
 	if got := b.committed(ctx, t, a.Writer(), before); len(got) > 0 {
 		t.Errorf("the first writer committed %q after it was fenced", got)

@@ -147,7 +147,8 @@ func (r *crashRig) resetOffsets(group string, offsets map[record.TopicPartition]
 	})
 }
 
-// After a crash, no change of the group offsets loses, repeats or tears an acknowledged transaction.
+// After a crash, tampering with the group offsets cannot cause an acknowledged transaction to be
+// lost, repeated or partially applied.
 func TestTakeoverIgnoresGroupOffsets(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(*crashRig){

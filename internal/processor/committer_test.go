@@ -80,7 +80,8 @@ func (c cancelOnCheck) Err() error {
 	return c.Context.Err()
 }
 
-// A restart replaces the engine, and the new one would panic on the result of the old one's commit.
+// A worker must not restart while a commit is in flight. The restart replaces the engine, and the
+// new engine would panic on the result of the old engine's commit.
 func TestNoRestartWhileCommitIsInFlight(t *testing.T) {
 	w, running := newCommittingWorker(t)
 	running.close()

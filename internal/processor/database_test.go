@@ -20,7 +20,7 @@ import (
 // damagedDatabase is empty except for unreadable rows, whose keys begin with "bad".
 type damagedDatabase struct {
 	emptyDatabase
-	// mixed is set once a Load has asked for both kinds of keys.
+	// mixed is set once a single Load has requested both readable and unreadable keys.
 	mixed *atomic.Bool
 }
 

@@ -145,7 +145,8 @@ func TestDirectReadErrors(t *testing.T) {
 	if err != nil || txn.CodeOf(found[0].Err) != errcode.Cancelled {
 		t.Errorf("read of a locked instance: %v, %v", found, err)
 	}
-	// A full session may omit transactions, so a locked instance must be read through the log.
+	// A session with the maximum number of ids may omit transactions, so a locked instance must be
+	// read through the log.
 	for n, rejected := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
 		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
 		if err != nil || found[1].Err != nil || (found[0].Err != nil) != rejected || rejected && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {

@@ -41,8 +41,8 @@ type rig struct {
 	external   []concern.Command // commands in addition to those of enginetest.ListDefinition
 }
 
-// submit implements kafka.Owner. It declines a quarter of the records, submits the others, and
-// loses a third of their responses.
+// submit implements kafka.Owner. It declines a quarter of the records and submits the rest. For a
+// third of the submitted records, it simulates a lost response.
 func (r *rig) submit(ctx context.Context, record record.Record) error {
 	n, err := r.submitted.Add(1), kafka.ErrNotTaken
 	if n%4 == 0 {

@@ -46,7 +46,7 @@ func TestOnlyRepeatedCommitFailuresAreReported(t *testing.T) {
 	owned, now := []record.TopicPartition{{Topic: "t"}}, time.Unix(1000, 0)
 	for i := 1; i <= failedCommitsLimit; i++ {
 		f.add(errors.New("rejected"), now)
-		now = now.Add(time.Minute) // a slow restore does not end the series
+		now = now.Add(time.Minute) // a slow restore does not reset the count of failed commits
 		f.conditions(owned, true, now)
 		if got := f.conditions(owned, false, now.Add(time.Second)); (len(got) == 1) != (i == failedCommitsLimit) {
 			t.Fatalf("after %d failures: %v", i, got)
@@ -57,7 +57,8 @@ func TestOnlyRepeatedCommitFailuresAreReported(t *testing.T) {
 	}
 }
 
-// A stale group offset would make an idle partition look stalled.
+// A failed checkpoint is retried even if the partition is idle. Otherwise its stale group offset
+// would make it look stalled.
 func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	tp := adoptEmpty(w)

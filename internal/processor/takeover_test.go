@@ -48,7 +48,8 @@ func TestTakeoverRejectsOutdatedProcessor(t *testing.T) {
 	}
 }
 
-// While all partitions of a worker are paused, no checkpoint keeps its journal from being trimmed.
+// While all partitions of a worker are paused, no checkpoint protects its journal from being
+// trimmed. The worker must still be able to resume.
 func TestResumeAfterJournalWasTrimmed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)

@@ -159,8 +159,8 @@ func TestPlanProperties(t *testing.T) {
 	}
 }
 
-// tied reports whether the first step of visit b depends on visit a through other visits, which
-// prevents merging the two.
+// tied reports whether the first step of the visit with index b depends, through other visits, on
+// the visit with index a. Such a dependency prevents merging the two visits.
 func tied(steps []*rkcyv1.Step, plan []*rkcyv1.VisitPlan, a, b int) bool {
 	at := make([]int, len(steps))
 	for i, v := range plan {

@@ -147,7 +147,9 @@ func TestViewShowsOnlyCommittedBatches(t *testing.T) {
 	}
 }
 
-// A full session may have dropped ids, unless its ids span more than the maximum delay of a marker.
+// A session with the maximum number of ids may have dropped older ones, so reading a locked
+// instance is uncertain. The exception is a session whose ids span more than the maximum delay of a
+// marker.
 func TestFullSessionIsUncertain(t *testing.T) {
 	table := newTable()
 	table.Load("k", instance(1))

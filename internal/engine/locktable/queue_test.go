@@ -13,8 +13,8 @@ import (
 
 func age(n int) protocol.Age { return protocol.Age{SubmitMs: int64(n), ID: txn.ID{15: byte(n)}} }
 
-// request parses a notation such as "3w+": age 3, a write, already holding another lock. r means a
-// read, and g a restart placeholder.
+// request parses a notation such as "3w+", which means a write ("w") by the transaction of age 3
+// that already holds another lock ("+"). "r" means a read, and "g" a restart placeholder.
 func request(text string) Request {
 	var n int
 	if _, err := fmt.Sscanf(text, "%d", &n); err != nil {
@@ -62,7 +62,7 @@ func TestQueueAsk(t *testing.T) {
 		{"5r", "6w", "7r", "wait"},
 		{"5r", "6w", "4r+", "wait"},
 		{"5r", "3w", "4r+", "die"}, // a waiter ahead of it is older
-		{"2r", "6w", "4r+", "die"}, // waits for the reader too, through the writer
+		{"2r", "6w", "4r+", "die"}, // queues behind the writer, so it depends on the older reader too
 		// Placeholders block no one.
 		{"5r", "3wg", "9r+", "granted"},
 		{"5w", "3wg", "4r+", "wait"},
@@ -70,7 +70,7 @@ func TestQueueAsk(t *testing.T) {
 		{"5r", "", "5w+", "granted"},
 		{"5r 7r", "", "5w+", "wait"},
 		{"5r 3r", "", "5w+", "die"},
-		{"5r 7r", "2w", "5w+", "wait"}, // the waiter is already waiting for it
+		{"5r 7r", "2w", "5w+", "wait"}, // the queued writer is already waiting for this transaction
 		{"5w", "2w", "5w+", "granted"},
 		{"5w", "2w", "5r+", "granted"},
 	} {
@@ -192,7 +192,7 @@ func TestQueueAgainstModel(t *testing.T) {
 			case 0, 1:
 				r := Request{Age: age(1 + rng.IntN(9)), Write: rng.IntN(2) == 0, HoldsOther: rng.IntN(2) == 0}
 				if slices.ContainsFunc(n.waiters, func(p Request) bool { return p.Age == r.Age }) {
-					continue // it waits
+					continue // this transaction is already waiting
 				}
 				_, owner := n.holders[r.Age.ID]
 				r.HoldsOther = r.HoldsOther || owner

@@ -437,7 +437,8 @@ func FuzzApplyInputs(f *testing.F) {
 	})
 }
 
-// waiting is a Runner that supports only Run. wrapped exposes its inner Runner through Unwrap.
+// The waiting type is a Runner that supports only Run. The wrapped type exposes its inner Runner
+// through Unwrap.
 type (
 	waiting struct{ txn.Runner }
 	wrapped struct{ txn.Runner }

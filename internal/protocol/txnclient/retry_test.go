@@ -150,7 +150,7 @@ func TestRetryWithAnExtraWriteOfTheSameCommandStops(t *testing.T) {
 	k := newBank(t)
 	k.ok(k.credit(k.request("K"), "a", 1))
 	retry := k.request("K")
-	k.ok(k.credit(retry, "a", 5)) // could be a new timestamp
+	k.ok(k.credit(retry, "a", 5)) // a different payload is tolerated, since it could be a new timestamp
 	k.diverged(k.credit(retry, "a", 1))
 	k.want(1, 0)
 }
@@ -216,7 +216,7 @@ func TestRetryOfAHandlerThatFellBack(t *testing.T) {
 	k.want(1, 0)
 }
 
-// This is the loop of postgres.Choose.
+// The request uses the same optimistic retry loop as postgres.Choose.
 func TestRetryOfAnOptimisticLoop(t *testing.T) {
 	k := newBank(t)
 	take := func(ctx context.Context, key string, version uint64) (*txn.Result, error) {
@@ -299,7 +299,9 @@ func TestRetryWithSubmit(t *testing.T) {
 	}
 }
 
-// A Submit that follows a failure may find its position taken. It must not be reported as accepted then.
+// After a transaction fails with an unknown outcome, the next Submit uses the same idempotency
+// record, which the failed transaction may have created. In that case the Submit must not be
+// reported as accepted.
 func TestSubmitAfterAFailureIsVerified(t *testing.T) {
 	k := newBank(t)
 	first := k.request("K")

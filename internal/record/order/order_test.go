@@ -18,7 +18,8 @@ func TestOnce(t *testing.T) {
 	for name, c := range map[string]struct{ numbers, want []uint64 }{
 		"without numbers": {[]uint64{0, 0, 0}, []uint64{0, 0, 0}},
 		"duplicates":      {[]uint64{1, 2, 3, 2, 3, 4}, []uint64{1, 2, 3, 4}},
-		// An ordered reader that started at this late duplicate would wait for 4 forever.
+		// The first record is a late duplicate. A reader that required order would wait for number
+		// 4 forever.
 		"starts at a duplicate": {[]uint64{3, 90, 91, 3, 92}, []uint64{3, 90, 91, 92}},
 		"too early":             {[]uint64{7, 9, 10, 8, 9, 10, 11, 7}, []uint64{7, 9, 10, 8, 11}},
 	} {
