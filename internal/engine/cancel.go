@@ -79,7 +79,9 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 			x.reject(p, t.Visit, errCancelled(t.Visit))
 		}
 	}
-	if m := x.env.current; m != nil && !m.record.Time.IsZero() { // extend the expiry by the time spent in the log, since accepted work survives outages
+	if m := x.env.current; m != nil && !m.record.Time.IsZero() {
+		// Extend the expiry by the time that the request spent in the log. Accepted work survives an
+		// outage, so its cancel request must too.
 		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(nowMs-m.record.Time.UnixMilli(), 0)}
 	}
 	if c.GetExpiresMs() >= nowMs {

@@ -186,7 +186,9 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	case rec.GetOutcome() != nil:
 		k.env.stats.Repeats++
 		k.out.respond(v, retryResponse(rec, t.GetId()))
-	case protocol.IsAccepted(v) && !rec.GetAccepted(): // don't wait for the original: an outage could fail it, and accepted work must not fail
+	case protocol.IsAccepted(v) && !rec.GetAccepted():
+		// Don't wait for the original's outcome: an outage could fail the original, and accepted
+		// work must not fail for that reason.
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries:
 		k.env.stats.Shed++

@@ -194,8 +194,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 				x := newTable(t)
 				saga := x.submitAs(request{saga: true, timeout: time.Minute}, "alpha/k0 Append", "beta/k0 Append <0", "alpha/k1 Refuse <1")
 				x.work("alpha")
-				// Block the future lock holder behind another transaction, so that it cannot finish
-				// for a long time.
+				// Set up a lock holder that stays unfinished, so that the saga has to keep waiting.
 				front := x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append <0")
 				x.work("alpha")
 				var holder *simTxn

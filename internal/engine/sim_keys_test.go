@@ -53,7 +53,7 @@ func (ed *simEdge) newKey() string {
 
 // storeKeys writes a block of a storage partition to the database.
 func (db *simDatabase) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
-	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first generation's topic has no number suffix
+	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first generation has no suffix
 	db.sim.must(db.sim.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, db.sim.now))
 }
 

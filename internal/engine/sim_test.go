@@ -404,7 +404,7 @@ func (cl *simCluster) newEngine() *Engine {
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
 	})
-	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // assigned after New, which would replace 0 with the default
+	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
 	return e
 }
 
