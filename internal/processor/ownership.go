@@ -163,7 +163,14 @@ func (w *worker) adopt() {
 	if len(ready) == 0 {
 		return
 	}
-	for _, b := range w.bidFor(ready) {
+	position, err := w.retainedPosition()
+	if err != nil {
+		// The worker has no journal now, and restores that are past that step would not acquire another.
+		w.cfg.Logger.Warn("cannot acquire a journal; restoring the partitions again", "error", err)
+		w.restart()
+		return
+	}
+	for _, b := range w.bidFor(ready, position) {
 		tp := b.Partition
 		w.restorer.cancel(tp)
 		err := b.Err
@@ -187,8 +194,7 @@ func (w *worker) adopt() {
 }
 
 // bidFor places a bid for each restored partition, and returns the bids with their outcomes.
-func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
-	position, err := w.retainedPosition()
+func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPosition) []*engine.Bid {
 	bids := make([]*engine.Bid, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}
 	for i, r := range ready {
@@ -198,13 +204,9 @@ func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 		bids[i] = r.restorer.Bid(r.checkpoint.Successor(position))
 		offsets[r.partition] = groupPosition(r.checkpoint)
 	}
-	if err == nil {
-		// Commit the group offsets before bidding. This repairs offsets that were reset or have
-		// expired. It also proves that the worker was still a member after it read the checkpoints,
-		// so its bids cannot displace a later owner that is serving direct reads under a lease.
-		err = w.member.group.Commit(offsets)
-	}
-	if err != nil {
+	// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
+	// had read the checkpoints, so it cannot displace a later owner that serves direct reads under a lease.
+	if err := w.member.group.Commit(offsets); err != nil {
 		for _, b := range bids {
 			b.Err = err
 		}

@@ -1,0 +1,46 @@
+package processor
+
+import (
+	"context"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// newRestoringWorker returns a worker that has a journal and can start restores. Its background work is
+// already canceled, so every restore and every attempt to acquire a journal fails.
+func newRestoringWorker(t *testing.T) *worker {
+	t.Helper()
+	w, _ := newCommittingWorker(t)
+	admin, err := kafka.NewAdmin(w.cfg.Stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	base, cancel := context.WithCancel(t.Context())
+	cancel()
+	w.member.admin, w.member.base = admin, base
+	t.Cleanup(func() { w.member.wg.Wait(); admin.Close() })
+	return w
+}
+
+// A restore acquires the journal before it has finished reading. If the worker loses that journal, the
+// restore must start again; otherwise its result could wait forever for a committer.
+func TestFailedJournalAcquisitionRestartsAllRestores(t *testing.T) {
+	w := newRestoringWorker(t)
+	topic := w.cfg.Concerns[0].Topics.Process
+	restored, reading := record.TopicPartition{Topic: topic}, record.TopicPartition{Topic: topic, Partition: 1}
+	w.member.add([]record.TopicPartition{restored, reading})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	w.restorer.running[reading] = cancel
+	w.restorer.results <- restoredPartition{ctx: t.Context(), partition: restored, restorer: engine.NewRestorer(restored, w.p.served[topic])}
+	w.adopt()
+	if w.pipeline.committer.Load() != nil {
+		t.Fatal("the worker has acquired a journal")
+	}
+	if ctx.Err() == nil || len(w.restorer.running) != 2 {
+		t.Errorf("earlier restore canceled: %v, restores: %d; want true and 2", ctx.Err() != nil, len(w.restorer.running))
+	}
+}
