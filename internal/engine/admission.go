@@ -128,11 +128,20 @@ func (x *executor) wake(p *partition, s *locktable.Slot) {
 			x.forward(v)
 		case protocol.DeadlineMs(v) < x.env.nowMs:
 			x.rejectOrRetry(p, v, errDeadline(v))
+		case accessChanged(p, w):
+			x.admit(p, v)
 		default:
 			x.visit(p, v, s.Key())
 		}
 	}
 	p.locks.Free(s)
+}
+
+// accessChanged reports whether a waiter has asked for the wrong kind of lock. That happens if it was
+// restored by a program in which one of its commands has become read-only, or no longer is.
+func accessChanged(p *partition, w *locktable.Waiter) bool {
+	write, err := p.concern.Commands.writes(w.Visit)
+	return err == nil && write != w.Write
 }
 
 // expireWaiters rejects the waiters whose deadline has passed, until the batch is full.

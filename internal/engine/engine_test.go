@@ -391,6 +391,33 @@ func TestInvalidRestoredWaiterIsRejected(t *testing.T) {
 	}
 }
 
+// A deployment can turn a read-only command into a writing one while a visit waits for a shared lock.
+func TestRestoredWaiterNeedsExclusiveLock(t *testing.T) {
+	x := newTable(t)
+	def := enginetest.ListDefinition("alpha")
+	def.Commands[slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Append" })].ReadOnly = true
+	old, err := NewCommandSet(def)
+	if err != nil {
+		t.Fatal(err)
+	}
+	holder := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
+	x.work("alpha")
+	alpha := x.served[processTopic("alpha")]
+	current := alpha.Commands
+	alpha.Commands = old
+	reader := x.send(time.Hour, "alpha/k0 Look", "beta/k1 Append <0")
+	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
+	x.work("alpha")
+	alpha.Commands = current
+	x.takeOver("alpha")
+	x.rest()
+	for _, each := range []*simTxn{holder, reader, s} {
+		wantCode(t, each, 0)
+	}
+	x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+	x.wantFree()
+}
+
 func TestStateRecordsAreCheckedOnReading(t *testing.T) {
 	x := newTable(t)
 	for _, rec := range []*rkcyv1.StateRecord{
