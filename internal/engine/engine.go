@@ -152,8 +152,9 @@ func (e *Engine) Drop(tp record.TopicPartition) (declined []*Submission) {
 	return e.dispatcher.takeDeclined()
 }
 
-// Discard shuts the engine down, and returns as declined all submissions that are not part of a
-// finished batch. Only Status may be called afterwards.
+// Discard ends the engine, and declines the submissions that are in no finished batch. Afterwards the
+// caller may only call Status, and report the outcome of checkpoint writes with CheckpointWritten and
+// CheckpointFailed. Discard ends direct reads, so it must not wait for those writes.
 func (e *Engine) Discard() (declined []*Submission) {
 	e.crashes.discard()
 	e.closeViews()

@@ -24,10 +24,11 @@ func (w *worker) restartAfterFailure(reason error) {
 }
 
 // stopPartition handles a violated invariant of the engine. It drops the engine and restores the other
-// partitions. The affected one stays stopped until it is revoked.
+// partitions. The affected one stays stopped until it is revoked. A violation can surface after that
+// revocation, and must then not affect the next assignment.
 func (w *worker) stopPartition(err error) {
 	w.cfg.Logger.Error("an invariant of the engine was violated; the partition is stopped", "error", err)
-	if v, ok := errors.AsType[*invariant.Violation](err); ok {
+	if v, ok := errors.AsType[*invariant.Violation](err); ok && slices.Contains(w.member.ownedPartitions(), v.Partition) {
 		w.stopped[v.Partition] = true
 		w.stalls.set(engine.Condition{
 			Partition: v.Partition, Reason: stallInvariant, Cause: "the partition is stopped: " + v.Message,

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -42,5 +43,19 @@ func TestFailedJournalAcquisitionRestartsAllRestores(t *testing.T) {
 	}
 	if ctx.Err() == nil || len(w.restorer.running) != 2 {
 		t.Errorf("earlier restore canceled: %v, restores: %d; want true and 2", ctx.Err() != nil, len(w.restorer.running))
+	}
+}
+
+// The engine reports a violation only with its next batch, when the partition may already be revoked.
+func TestViolationAfterRevocationDoesNotStopNextAssignment(t *testing.T) {
+	w := newRestoringWorker(t)
+	tp := record.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
+	w.stopPartition(invariant.Catch(func() { invariant.Fail(tp, "on purpose") }))
+	if len(w.stalls.current) > 0 {
+		t.Errorf("stalls of a partition that the worker does not own: %v", w.stalls.current)
+	}
+	w.onAssigned([]record.TopicPartition{tp})
+	if w.restorer.running[tp] == nil {
+		t.Error("the partition is not restored")
 	}
 }
