@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -25,7 +26,12 @@ type table struct {
 	*sim
 	engines map[string]*simWorker // by Concern
 	clock   int64
+	// sequence is the sequence number of the last request.
+	sequence uint64
 }
+
+// tableEdge is the writer id of a table's requests. Its lowest bits denote an edge.
+const tableEdge = 1
 
 func newTable(t *testing.T) *table {
 	t.Helper()
@@ -150,14 +156,18 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 	return s
 }
 
+// deliver appends a visit to the log as a new request of an edge.
 func (x *table) deliver(v *rkcyv1.Visit) {
 	concern, key := protocol.Instance(v)
 	if v.GetCheckIdempotency() {
 		concern, key = x.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	topic, partition, _ := x.Route(concern, key)
-	x.brokers.append([]record.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(
-		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
+	x.sequence++
+	x.brokers.append([]record.Record{{
+		Topic: topic, Partition: partition, Writer: tableEdge, Sequence: x.sequence, Key: []byte(key),
+		Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
+	}})
 }
 
 // sendToBoth appends a record to the process partitions of both Concerns.
@@ -177,17 +187,18 @@ func (x *table) retry(s *simTxn) {
 	x.sendToBoth(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: s.id[:]}}})
 }
 
-// again appends a duplicate of the last record in the process log of a Concern. It does nothing if
-// that record has no sequence number.
+// again appends a duplicate of the last record in the process log of a Concern.
 func (x *table) again(concern string) {
 	x.t.Helper()
 	records := x.brokers.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
 	if len(records) == 0 {
 		x.t.Fatal("the log is empty")
 	}
-	if last := records[len(records)-1:]; last[0].Sequence != 0 {
-		x.brokers.append(last)
+	last := records[len(records)-1:]
+	if !isNumbered(&last[0]) {
+		x.t.Fatal("the last record has no sequence number, so its copy would not be a duplicate")
 	}
+	x.brokers.append(last)
 }
 
 // restAll runs both engines until they are idle, advancing the clock to each scheduled timer.
@@ -556,8 +567,8 @@ func TestTruncationContinuesAcrossTakeovers(t *testing.T) {
 	}
 }
 
-// A read of a single instance writes a response but no state records.
-func TestSingleReadsWriteNoState(t *testing.T) {
+// A read of a single instance writes a response. Its only state is the sequence number of its request.
+func TestSingleReadsWriteOnlySequenceNumbers(t *testing.T) {
 	x := newTable(t)
 	for _, step := range []string{"alpha/k0 Look", "alpha/k9 Look", "alpha/k0 read"} {
 		s := x.send(time.Hour, step)
@@ -567,7 +578,7 @@ func TestSingleReadsWriteNoState(t *testing.T) {
 		}
 	}
 	for _, r := range x.brokers.read(record.TopicPartition{Topic: "state.alpha"}, 0) {
-		if string(r.Key) != CheckpointKey {
+		if key := string(r.Key); key != CheckpointKey && key != statelog.NumberKey(statelog.KindReceived, tableEdge) {
 			t.Errorf("the state topic has a record with the key %q", r.Key)
 		}
 	}
