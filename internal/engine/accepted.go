@@ -9,9 +9,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Accepted work is a transaction that the platform has promised to run, although no caller waits
-// for it or would retry it (see protocol.IsAccepted). The engine therefore retries it, using
-// timers, for as long as an outage lasts. Its deadline applies to each attempt separately.
+// Accepted work has no caller who would retry it. So the engine retries it, with timers, for as long
+// as an outage lasts. Its deadline limits one attempt, and an attempt that misses it doubles the
+// timeout of the next.
 
 // The pause before a retry grows by retryPauseMs each time, up to maxRetryPauseMs.
 const (
@@ -33,16 +33,17 @@ func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) 
 		return
 	}
 	p.touched = true
+	late := protocol.DeadlineMs(v) < x.env.nowMs
 	if hasEffects(v) {
 		due := x.env.retryTime(v.GetTries() + 1)
 		again := startingAt(v, due)
 		again.Tries++
-		p.suspend(&timers.Timer{Visit: withTimeToRun(again), DueMs: due}, &x.out.origin)
+		p.suspend(&timers.Timer{Visit: withTimeToRun(again, late), DueMs: due}, &x.out.origin)
 		return
 	}
 	t := protocol.Die(v)
 	x.resolve(v, t)
-	x.forward(withTimeToRun(startingAt(t.Restart, x.env.retryTime(v.GetAttempt()))))
+	x.forward(withTimeToRun(startingAt(t.Restart, x.env.retryTime(v.GetAttempt())), late))
 }
 
 // startingAt returns a copy of v whose attempt starts at the Unix time ms. The deadline shifts by
@@ -57,9 +58,15 @@ func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
 	return v
 }
 
-// withTimeToRun extends the deadline of v, in place, so that the attempt gets at least the default
-// timeout. Otherwise a transaction with a very short timeout could fail on every attempt.
-func withTimeToRun(v *rkcyv1.Visit) *rkcyv1.Visit {
-	v.Txn.DeadlineMs = max(v.GetTxn().GetDeadlineMs(), v.GetTxn().GetNotBeforeMs()+protocol.DefaultTimeout.Milliseconds())
+// withTimeToRun extends the deadline of a retry from startingAt, in place. The retry gets at least the
+// default timeout. If the last attempt was late, it gets twice that attempt's timeout, up to
+// txn.MaxTimeout. Otherwise work that always takes longer than its timeout would be retried forever.
+func withTimeToRun(v *rkcyv1.Visit, late bool) *rkcyv1.Visit {
+	t := v.GetTxn()
+	timeoutMs := t.GetDeadlineMs() - t.GetNotBeforeMs()
+	if late {
+		timeoutMs = min(2*timeoutMs, txn.MaxTimeout.Milliseconds())
+	}
+	t.DeadlineMs = max(t.GetDeadlineMs(), t.GetNotBeforeMs()+max(timeoutMs, protocol.DefaultTimeout.Milliseconds()))
 	return v
 }

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -102,6 +103,32 @@ func TestAcceptedWorkOutlastsStoppedProcessors(t *testing.T) {
 			wantCode(t, plain, errcode.DeadlineExceeded)
 			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
 			x.wantFree()
+		}
+	}
+}
+
+// Accepted work that always takes longer than its timeout gets more time, up to txn.MaxTimeout. Work
+// that needs even more is reported.
+func TestSlowAcceptedWorkGetsMoreTime(t *testing.T) {
+	for _, latency := range []time.Duration{10 * time.Minute, txn.MaxTimeout + time.Minute} {
+		x := newTable(t)
+		s := x.submitAs(request{accepted: true, timeout: time.Second}, "alpha/k0 Append", "beta/k0 Append <0")
+		alpha, reported := x.engines["alpha"].engine, false
+		for range 20 {
+			x.work("alpha")
+			alpha.Conditions() // starts to measure the age of the lock
+			x.now = x.now.Add(latency)
+			x.work("alpha")
+			reported = slices.ContainsFunc(alpha.Conditions(), func(c Condition) bool { return c.Reason == ReasonLockOverdue })
+			x.work("beta")
+			x.now = x.now.Add(maxRetryPauseMs * time.Millisecond)
+		}
+		if latency < txn.MaxTimeout {
+			wantCode(t, s, 0)
+			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+			x.wantFree()
+		} else if s.responses > 0 || !reported {
+			t.Errorf("%d responses, overdue lock reported: %v; want 0 and true", s.responses, reported)
 		}
 	}
 }
