@@ -9,9 +9,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Accepted work has no caller who would retry it. So the engine retries it, with timers, for as long
-// as an outage lasts. Its deadline limits one attempt, and an attempt that misses it doubles the
-// timeout of the next.
+// Accepted work is a transaction that the platform has promised to run, although no caller waits
+// for it or would retry it (see protocol.IsAccepted). The engine therefore retries it, using
+// timers, for as long as an outage lasts. Its deadline applies to each attempt separately, and an
+// attempt that misses it doubles the timeout of the next.
 
 // The pause before a retry grows by retryPauseMs each time, up to maxRetryPauseMs.
 const (

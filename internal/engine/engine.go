@@ -152,9 +152,10 @@ func (e *Engine) Drop(tp record.TopicPartition) (declined []*Submission) {
 	return e.dispatcher.takeDeclined()
 }
 
-// Discard ends the engine, and declines the submissions that are in no finished batch. Afterwards the
-// caller may only call Status, and report the outcome of checkpoint writes with CheckpointWritten and
-// CheckpointFailed. Discard ends direct reads, so it must not wait for those writes.
+// Discard shuts the engine down, and returns as declined all submissions that are not part of a
+// finished batch. Afterwards the caller may only call Status, and report the outcome of checkpoint
+// writes with CheckpointWritten and CheckpointFailed. Discard stops direct reads, so the caller
+// should not wait for those writes first.
 func (e *Engine) Discard() (declined []*Submission) {
 	e.crashes.discard()
 	e.closeViews()

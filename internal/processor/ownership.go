@@ -205,8 +205,9 @@ func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPositi
 		bids[i] = r.restorer.Bid(r.checkpoint.Successor(position))
 		offsets[r.partition] = groupPosition(r.checkpoint)
 	}
-	// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
-	// had read the checkpoints, so it cannot displace a later owner that serves direct reads under a lease.
+	// Commit the group offsets before bidding. This repairs offsets that were reset or have
+	// expired. It also proves that the worker was still a member after it read the checkpoints,
+	// so its bids cannot displace a later owner that is serving direct reads under a lease.
 	if err := w.member.group.Commit(offsets); err != nil {
 		for _, b := range bids {
 			b.Err = err
