@@ -62,7 +62,8 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 		r := &storageReader{concern: concern, name: name}
 		readers = append(readers, r)
 		f := &generation.Follower{
-			Log: n.cfg.log(), Versions: n.versions, Pauses: n.member, Concern: concern, Name: name, Database: db, RecheckInterval: n.storage.recheckInterval,
+			Log: n.cfg.log(), Versions: n.versions, Pauses: n.member, State: n.member.State,
+			Concern: concern, Name: name, Database: db, RecheckInterval: n.storage.recheckInterval,
 			Read: func(ctx context.Context, topic string, generation uint32) error {
 				run, status, err := open(topic, generation)
 				if err != nil {

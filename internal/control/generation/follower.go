@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -41,6 +42,8 @@ type Follower struct {
 	Concern  string
 	// Name is the name of the storage target or change handler.
 	Name string
+	// State returns the latest state of the platform topic that the process has read.
+	State func() *registry.State
 	// Read consumes the storage topic of one generation until its context is done. If its group has
 	// no committed offsets, it must commit them at startup.
 	Read func(ctx context.Context, topic string, generation uint32) error
@@ -125,7 +128,7 @@ func (f *Follower) passed(ctx context.Context, config *rkcyv1.PlatformConfig, c 
 	if f.Database != nil {
 		return f.Database.Passed(ctx, f.Concern, r)
 	}
-	err = withProgress(ctx, f.Log, config, func(p *Progress) error {
+	err = withProgress(ctx, f.Log, config, f.State(), func(p *Progress) error {
 		passed, err = p.Passed(ctx, c, r, f.Name)
 		return err
 	})
@@ -193,7 +196,7 @@ func (f *Follower) uncommitted(ctx context.Context, config *rkcyv1.PlatformConfi
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	_ = withProgress(ctx, f.Log, config, func(p *Progress) error {
+	_ = withProgress(ctx, f.Log, config, f.State(), func(p *Progress) error {
 		for _, r := range retired {
 			if passed, err := p.Passed(ctx, c, r, f.Name); err == nil && !passed {
 				out = append(out, r)

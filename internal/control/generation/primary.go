@@ -55,7 +55,7 @@ func (db AppliedOffsets) Missing(ctx context.Context, target string, config *rkc
 // MissingByGroupOffsets is like AppliedOffsets.Missing, but uses the group offsets of the target's
 // storage workers.
 func MissingByGroupOffsets(ctx context.Context, log kafka.Config, target string, config *rkcyv1.PlatformConfig) (out []string, err error) {
-	err = withProgress(ctx, log, config, func(p *Progress) error {
+	err = withProgress(ctx, log, config, nil, func(p *Progress) error {
 		out, err = missing(target, config, func(concern string, r *rkcyv1.RetiredGeneration) (bool, error) {
 			return p.Passed(ctx, &rkcyv1.ConcernConfig{Name: concern}, r, target)
 		})

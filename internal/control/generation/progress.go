@@ -2,7 +2,9 @@ package generation
 
 import (
 	"context"
+	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -13,27 +15,29 @@ import (
 type Progress struct {
 	admin *kafka.Admin
 	names topology.Names
+	state *registry.State
 	// topics holds the partition count of each topic that existed when the Progress was created.
 	topics map[string]int
 }
 
-// NewProgress returns the Progress of the platform that config describes.
-func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig) (*Progress, error) {
+// NewProgress returns the Progress of the platform that config describes. state supplies the starts
+// of change handlers. It may lag or be nil, which can only delay a positive result of Passed.
+func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, state *registry.State) (*Progress, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &Progress{admin: admin, names: topology.NewNames(config), topics: topics}, nil
+	return &Progress{admin: admin, names: topology.NewNames(config), state: state, topics: topics}, nil
 }
 
 // withProgress calls fn with a Progress on a temporary connection.
-func withProgress(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, fn func(*Progress) error) error {
+func withProgress(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, state *registry.State, fn func(*Progress) error) error {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
 		return err
 	}
 	defer admin.Close()
-	p, err := NewProgress(ctx, admin, config)
+	p, err := NewProgress(ctx, admin, config, state)
 	if err != nil {
 		return err
 	}
@@ -78,9 +82,9 @@ func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv
 }
 
 // startedAfter reports whether a change handler is already beyond the retired generation r: either
-// it was added later and does not need old changes, or it has committed an offset in a later
-// generation. In both cases its offsets in r must be ignored, because the brokers expire the
-// offsets of a topic without subscribers.
+// it was added later and does not need old changes, or it has started a later generation. In both
+// cases its offsets in r must be ignored, because the brokers expire the offsets of a topic without
+// subscribers. An offset that an operator has set does not count as a start.
 func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, handler *rkcyv1.ChangeHandlerConfig) (bool, error) {
 	if !handler.GetAll() && handler.GetSinceMs() > r.GetTimeMs() {
 		return true, nil
@@ -91,13 +95,12 @@ func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r 
 			later = append(later, partitions(p.names.Of(c.GetName(), topology.KindStorage, l.GetGeneration()), l.GetPartitions())...)
 		}
 	}
-	offsets, err := p.admin.GroupOffsets(ctx, p.names.StorageGroup(c.GetName(), handler.GetName()), later)
-	for _, offset := range offsets {
-		if offset >= 0 {
-			return true, err
-		}
+	group := p.names.StorageGroup(c.GetName(), handler.GetName())
+	positions, err := p.admin.GroupPositions(ctx, group, later)
+	if err != nil {
+		return false, err
 	}
-	return false, err
+	return slices.ContainsFunc(later, func(tp record.TopicPartition) bool { return positions[tp].IsGenuine() || p.state.HasStarted(group, tp) }), nil
 }
 
 // Forwarded reports whether the processors have forwarded every request in a retired process topic

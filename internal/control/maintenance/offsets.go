@@ -66,7 +66,7 @@ func (w *Worker) renewIdleOffsets(ctx context.Context) error {
 // finished. Committing an offset in a later generation would make the handler skip the remaining
 // older changes.
 func (w *Worker) renew(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, handler string) error {
-	progress, err := generation.NewProgress(ctx, w.admin, config)
+	progress, err := generation.NewProgress(ctx, w.admin, config, w.cfg.State())
 	if err != nil {
 		return err
 	}

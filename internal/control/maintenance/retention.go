@@ -135,7 +135,7 @@ func (w *Worker) journalPartitions(ctx context.Context) (journals, states []reco
 // targets and change handlers have applied their changes, and the processors have forwarded their
 // requests. A generation that must be kept does not prevent the deletion of the others.
 func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
-	progress, err := generation.NewProgress(ctx, w.admin, config)
+	progress, err := generation.NewProgress(ctx, w.admin, config, w.cfg.State())
 	if err != nil {
 		return err
 	}

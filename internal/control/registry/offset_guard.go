@@ -90,6 +90,12 @@ func (g *OffsetGuard) RecordStart(ctx context.Context, topic string, partitions 
 	return Append(ctx, g.Log, g.Names, "start", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_ReaderStart{ReaderStart: start}})
 }
 
+// HasStarted reports whether a group's start in a partition is recorded. s may be nil.
+func (s *State) HasStarted(group string, tp record.TopicPartition) bool {
+	started, _ := s.started(group, tp)
+	return started
+}
+
 // started reports whether a group has ever started a partition, and whether an operator has resumed
 // its reader since the last start. s may be nil.
 func (s *State) started(group string, tp record.TopicPartition) (started, resumed bool) {
