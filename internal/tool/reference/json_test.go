@@ -50,14 +50,17 @@ func JSON(program *cobra.Command, folders ...string) (string, error) {
 	}
 	commands := jsonCommands()
 	var b strings.Builder
-	b.WriteString(`# What commands print with --json
+	b.WriteString(`# JSON output
 
-Made from the source by ` + "`go test ./internal/tool/reference -update`" + `; a test fails when this page is stale. Fields are added now and then, and keep their
-names and meanings; pass over those that you do not know. A field that is *left out* may be missing when it is empty. A command that has found problems, or has
-done a part only, prints the object and ends with an exit code that is not 0; one that has done nothing prints an error only. Messages are those of ` + "`proto/`" + ` as JSON, with numbers
-of 64 bits as text. What commands of requests print (` + "`edge`" + `) is the answer of the service.
+This page lists the output of each command with ` + "`--json`" + `. It is generated from the source by ` + "`go test ./internal/tool/reference -update`" + `,
+and a test fails if it is out of date.
 
-| command | prints |
+* Later versions may add fields, so ignore unknown ones. Existing fields keep their names and meanings.
+* A command that finds problems or succeeds only in part prints its output and exits with a nonzero status. A command that fails entirely prints only an error.
+* Messages are defined in ` + "`proto/`" + ` and printed as JSON. Their 64-bit integers are strings.
+* The ` + "`edge`" + ` commands that call a method of your service print its response.
+
+| command | output |
 |---|---|
 `)
 	var faults []string
@@ -85,11 +88,11 @@ of 64 bits as text. What commands of requests print (` + "`edge`" + `) is the an
 	}
 	for i := 0; i < len(p.wanted); i++ { // link appends to p.wanted during the loop
 		t := p.types[p.wanted[i]]
-		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| field | type | |\n|---|---|---|\n", title(p.wanted[i]), t.comment)
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| field | type | description |\n|---|---|---|\n", title(p.wanted[i]), t.comment)
 		for _, f := range p.flat(t) {
 			comment := f.comment
 			if f.omitted {
-				comment = strings.TrimSpace(comment + " *Left out.*")
+				comment = strings.TrimSpace(comment + " *Omitted if empty.*")
 			}
 			fmt.Fprintf(&b, "| `%s` | %s | %s |\n", f.name, p.kind(f), cell(comment))
 		}
@@ -174,20 +177,20 @@ func (p *outputs) kind(f field) string {
 		return "list of " + p.kind(f)
 	}
 	if _, ok := f.kind.(*ast.MapType); ok {
-		return "map of text"
+		return "map of string"
 	}
 	name := typeName(f.pkg, f.kind)
 	switch name {
 	case "bool":
-		return "true, false"
+		return "boolean"
 	case "string", "registry.Kind":
-		return "text"
+		return "string"
 	case "int", "int32", "int64", "uint32", "uint64":
 		return "number"
 	case "time.Time":
-		return "time, RFC 3339"
+		return "RFC 3339 timestamp"
 	case "any", "json.RawMessage":
-		return "an object, decoded"
+		return "object"
 	}
 	if p.types[name] == nil && p.types[f.pkg+"."+name] != nil { // an unexported type
 		name = f.pkg + "." + name
