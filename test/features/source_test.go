@@ -2,6 +2,7 @@ package features
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // wages is a platform file with sources that pay a character for each record.
@@ -251,96 +253,198 @@ func TestSourceIsTakenOver(t *testing.T) {
 	}
 }
 
-// A source whose committed offsets have expired must neither skip nor repeat records. It stops, and
-// reports an error that explains the remedy.
-func TestSourceRefusesLostOffsets(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	admin, err := kafka.NewAdmin(w.stream)
-	if err != nil {
+// sourceWorld is a world with the source wages, whose topic has one partition.
+type sourceWorld struct {
+	*world
+	operator operator
+	admin    *kafka.Admin
+	producer *kafka.Producer
+	game     *peer
+	tp       record.TopicPartition
+	group    string
+}
+
+// newSourceWorld returns once the source has started.
+func newSourceWorld(t *testing.T) *sourceWorld {
+	t.Helper()
+	w := &sourceWorld{world: newWorld(t)}
+	var err error
+	if w.admin, err = kafka.NewAdmin(w.stream); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(admin.Close)
-	producer, err := kafka.NewProducer(w.stream)
-	if err != nil {
+	t.Cleanup(w.admin.Close)
+	if w.producer, err = kafka.NewProducer(w.stream); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(producer.Close)
+	t.Cleanup(w.producer.Close)
 	w.start(node.Roles{Processor: true, Storage: true})
-	game := w.start(node.Roles{Edge: true}) // the edge must report the stall even though its process has no other role
-	w.cast(game)
-	conn, err := grpc.NewClient(game.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	w.game = w.start(node.Roles{Edge: true}) // the edge must report stalls even though its process has no other role
+	w.cast(w.game)
+	conn, err := grpc.NewClient(w.game.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	o := operator{t, adminv1.NewPlatformServiceClient(conn)}
-	tp, group := record.TopicPartition{Topic: w.source(admin, func(string) {})}, w.cfg.Names().SourceGroup("wages")
-	await := func(what string, ok func() bool) {
-		t.Helper()
-		for deadline := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(50 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatal("timed out waiting until " + what)
-			}
+	w.operator = operator{t, adminv1.NewPlatformServiceClient(conn)}
+	w.tp, w.group = record.TopicPartition{Topic: w.source(w.admin, func(string) {})}, w.cfg.Names().SourceGroup("wages")
+	w.reaches(w.tp, 0)
+	return w
+}
+
+func (w *sourceWorld) await(what string, ok func() bool) {
+	w.t.Helper()
+	for deadline := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			w.t.Fatal("timed out waiting until " + what)
 		}
 	}
-	pay := func() {
-		t.Helper()
-		if err := producer.Send(t.Context(), tp.Topic, 0, []byte("c1"), []byte(`{"id": "c1", "currency": {"gold": 1}}`)); err != nil {
-			t.Fatal(err)
+}
+
+// payment is a source record that pays c1 one gold.
+const payment = `{"id": "c1", "currency": {"gold": 1}}`
+
+func (w *sourceWorld) pay(times int) {
+	w.t.Helper()
+	w.deliver(slices.Repeat([]record.Record{{Topic: w.tp.Topic, Key: []byte("c1"), Value: []byte(payment)}}, times)...)
+}
+
+func (w *sourceWorld) deliver(records ...record.Record) {
+	w.t.Helper()
+	if _, err := w.producer.Deliver(w.t.Context(), records).Wait(w.t.Context()); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// position returns the source's committed position, or the zero value if it cannot be read.
+func (w *sourceWorld) position(tp record.TopicPartition) kafka.Position {
+	at, err := w.admin.GroupPositions(w.t.Context(), w.group, []record.TopicPartition{tp})
+	if err != nil {
+		return kafka.Position{}
+	}
+	return at[tp]
+}
+
+func (w *sourceWorld) reaches(tp record.TopicPartition, offset int64) {
+	w.t.Helper()
+	w.await(fmt.Sprint("the source is at offset ", offset), func() bool { return w.position(tp) == kafka.Position{Offset: offset, Metadata: "idle"} })
+}
+
+// pause pauses a scope, and returns a function that resumes it.
+func (w *sourceWorld) pause(scope *adminv1.Scope) (resume func()) {
+	w.t.Helper()
+	request := &adminv1.PauseRequest{Scope: scope, Reason: "test"}
+	if _, err := w.operator.Pause(w.t.Context(), request); err != nil {
+		w.t.Fatal(err)
+	}
+	return func() {
+		w.t.Helper()
+		if _, err := w.operator.Resume(w.t.Context(), request); err != nil {
+			w.t.Fatal(err)
 		}
 	}
-	reaches := func(offset int64) {
-		t.Helper()
-		await(fmt.Sprint("the source is at offset ", offset), func() bool {
-			at, err := admin.GroupPositions(t.Context(), group, []record.TopicPartition{tp})
-			return err == nil && at[tp] == kafka.Position{Offset: offset, Metadata: "idle"}
-		})
+}
+
+// whilePaused calls do while the source is paused and its group is empty.
+func (w *sourceWorld) whilePaused(do func()) {
+	w.t.Helper()
+	resume := w.pause(&adminv1.Scope{Source: "wages"})
+	w.await("the group is empty", func() bool {
+		groups, err := w.admin.DescribeGroups(w.t.Context(), []string{w.group})
+		return err == nil && len(groups[w.group].Members) == 0
+	})
+	do()
+	resume()
+}
+
+// reports reports whether a problem in the status contains text.
+func (w *sourceWorld) reports(text string) bool {
+	w.t.Helper()
+	s, err := w.operator.GetStatus(w.t.Context(), &adminv1.GetStatusRequest{})
+	if err != nil {
+		w.t.Fatal(err)
 	}
-	whilePaused := func(do func()) {
-		t.Helper()
-		source := &adminv1.PauseRequest{Scope: &adminv1.Scope{Source: "wages"}, Reason: "test"}
-		if _, err := o.Pause(t.Context(), source); err != nil {
-			t.Fatal(err)
-		}
-		await("the group is empty", func() bool {
-			groups, err := admin.DescribeGroups(t.Context(), []string{group})
-			return err == nil && len(groups[group].Members) == 0
-		})
-		do()
-		if _, err := o.Resume(t.Context(), source); err != nil {
-			t.Fatal(err)
-		}
+	return strings.Contains(strings.Join(s.GetProblems(), "\n"), text)
+}
+
+func (w *sourceWorld) deleteBefore(offset int64) {
+	w.t.Helper()
+	if err := w.admin.DeleteRecordsBefore(w.t.Context(), map[record.TopicPartition]int64{w.tp: offset}); err != nil {
+		w.t.Fatal(err)
 	}
-	reports := func(text string) bool {
+}
+
+// A source whose committed offsets have expired must neither skip nor repeat records. It stops, and
+// reports an error that explains the remedy.
+func TestSourceRefusesLostOffsets(t *testing.T) {
+	t.Parallel()
+	w := newSourceWorld(t)
+	w.pay(1)
+	w.reaches(w.tp, 1)
+	w.whilePaused(func() {
+		w.pay(1)
+		w.await("the group is deleted", func() bool { return w.admin.DeleteGroups(t.Context(), []string{w.group}) == nil })
+	})
+	w.await("the status reports the source", func() bool {
+		return w.reports("source wages[0] is stalled (offset_lost") && w.reports("has expired") && w.reports(`"resume --source wages"`)
+	})
+	w.wantGold(w.game, 101, 100)
+	w.whilePaused(func() { kafkatest.ResetOffset(t, w.stream, w.group, w.tp, 1) })
+	w.reaches(w.tp, 2)
+	w.wantGold(w.game, 102, 100)
+	w.await("the stall has ended", func() bool { return !w.reports("offset_lost") })
+
+	w.whilePaused(func() {
+		w.pay(1)
+		w.deleteBefore(3)
+	})
+	w.await("the status reports the deleted record", func() bool { return w.reports("must continue at offset 2") })
+}
+
+// A source that has stopped reading because too many records are in flight does not skip the records
+// that are deleted in the meantime.
+func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
+	t.Parallel()
+	const maxInFlight = 256
+	w := newSourceWorld(t)
+	resume := w.pause(&adminv1.Scope{Concern: "character"})
+	w.pay(maxInFlight)
+	w.await("the source is full", func() bool { return strings.HasPrefix(w.position(w.tp).Metadata, fmt.Sprint(maxInFlight, " ")) })
+	w.pay(2)
+	w.deleteBefore(maxInFlight + 1)
+	resume()
+	w.await("the status reports the deleted record", func() bool {
+		if at := w.position(w.tp); at.Offset > maxInFlight {
+			t.Fatalf("the source has skipped offset %d and is at %v", maxInFlight, at)
+		}
+		return w.reports("source wages[0] is stalled (offset_lost")
+	})
+}
+
+// A redrive that failed before its first transaction has no idempotency record. It must not be
+// submitted again after a reset, because a later redrive may have taken effect.
+func TestSourceDoesNotRepeatRedrivesAfterReset(t *testing.T) {
+	t.Parallel()
+	w := newSourceWorld(t)
+	redrives := record.TopicPartition{Topic: w.cfg.Names().SourceTopic()}
+	redrive := func(sequence uint64) {
 		t.Helper()
-		s, err := o.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
+		value, err := proto.Marshal(&rkcyv1.DeadLetter{Source: "wages", Topic: w.tp.Topic, Value: []byte(payment), TimeMs: time.Now().UnixMilli()})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return strings.Contains(strings.Join(s.GetProblems(), "\n"), text)
+		w.deliver(record.Record{Topic: redrives.Topic, Value: value, Writer: 1, Sequence: sequence})
 	}
-	reaches(0)
-	pay()
-	reaches(1)
-	whilePaused(func() {
-		pay()
-		await("the group is deleted", func() bool { return admin.DeleteGroups(t.Context(), []string{group}) == nil })
+	w.whilePaused(func() {
+		redrive(1) // like the failed redrive, it has no idempotency record and would now succeed
+		kafkatest.ResetOffset(t, w.stream, w.group, redrives, 0)
 	})
-	await("the status reports the source", func() bool {
-		return reports("source wages[0] is stalled (offset_lost") && reports("has expired") && reports(`"resume --source wages"`)
-	})
-	w.wantGold(game, 101, 100)
-	whilePaused(func() { kafkatest.ResetOffset(t, w.stream, group, tp, 1) })
-	reaches(2)
-	w.wantGold(game, 102, 100)
-	await("the stall has ended", func() bool { return !reports("offset_lost") })
-
-	whilePaused(func() {
-		pay()
-		if err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{tp: 3}); err != nil {
-			t.Fatal(err)
-		}
-	})
-	await("the status reports the deleted record", func() bool { return reports("must continue at offset 2") })
+	w.reaches(redrives, 1)
+	w.wantGold(w.game, 100, 100)
+	list, err := w.operator.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
+	if letters := list.GetDeadLetters(); err != nil || len(letters) != 1 || letters[0].GetDisposition() != "uncertain" || !strings.Contains(letters[0].GetReason(), "lost or reset") {
+		t.Errorf("got %v, %v; want one uncertain dead letter", list, err)
+	}
+	redrive(2)
+	w.reaches(redrives, 2)
+	w.wantGold(w.game, 101, 100)
 }

@@ -24,6 +24,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -39,6 +41,9 @@ const (
 	// idleMetadata is committed with an offset when no later record is in progress. It
 	// distinguishes such an offset from one that an external tool has reset, which has no metadata.
 	idleMetadata = "idle"
+	// unknownAttemptMs is the time of the first attempt, in Unix milliseconds, of a record that may or
+	// may not have been processed. Such a record is never submitted.
+	unknownAttemptMs = 0
 )
 
 // ServeSources processes the records of the published sources until ctx is done.
@@ -95,6 +100,7 @@ type source struct {
 	names    topology.Names
 	group    *kafka.Group
 	producer *kafka.Producer
+	admin    *kafka.Admin
 	// assigned lists the partitions that have not been started.
 	assigned []record.TopicPartition
 	// full is true while the started partitions are paused.
@@ -169,6 +175,10 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 		return err
 	}
 	defer s.producer.Close()
+	if s.admin, err = kafka.NewAdmin(r.Log); err != nil {
+		return err
+	}
+	defer s.admin.Close()
 	s.group, err = kafka.NewGroup(r.Log, kafka.GroupConfig{
 		Group: names.SourceGroup(c.GetName()), Topics: []string{c.GetTopic(), names.SourceTopic()}, SessionTimeout: r.SessionTimeout,
 	}, s)
@@ -184,6 +194,9 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 		records, err := s.group.Poll(ctx, maxInFlight, 50*time.Millisecond)
 		if err == nil {
 			err = s.start(ctx)
+		}
+		if err == nil {
+			err = s.checkFetched(ctx, records)
 		}
 		if err != nil {
 			return err
@@ -247,6 +260,44 @@ func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
 			delete(s.parts, tp)
 		}
 	}
+}
+
+// checkFetched returns an error if the consumer has skipped records of the source's topic because
+// they were deleted, which the client library does silently. The source then restarts, and locate
+// reports the stall.
+func (s *source) checkFetched(ctx context.Context, records []record.Record) error {
+	next := map[record.TopicPartition]int64{}
+	s.mu.Lock()
+	for tp, p := range s.parts {
+		next[tp] = p.next
+	}
+	s.mu.Unlock()
+	gaps := map[record.TopicPartition]int64{} // the first missing offset
+	for _, r := range records {
+		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		want, started := next[tp]
+		if _, found := gaps[tp]; found || !started || r.Topic != s.GetTopic() {
+			continue
+		}
+		if r.Offset > want {
+			gaps[tp] = want
+		}
+		next[tp] = max(want, r.Offset+1)
+	}
+	if len(gaps) == 0 {
+		return nil
+	}
+	// A gap alone proves nothing: compaction and the control records of Kafka transactions also leave gaps.
+	lows, err := s.admin.LowWatermarks(ctx, slices.Collect(maps.Keys(gaps)))
+	if err != nil {
+		return err
+	}
+	for tp, want := range gaps {
+		if lows[tp] > want {
+			return fmt.Errorf("%s[%d]: offsets %d to %d were deleted before they were processed", tp.Topic, tp.Partition, want, lows[tp]-1)
+		}
+	}
+	return nil
 }
 
 // admit creates a job for each new record.
@@ -353,6 +404,10 @@ func (s *source) call(t *job) {
 	asJSON := s.GetFormat() == "json"
 	body, err := extractRequest(letter.GetValue(), t.Headers, asJSON)
 	var txnIDs string
+	if t.firstAttempt.UnixMilli() == unknownAttemptMs {
+		err = gateway.StatusOf(txn.Errorf(errcode.DataLoss, "the source's offset in the redrive topic was lost or reset, so the outcome of this redrive is unknown").
+			With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()
+	}
 	if err == nil {
 		txnIDs, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSource, Name: s.GetName(), Role: auth.Submitter}, asJSON, firstAttempt,
 			&edgev1.Envelope{Method: s.GetMethod(), Body: body, IdempotencyKey: key})

@@ -79,8 +79,10 @@ func (s *source) start(ctx context.Context) error {
 // locate returns, for each partition in s.assigned, either its start position or the reason why it
 // must not start.
 //
-// The topic of redriven records needs no OffsetGuard. Its records carry their idempotency keys and
-// the time of their first attempt, so rereading it from the beginning cannot apply a request twice.
+// The redrive topic has no guard. Without a genuine position, the source reads it from the beginning
+// and dead-letters the existing records as uncertain. Their idempotency keys would not protect them:
+// a redrive that failed before its first transaction has no idempotency record, and a later redrive
+// of the same source record may have succeeded.
 func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partition, map[record.TopicPartition]error, error) {
 	committed, err := s.group.Committed(ctx, s.assigned)
 	if err != nil {
@@ -105,6 +107,9 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partiti
 			continue
 		case tp.Topic != s.GetTopic():
 			p.next = max(at.Done(), lows[tp])
+			if !at.IsGenuine() {
+				p.until, p.firstAttempt = ends[tp], time.UnixMilli(unknownAttemptMs)
+			}
 		case p.next < 0 && s.GetFrom() == "latest":
 			p.next = ends[tp]
 		case p.next < 0:
@@ -125,13 +130,8 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partiti
 
 // offsetRanges returns the first and the end offset of each partition in s.assigned.
 func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicPartition]int64, err error) {
-	admin, err := kafka.NewAdmin(s.runner.Log)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer admin.Close()
-	if lows, err = admin.LowWatermarks(ctx, s.assigned); err == nil {
-		ends, err = admin.EndOffsets(ctx, s.assigned)
+	if lows, err = s.admin.LowWatermarks(ctx, s.assigned); err == nil {
+		ends, err = s.admin.EndOffsets(ctx, s.assigned)
 	}
 	return lows, ends, err
 }
