@@ -261,18 +261,19 @@ func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) 
 	if coordinator == nil {
 		return
 	}
-	o := &rkcyv1.Outcome{Key: t.GetIdempotency().GetKey(), Response: r}
-	if p := k.env.partitions[tpOf(coordinator)]; p != nil && k.complete(p, o) {
+	key := t.GetIdempotency().GetKey()
+	if p := k.env.partitions[tpOf(coordinator)]; p != nil && k.complete(p, key, r) {
 		return
 	}
+	o := &rkcyv1.Outcome{Key: key, Response: r}
 	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: o}})
 }
 
 // complete records how a transaction ended, and responds to the retries that wait for it. It returns
 // false if the batch has filled up first; the remaining retries stay in the record.
-func (k *keyCoordinator) complete(p *partition, o *rkcyv1.Outcome) bool {
-	running, response := p.keys.running, o.GetResponse()
-	rec := running.Find(o.GetKey())
+func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Response) bool {
+	running := p.keys.running
+	rec := running.Find(key)
 	if rec == nil || !bytes.Equal(rec.GetTxnId(), response.GetTxnId()) {
 		return true // a read can run twice; its first outcome counts
 	}

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"hash/fnv"
 
+	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/proto"
 
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -47,7 +47,10 @@ func (r *Request) digest(t *rkcyv1.Transaction) (shape, content uint64, err erro
 			r.created[at] = len(r.created) + 1
 		}
 	}
-	h, buf := fnv.New64a(), make([]byte, 0, 256)
+	var h xxhash.Digest
+	var scratch [256]byte
+	buf := scratch[:0]
+	h.Reset()
 	_, _ = h.Write(binary.AppendVarint(buf, int64(t.GetMode())))
 	for _, s := range t.GetSteps() {
 		n := r.created[instance{s.GetConcern(), s.GetKey()}]

@@ -249,7 +249,7 @@ func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
 		case 8<<3 | sized:
 			r.err = plan(r.bytes, add(&r, &t.Visits, &visits))
 		case 10<<3 | sized:
-			r.err = idempotency(r.bytes, ensure(&t.Idempotency), names)
+			r.err = idempotency(r.bytes, t, names)
 		case 14<<3 | sized:
 			t.Request = r.name(t, names)
 		default:
@@ -259,18 +259,31 @@ func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
 	return r.err
 }
 
-func idempotency(raw []byte, m *rkcyv1.Idempotency, names *Names) error {
-	r := reader{rest: raw}
+// idempotency decodes the field t.Idempotency. The message and its usual parts share one allocation.
+func idempotency(raw []byte, t *rkcyv1.Transaction, names *Names) error {
+	all := &struct {
+		message     rkcyv1.Idempotency
+		coordinator rkcyv1.Participant
+		fingerprint [32]byte
+		signature   [16]byte
+	}{}
+	if t.Idempotency == nil {
+		t.Idempotency = &all.message
+	}
+	m, r := t.Idempotency, reader{rest: raw}
 	for r.next() {
 		switch r.tag {
 		case 1<<3 | sized:
 			m.Key = r.text(m)
 		case 2<<3 | sized:
-			m.Fingerprint = bytes.Clone(r.bytes)
+			m.Fingerprint = append(all.fingerprint[:0], r.bytes...)
 		case 3<<3 | sized:
-			r.err = participant(r.bytes, ensure(&m.Coordinator), names)
+			if m.Coordinator == nil {
+				m.Coordinator = &all.coordinator
+			}
+			r.err = participant(r.bytes, m.Coordinator, names)
 		case 8<<3 | sized:
-			m.Signature = bytes.Clone(r.bytes)
+			m.Signature = append(all.signature[:0], r.bytes...)
 		default:
 			r.other(m)
 		}
