@@ -30,8 +30,9 @@ func NewDecoder(layout *Layout) *Decoder {
 	return &Decoder{layout: layout, states: map[record.TopicPartition]*statePartition{}}
 }
 
-// Decode calls fn with the entries of r. A state record can have several, because it releases the
-// waits that it replaces. The records of a partition must be passed in order.
+// Decode calls fn with each entry of r. A state record can yield several entries, because it also
+// ends the waits of the record that it replaces. The records of a partition must be passed in
+// order.
 func (d *Decoder) Decode(r *record.Record, fn func(*Entry)) {
 	topic := d.layout.Topic(r.Topic)
 	if topic.Kind == KindState {
@@ -42,7 +43,7 @@ func (d *Decoder) Decode(r *record.Record, fn func(*Entry)) {
 		return
 	}
 	if e, err := Decode(topic.Kind, r); err == nil {
-		e.Topic = topic.Name // lets callers keep entries without keeping each record's copy of the name
+		e.Topic = topic.Name // share the layout's string, so that retained entries do not each hold a copy of the name
 		fn(e)
 	}
 }

@@ -7,7 +7,7 @@
 //
 // A Reader scans ranges of a Log. A Decoder drops duplicate and superseded records and turns the
 // rest into entries. Transaction is the reducer: it folds entries into a state, regardless of how
-// partitions are interleaved. Callers that have only responses use its part Outcome.
+// partitions are interleaved. Callers that read only responses can use Outcome instead.
 //
 // The Decoder and the reducer are pure: they do no I/O and read no clock. The package must not
 // depend on the Kafka client, because the edge imports it. Package kafkalog implements Log.

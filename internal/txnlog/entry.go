@@ -15,7 +15,8 @@ import (
 // Entry holds the information in one record about one transaction. An entry of a marker or a dead
 // letter has only an ID, a location and a time.
 type Entry struct {
-	// ID is zero if the record belongs to no transaction, such as an update about a child.
+	// ID is zero if the record belongs to no transaction, such as a record that updates a parent's
+	// copy of a child.
 	ID txn.ID
 	Location
 	Time time.Time
@@ -24,12 +25,12 @@ type Entry struct {
 	Visit    *rkcyv1.Visit
 	Change   *rkcyv1.Change
 	Response *rkcyv1.Response
-	// Wait is a state record that has become live.
+	// Wait is set if the record begins a wait, such as a lock or a suspended visit.
 	Wait *Wait
 	// Released identifies a wait that has ended.
 	Released *WaitKey
-	// Broadcast is set for a cancel or a retry. Operators send those to every partition, whether or
-	// not the transaction exists.
+	// Broadcast is true if the record is an operator's request to cancel or retry the transaction.
+	// Such requests go to every partition, so they do not prove that the transaction exists.
 	Broadcast bool
 }
 
@@ -111,7 +112,7 @@ func processID(m *rkcyv1.ProcessRecord) []byte {
 	return nil
 }
 
-// idOf returns the zero ID if raw does not have the length of an ID.
+// idOf converts raw to an ID. It returns the zero ID if raw has the wrong length.
 func idOf(raw []byte) txn.ID {
 	if len(raw) != len(txn.ID{}) {
 		return txn.ID{}

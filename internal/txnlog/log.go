@@ -20,20 +20,20 @@ type Log interface {
 	// Layout returns the current topics. It returns the same pointer until the platform's
 	// configuration changes.
 	Layout() *Layout
-	// Start returns the first offset that each partition still has.
+	// Start returns the offset of the oldest retained record of each partition.
 	Start(ctx context.Context, tps []record.TopicPartition) (Offsets, error)
 	// End returns the offset after the last record of each partition.
 	End(ctx context.Context, tps []record.TopicPartition) (Offsets, error)
-	// Since returns the offset of each partition's first record with a timestamp at or after at, or
-	// its end if there is none.
+	// Since returns the offset of each partition's first record that is not older than the given
+	// time, or the partition's end offset if there is no such record.
 	Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (Offsets, error)
 	// Read calls fn with batches of records, in order within each partition, until every partition
-	// has reached its offset in until. The batches may include later records. If an offset in from
-	// has been deleted, Read begins at the start of that partition. Read returns nil if ctx is
-	// done.
+	// has reached its end offset (until). The batches may include later records. If a start offset
+	// (from) has been deleted, Read begins at the oldest record of that partition. Read returns nil
+	// if ctx is done.
 	Read(ctx context.Context, from, until Offsets, fn func([]record.Record) error) error
-	// Follow is like Read, but waits for new records. It returns nil as soon as the current Layout
-	// differs from layout, which may be immediately.
+	// Follow is like Read, but waits for new records. It returns nil as soon as the given layout is
+	// no longer the current one, which may be immediately.
 	Follow(ctx context.Context, layout *Layout, from Offsets, fn func([]record.Record) error) error
 }
 
@@ -91,7 +91,8 @@ func (l *Layout) Partitions(kinds ...Kind) (tps []record.TopicPartition) {
 	return tps
 }
 
-// Location is the position of a record in the log. The records of an aggregated record share it.
+// Location is the position of a record in the log. All records within one aggregated record have
+// the same Location.
 type Location struct {
 	record.TopicPartition
 	Offset int64

@@ -150,7 +150,7 @@ func visitRecord(id txn.ID) *rkcyv1.ProcessRecord {
 	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: firstVisit(id)}}
 }
 
-// stateRecord returns a state record that is a wait of transaction id in the given state.
+// stateRecord returns a state record that shows the transaction waiting in the given state.
 func stateRecord(id txn.ID, state string) *rkcyv1.StateRecord {
 	v, entry := &rkcyv1.SuspendedVisit{Visit: firstVisit(id)}, &rkcyv1.IdempotencyRecord{TxnId: id[:]}
 	switch state {

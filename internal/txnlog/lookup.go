@@ -100,8 +100,8 @@ func (l *Lookup) addBatch(batch []record.Record) (stop error) {
 	return stop
 }
 
-// Transaction combines the responses read so far with the transaction's current waits. It reads the
-// state topics only if the transaction has not ended.
+// Transaction returns the transaction's state, based on the responses read so far and on its live
+// state records. It reads the state topics only if the transaction has not ended.
 func (l *Lookup) Transaction(ctx context.Context) (*Transaction, error) {
 	t := &Transaction{ID: l.id, Outcome: l.outcome, Attempt: l.outcome.Response.GetAttempts()}
 	if t.Ended() {

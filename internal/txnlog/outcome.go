@@ -17,12 +17,13 @@ type Rank uint8
 const (
 	// RankNone means that there is no response.
 	RankNone Rank = iota
-	// RankRejected is an error of a first attempt that had no locks. It is usually the outcome, but
-	// it may also be the rejection of a duplicate.
+	// RankRejected is an error from a first attempt that held no locks. It is usually the
+	// transaction's outcome, but it may instead be the rejection of a duplicate request.
 	RankRejected
 	// RankStuck is the error of a saga whose compensation keeps failing.
 	RankStuck
-	// RankAborted is an error that can only come from the transaction's own run.
+	// RankAborted is an error that must have come from the transaction itself, not from a duplicate
+	// request.
 	RankAborted
 	// RankCommitted is a success.
 	RankCommitted
@@ -62,14 +63,16 @@ func (r Rank) State() string {
 	}
 }
 
-// Outcome reduces the responses of one transaction, in any order. The zero value has none.
+// Outcome determines how a transaction ended from its responses, which may be added in any order.
+// The zero value means that no response has been seen.
 type Outcome struct {
-	// Response is the response with the highest rank, or nil. Of several with that rank it is the
-	// first, which the submitter received, but the last if the saga is stuck.
+	// Response is the response with the highest rank, or nil. If several have that rank, it is the
+	// earliest, which is the one that the submitter received. For a stuck saga, it is the latest.
 	Response *rkcyv1.Response
 	// Time is when Response was written.
 	Time time.Time
-	// Decision is the part of the outcome that is certain enough to release locks.
+	// Decision records what the responses prove about each attempt. Only such proof justifies
+	// releasing a lock.
 	Decision Decision
 }
 
@@ -104,7 +107,8 @@ type Decision struct {
 	Committed uint32
 	// ReadEpoch is the read epoch of the commit.
 	ReadEpoch uint64
-	// Response is the response that ended the transaction, or nil if none is certain to have.
+	// Response is the response that ended the transaction, or nil if no response proves that it has
+	// ended.
 	Response *rkcyv1.Response
 }
 

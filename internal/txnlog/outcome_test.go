@@ -22,7 +22,8 @@ func TestOutcomeInAnyOrder(t *testing.T) {
 		responses list // in the order of writing
 		want      *rkcyv1.Response
 		state     string
-		// markers has a letter for each of the attempts 1 to 3: abort, commit, or ? for none.
+		// markers has one character for each of the attempts 1 to 3: "a" for an abort marker, "c"
+		// for a commit marker, and "?" for none.
 		markers string
 		decided bool
 	}{

@@ -17,12 +17,12 @@ import (
 // may arrive in any order, because partitions are read independently. Each visit carries the
 // results of all earlier visits, so a late entry adds nothing new.
 //
-// Events cannot be taken back, so the first final response ends the transaction, as it does for the
-// submitter.
+// Events cannot be retracted. Progress therefore treats the first final response as the outcome, as
+// the submitter does, even if a response of a higher rank follows.
 type Progress struct {
 	ID txn.ID
-	// ResultType returns the name of a command's result message, or "" if it is unknown. If it is
-	// nil, events have no step results.
+	// ResultType returns the name of a command's result message, or "" if it is unknown. If
+	// ResultType is nil, events contain no step results.
 	ResultType func(concern, command string) protoreflect.FullName
 
 	outcome   Outcome
@@ -33,7 +33,7 @@ type Progress struct {
 	early     []*Entry // entries that arrived before the first record
 	attempt   uint32
 	reported  int    // number of visits reported as done in this attempt
-	undone    int    // visits from this index on are reported as undone; -1 if not compensating
+	undone    int    // visits from this index on have been reported as undone; -1 unless the saga is compensating
 	count     uint64 // number of events in this attempt
 	noReplyTo bool
 }
@@ -158,7 +158,8 @@ func (p *Progress) done(e *Entry, visit int, results []*rkcyv1.StepResult) (out 
 	return out
 }
 
-// undo returns events for the compensations of the visits from p.undone-1 down to the index down.
+// undo returns events for the compensation of visits, in reverse order. It starts at the visit with
+// index p.undone-1 and stops after the visit with the given index.
 func (p *Progress) undo(e *Entry, down int) (out []*edgev1.TransactionEvent) {
 	for ; p.undone > down; p.undone-- {
 		for _, i := range p.visits[p.undone-1].GetSteps() {

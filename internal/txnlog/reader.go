@@ -22,7 +22,7 @@ var ErrStop = errors.New("txnlog: stop scanning")
 // Range is a range of offsets in each of several partitions. Until is exclusive.
 type Range struct{ From, Until Offsets }
 
-// offsetTimeout bounds the lookup of a Range.
+// offsetTimeout limits the time that Since may take to look up offsets.
 const offsetTimeout = 15 * time.Second
 
 // Since returns the range of records written from the given time until now. The zero time selects
@@ -74,9 +74,9 @@ func (r Reader) Scan(ctx context.Context, s Range, fn func(*record.Record) error
 	return err
 }
 
-// Entries calls fn for each entry of transaction id in the topics of one kind, which must not be
-// KindState. Of the process topics it returns only visits. A malformed record of the transaction is
-// an error.
+// Entries calls fn for each entry of the given transaction in the topics of one kind, which must
+// not be KindState. In process topics, it finds only visits. It returns an error if one of the
+// transaction's records is malformed.
 func (r Reader) Entries(ctx context.Context, id txn.ID, kind Kind, fn func(*Entry) error) error {
 	s, err := r.Since(ctx, r.Log.Layout().Partitions(kind), id.Time().Add(-ClockSkew))
 	if err != nil {
@@ -131,8 +131,8 @@ func (r Reader) Outcomes(ctx context.Context, ids []txn.ID, since time.Time) (ma
 	})
 }
 
-// ResponsesRetained reports whether the response topic still reaches back to the submission of a
-// transaction. If so, a missing response was never written.
+// ResponsesRetained reports whether the response topic still contains all records written since a
+// transaction was submitted. If so, a response that is not in the topic was never written.
 func (r Reader) ResponsesRetained(ctx context.Context, id txn.ID) (bool, error) {
 	tps := r.Log.Layout().Partitions(KindResponse)
 	since, err := r.Log.Since(ctx, tps, id.Time().Add(-ClockSkew))
@@ -146,10 +146,11 @@ func (r Reader) ResponsesRetained(ctx context.Context, id txn.ID) (bool, error) 
 	return !slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return start[tp] > 0 && since[tp] <= start[tp] }), nil
 }
 
-// Waits calls convert for each wait in the state topics, and returns the results for those that are
-// still live, in no particular order. convert returns nil to omit a wait. If concern or key is not
-// empty, only the partitions of that Concern or key are read. They are read in full; snapshots keep
-// them short.
+// Waits applies the convert function to each wait in the state topics, and returns the results for
+// the waits that are still live, in no particular order. The function returns nil to omit a wait.
+// If concern or key is not empty, only the partitions of that Concern or key are read. Each
+// partition is read from its beginning, which is affordable because snapshots keep state partitions
+// short.
 func Waits[T any](ctx context.Context, r Reader, concern, key string, convert func(*Wait) *T) ([]*T, error) {
 	layout := r.Log.Layout()
 	tps := slices.DeleteFunc(layout.Partitions(KindState), func(tp record.TopicPartition) bool {

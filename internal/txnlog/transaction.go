@@ -28,13 +28,17 @@ const (
 
 // Further states that only a Wait can have.
 const (
-	// StatePrepared is a lock that waits for its marker.
+	// StatePrepared means that the transaction holds a lock, whose commit or abort marker has not
+	// arrived yet.
 	StatePrepared = "prepared"
-	// StateRestarting is a restart placeholder in the queue of a lock.
+	// StateRestarting means that the transaction lost a conflict and has a restart placeholder in
+	// the lock's queue.
 	StateRestarting = "restarting"
-	// StateKeyRunning is the idempotency record of a transaction that has not ended.
+	// StateKeyRunning means that the transaction has an idempotency record that contains no outcome
+	// yet.
 	StateKeyRunning = "key_running"
-	// StateKeyWaiting is a retry that waits at an idempotency record for the original's outcome.
+	// StateKeyWaiting means that the transaction is a retry, and is waiting for the outcome of the
+	// original with the same idempotency key.
 	StateKeyWaiting = "key_waiting"
 )
 
@@ -74,16 +78,16 @@ func (t *Transaction) Ended() bool { return t.Outcome.Rank().Final() }
 
 // State returns the transaction's state.
 //
-// A final response takes precedence over waits, because state topics lag behind responses. A stuck
-// response does not: the saga may have been retried since, so it is stuck only while a state record
-// says so.
+// A final response takes precedence over waits, because state topics lag behind responses. A
+// response that reports a stuck saga does not, because the saga may have been retried since. A saga
+// counts as stuck only while a state record marks it as stuck.
 func (t *Transaction) State() string {
 	rank := t.Outcome.Rank()
 	switch {
 	case rank.Final():
 		return rank.State()
 	case rank == RankStuck && isRepeat(t.Outcome.Response):
-		return StateStuck // a repeat has no state records and gets no second response
+		return StateStuck // a retry with the same idempotency key has no state records and gets no second response
 	case rank == RankNone && !t.started:
 		return StateUnknown
 	}

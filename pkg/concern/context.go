@@ -14,8 +14,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// WithRelated returns a Context in which the instance has an additional child, for testing
-// handlers. child holds the fields that the relation copies.
+// WithRelated returns a Context in which the instance has an additional child. Use it to test
+// handlers. The child message contains the fields that the relation copies to the parent.
 func (c Context) WithRelated(concern, key string, child proto.Message) Context {
 	value, err := proto.Marshal(child)
 	if err != nil {
@@ -28,13 +28,14 @@ func (c Context) WithRelated(concern, key string, child proto.Message) Context {
 	return c
 }
 
-// WithEvents returns a Context that appends published events to *events, for testing handlers.
+// WithEvents returns a Context that appends published events to *events. Use it to test handlers.
 func (c Context) WithEvents(events *[]proto.Message) Context {
 	c.events = events
 	return c
 }
 
-// WithConfig returns a Context that reads config Concerns from set, for testing handlers.
+// WithConfig returns a Context that reads config Concerns from the given set. Use it to test
+// handlers.
 func (c Context) WithConfig(set *ConfigSet) Context {
 	c.config = set
 	return c
@@ -49,8 +50,8 @@ func (c Context) ConfigVersion() uint64 {
 	return c.config.Version
 }
 
-// Context holds a handler's inputs other than its instance and payload. A handler must use no
-// others, so that running a step again gives the same result.
+// Context holds a handler's inputs other than its instance and payload. A handler must not use any
+// other input, so that running a step again gives the same result.
 type Context struct {
 	txnID     txn.ID
 	concern   string
@@ -80,9 +81,9 @@ func (c Context) Key() string { return c.key }
 // start time. The resolution is one millisecond. Handlers must use it instead of time.Now.
 func (c Context) EffectiveTime() time.Time { return c.effective }
 
-// Publish publishes an event for other programs when the transaction commits. Events are published
-// exactly once, and in order for each instance. The event's message type must have the
-// (rkcy.v1.event) option, which names its Kafka topic. Read-only commands cannot publish.
+// Publish queues an event, which is published to other programs when the transaction commits.
+// Events are published exactly once, and in order for each instance. The event's message type must
+// have the (rkcy.v1.event) option, which names its Kafka topic. Read-only commands cannot publish.
 func (c Context) Publish(event proto.Message) {
 	if c.events != nil {
 		*c.events = append(*c.events, proto.Clone(event))

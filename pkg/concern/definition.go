@@ -24,7 +24,7 @@ type Definition struct {
 	Commands []Command
 	// ValidateCreate, if set, can reject a create command or modify the new instance.
 	ValidateCreate func(ctx Context, in proto.Message) error
-	// ValidateUpdate, if set, can reject an update command or modify after.
+	// ValidateUpdate, if set, can reject an update command or modify the updated instance (after).
 	ValidateUpdate func(ctx Context, before, after proto.Message) error
 	// ValidateDelete, if set, can reject a delete command.
 	ValidateDelete func(ctx Context, before proto.Message) error
@@ -34,20 +34,22 @@ type Definition struct {
 	Unique []Unique
 	// References lists the other instances that must exist when an instance refers to them.
 	References []Reference
-	// Fit, if set, is called for each instance that a command is about to store. It normalizes m to
-	// the value that the table would return, and fails if the table cannot store it.
+	// Fit, if set, is called for each instance that a command is about to store. It normalizes m in
+	// place to the value that would be read back from the table, and fails if the table cannot
+	// store it.
 	Fit func(effective time.Time, m proto.Message) error
-	// Keep, if set, protects the columns that other programs own. It copies them from before to
-	// after, and fails if the command changed one. before or after is nil if the instance does not
-	// exist.
+	// Keep, if set, protects the columns that other programs own. It copies their values from the
+	// previous state (before) to the new state (after), and fails if the command changed one. A nil
+	// state means that the instance does not exist.
 	Keep func(after, before proto.Message) error
 
-	// Before includes the previous state in each change, for change handlers.
+	// If Before is true, each change also carries the previous state, for use by change handlers.
 	Before bool
 	// Topics lists the topics to which commands may publish events. If nil, any topic is allowed.
 	Topics []string
 
-	// Taken, if set, returns the error for creating an instance that already exists.
+	// Taken, if set, returns the error with which a create command fails if the instance already
+	// exists.
 	Taken func(ctx Context) error
 }
 
@@ -55,7 +57,8 @@ type Definition struct {
 type Command struct {
 	// Name is the name of the rpc in the .proto file.
 	Name string
-	// ReadOnly commands do not change the instance, and take a shared lock.
+	// ReadOnly is true if the command does not change the instance. Such a command takes a shared
+	// lock.
 	ReadOnly bool
 	// NewPayload returns an empty payload message.
 	NewPayload func() proto.Message
@@ -64,7 +67,7 @@ type Command struct {
 	// Run is the handler. instance is a private copy that it may modify. Changes made by a ReadOnly
 	// command are discarded.
 	Run func(ctx Context, instance, payload proto.Message) (result proto.Message, err error)
-	// External is set instead of Run for a command that makes an external call.
+	// External is set instead of Run if the command calls an external service.
 	External *External
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// External configures a command that makes an external call. Only sagas can run such a command. A
-// zero field selects the default.
+// External configures a command that calls a service outside the platform. Only sagas can run such
+// a command. Fields that are left zero take their default values.
 type External struct {
 	// Within limits the total time for which the step is retried. Default txn.DefaultWithin.
 	Within time.Duration

@@ -26,8 +26,8 @@ type Relation struct {
 	// Copy returns a message of the child's type with only the fields that are visible to the
 	// parent's handlers.
 	Copy func(child proto.Message) proto.Message
-	// Fields, if set, lists the field numbers that ParentKey and Copy read. It avoids copying when
-	// only other fields change.
+	// Fields, if set, lists the numbers of the fields that ParentKey and Copy read. If a command
+	// changes none of them, the parent's copy of the child is left as it is.
 	Fields []protowire.Number
 }
 
@@ -41,8 +41,9 @@ type Unique struct {
 	Value func(proto.Message) string
 }
 
-// Reference declares that an instance refers to another, which must exist when the reference is
-// set. Unlike a foreign key, it does not prevent the other from being deleted later.
+// Reference declares that an instance refers to another instance, which must exist when the
+// reference is set. Unlike a foreign key, it does not prevent the referenced instance from being
+// deleted later.
 type Reference struct {
 	// Concern is the name of the referenced instance's Concern.
 	Concern string
@@ -50,10 +51,10 @@ type Reference struct {
 	Key func(proto.Message) string
 }
 
-// Normalize returns the form in which the values of a unique field with the normalize option are
-// compared. "Zoe", "zoe" and " ZOE " have the same form, as do the different Unicode encodings of
-// "é". It applies NFKC and case folding, removes invisible characters, and trims and collapses
-// whitespace. If the result would be empty, it returns value unchanged.
+// Normalize returns the canonical form of a value. Unique fields that have the normalize option are
+// compared in this form. "Zoe", "zoe" and " ZOE " have the same form, as do the different Unicode
+// encodings of "é". Normalize applies NFKC and case folding, removes invisible characters, and
+// trims and collapses whitespace. If the result would be empty, it returns value unchanged.
 func Normalize(value string) string {
 	seen := strings.Map(func(r rune) rune {
 		if unicode.In(r, unicode.Cf, unicode.Variation_Selector) {

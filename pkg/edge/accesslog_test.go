@@ -87,7 +87,7 @@ func TestContractAccessLog(t *testing.T) {
 			if id := bad.info().GetMetadata()[errdetail.TxnID]; lines[1].TxnID != id || id == "" {
 				t.Errorf("%+v, transaction %s", lines[1], id)
 			}
-			for _, secret := range []string{"top-secret", "new"} { // the token, the new name
+			for _, secret := range []string{"top-secret", "new"} { // the request's token and the new user name
 				if strings.Contains(l.String(), secret) {
 					t.Errorf("%s is in the log: %s", secret, l)
 				}

@@ -23,7 +23,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Config configures a Server. A zero field selects the default.
+// Config configures a Server. Fields that are left zero take their default values.
 type Config struct {
 	// HTTPAddr is the host:port on which to serve HTTP and WebSockets. Port 0 picks a free port.
 	// Default 127.0.0.1:0.
@@ -36,8 +36,9 @@ type Config struct {
 	// MaxInFlight limits concurrent requests across all protocols. Further requests fail with
 	// RESOURCE_EXHAUSTED. Default 4096.
 	MaxInFlight int
-	// Callers sets per-caller limits; see CallerLimit. A caller's share applies separately to
-	// MaxInFlight, MaxWatches and WebSocket.MaxConnections. Default: no limits.
+	// Callers sets per-caller limits; see CallerLimit. A caller's share is a percentage, which
+	// applies separately to each of MaxInFlight, MaxWatches and WebSocket.MaxConnections. By
+	// default, callers are not limited.
 	Callers []*platformv1.CallerLimit
 	// Clock is the time source for rate limits. Default time.Now.
 	Clock func() time.Time
@@ -46,8 +47,8 @@ type Config struct {
 	// DrainDelay is the time for which a stopping server keeps accepting requests while its health
 	// checks report not serving, so that load balancers can react. Default 0.
 	DrainDelay time.Duration
-	// DrainTimeout is the time that accepted requests have to finish after DrainDelay. Default 10
-	// s.
+	// DrainTimeout limits how long a stopping server waits for running requests once DrainDelay has
+	// passed. Default 10 s.
 	DrainTimeout time.Duration
 	// MaxBatchItems limits the number of items in a batch. MaxRequestBytes limits its total size.
 	// Default 1000.
@@ -68,13 +69,13 @@ type Config struct {
 	// RESTDisabled turns off the services' HTTP routes and HTTP batches. The HTTP address still
 	// serves WebSockets, health checks and static pages.
 	RESTDisabled bool
-	// MaxWatches limits the open watches (streams marked lasting) across all protocols. Default
-	// 10,000.
+	// MaxWatches limits the number of open watches across all protocols. A watch is a call of a
+	// streaming method that has the option "lasting". Default 10,000.
 	MaxWatches int
 	// MaxWatchesPerConnection limits the open watches on one connection. Default 100.
 	MaxWatchesPerConnection int
-	// SlowReader is the time for which a send on a watch may block before the server ends the
-	// watch. Default 30 s.
+	// SlowReader limits how long a send may block because the client is not reading. After that
+	// time, the server ends the watch. Default 30 s.
 	SlowReader time.Duration
 	// Keepalive configures pings and connection lifetimes for HTTP and gRPC.
 	Keepalive KeepaliveConfig

@@ -22,14 +22,16 @@ func ClientAddr(ctx context.Context) (netip.Addr, bool) {
 	return at.Addr().Unmap(), err == nil
 }
 
-// WithBranch returns a context for a named branch of a request, whose writes are ordered
-// independently of other branches. Give each goroutine of a handler a separate branch, with a name
-// that is the same in every retry. WithBranch has no effect on a request without an idempotency
-// key.
+// WithBranch returns a context for a named branch of a request. A request with an idempotency key
+// runs its writes one at a time, and a retry must repeat them in the same order. Each branch has
+// its own order, so different branches can write concurrently. Give each goroutine of a handler a
+// separate branch, with a name that is the same in every retry. WithBranch has no effect on a
+// request without an idempotency key.
 func WithBranch(ctx context.Context, name string) context.Context {
 	return txnctx.WithBranch(ctx, name)
 }
 
 // Synchronous returns a context in which "Prefer: respond-async" is ignored. Use it in a handler
-// that runs several writing transactions, which would otherwise stop after submitting the first.
+// that runs several writing transactions. Otherwise an asynchronous request could end as soon as
+// the first one is submitted.
 func Synchronous(ctx context.Context) context.Context { return gateway.Synchronous(ctx) }

@@ -39,8 +39,7 @@ type ask struct {
 	auth    string
 	request string // x-request-id
 	update  bool   // call UpdatePlayer instead of ReadPlayer
-	// match, none and prefer are If-Match, If-None-Match and Prefer; trace is the
-	// traceparent.
+	// These fields hold the headers If-Match, If-None-Match, Prefer and traceparent, in that order.
 	match, none, prefer, trace string
 }
 
@@ -101,7 +100,7 @@ func (a told) retry() bool {
 	return false
 }
 
-// way is one protocol for calling an edge. Its errors are connection failures.
+// way is one protocol for calling an edge. A call returns an error only if the connection fails.
 type way struct {
 	name string
 	json bool

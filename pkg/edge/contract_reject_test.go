@@ -210,7 +210,7 @@ func TestContractTooLarge(t *testing.T) {
 	for _, w := range ways() {
 		t.Run(w.name, func(t *testing.T) {
 			got, err := w.ask(t.Context(), s, a)
-			if strings.HasPrefix(w.name, "WebSocket") { // closed, since later frames could not be delimited
+			if strings.HasPrefix(w.name, "WebSocket") { // the edge closes the connection, because it cannot find the next frame
 				if websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 					t.Errorf("%v %v", got.status, err)
 				}

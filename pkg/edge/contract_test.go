@@ -156,7 +156,8 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// Internal methods and streams are rejected. Unmarked methods serve as the control.
+// Calls to internal and streaming methods are rejected. For comparison, calls to ordinary methods
+// succeed.
 func TestInternalMethods(t *testing.T) {
 	calls := &labCalls{}
 	s := startServices(t, edge.Config{}, calls.service(t))

@@ -11,7 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
-// A preflight request succeeds only for allowed origins. Without any, no CORS headers are sent.
+// A preflight request succeeds only for allowed origins. If no origins are configured, no CORS
+// headers are sent.
 func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 	for _, c := range []struct {
 		allowed []string
@@ -55,7 +56,7 @@ func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 		if exposed := then.Get("Access-Control-Expose-Headers"); (c.yes != "") != strings.Contains(exposed, "Rkcy-Txn-Id") {
 			t.Errorf("%v: pages may read %q", c.allowed, exposed)
 		}
-		// Sent without a preflight, like a form.
+		// Send a request that needs no preflight, as an HTML form does.
 		code, _ = ask(http.MethodPost, "Content-Type", "text/plain")
 		if refused := code == http.StatusForbidden; refused != (c.yes == "") {
 			t.Errorf("%v, sent by %s: %d", c.allowed, c.origin, code)

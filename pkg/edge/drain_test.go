@@ -40,7 +40,7 @@ func TestDrainWithSilentConnections(t *testing.T) {
 	for _, addr := range []string{s.GRPCAddr(), s.HTTPAddr()} {
 		open(t, addr)
 	}
-	// Half a handshake.
+	// Send only the first part of the HTTP/2 connection preface.
 	if _, err := io.WriteString(open(t, s.GRPCAddr()), "PRI * HTTP/2.0\r\n"); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func TestRejectedRequestDoesNotWaitForBody(t *testing.T) {
 		}
 		res, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil {
-			continue // closed: fine, too
+			continue // closing the connection is acceptable too
 		}
 		if res.StatusCode < 400 || res.StatusCode >= 500 {
 			t.Errorf("%s: %d", path, res.StatusCode)

@@ -34,7 +34,7 @@ func TestContractConditions(t *testing.T) {
 		code   codes.Code
 		reason string
 		text   string
-		etag   string // a prefix
+		etag   string // expected prefix of the ETag
 		exists bool   // false: the player does not exist
 	}{
 		"read":                         {read(ask{}), 0, "", "", `"3-`, true},

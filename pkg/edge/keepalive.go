@@ -26,8 +26,8 @@ type KeepaliveConfig struct {
 	// MaxAge is the age at which a gRPC client is asked to reconnect, which spreads clients over
 	// newly started edges. Default 0, meaning no limit.
 	MaxAge time.Duration
-	// MaxAgeGrace is the time that running calls have to finish after MaxAge. Default
-	// Config.DefaultTimeout.
+	// MaxAgeGrace limits how long running calls may continue once a connection has reached MaxAge.
+	// The default is Config.DefaultTimeout.
 	MaxAgeGrace time.Duration
 }
 
@@ -73,8 +73,8 @@ func (c KeepaliveConfig) grpc() []grpc.ServerOption {
 	}
 }
 
-// http configures web to serve HTTP/1.1 and HTTP/2. Clients select HTTP/2 by ALPN with TLS, and by
-// prior knowledge without.
+// http configures the server to serve HTTP/1.1 and HTTP/2. With TLS, clients negotiate HTTP/2
+// through ALPN. Without TLS, they must start the connection in HTTP/2 ("prior knowledge").
 func (c KeepaliveConfig) http(web *http.Server, encrypted bool) {
 	web.IdleTimeout = c.HTTPIdle
 	web.Protocols = new(http.Protocols)

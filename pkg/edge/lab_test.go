@@ -128,7 +128,8 @@ func (l *labCalls) service(t testing.TB) edge.Service {
 	return edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, l) }}
 }
 
-// A service without a descriptor is rejected, because its internal methods are unknown.
+// A service without a descriptor is rejected, because the edge cannot tell which of its methods are
+// internal.
 func TestServiceWithoutDescriptor(t *testing.T) {
 	desc := &grpc.ServiceDesc{ServiceName: "no.such.Service", HandlerType: (*any)(nil)}
 	_, err := edge.New(edge.Config{}, edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})

@@ -56,7 +56,7 @@ type sending interface {
 	SendMsg(any) error
 }
 
-// lastingService runs a function for each watch.
+// lastingService returns a service that calls the given function for each watch.
 func lastingService(t testing.TB, watch func(in string, out sending) error) edge.Service {
 	t.Helper()
 	if err := registerLasting(); err != nil {
@@ -75,8 +75,9 @@ func lastingService(t testing.TB, watch func(in string, out sending) error) edge
 	return edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }}
 }
 
-// counting sends the requested number of messages. "3" then ends, "3 bad" fails, and "3 on" stays
-// open until the client cancels.
+// counting sends the requested number of messages. With the input "3", it sends three and ends the
+// stream. With "3 bad" it then fails, and with "3 on" it keeps the stream open until the client
+// cancels.
 func counting(in string, out sending) error {
 	text, how, _ := strings.Cut(in, " ")
 	n, err := strconv.Atoi(text)
@@ -102,7 +103,7 @@ func counting(in string, out sending) error {
 
 // watcher is a client of a lasting stream.
 type watcher interface {
-	next() (string, error) // io.EOF at its end
+	next() (string, error) // returns io.EOF at the end of the stream
 	stop()
 }
 
@@ -378,7 +379,8 @@ func TestLastingSlowReader(t *testing.T) {
 		}))
 	for way, watch := range s.ways() {
 		if way == "http" {
-			// A plain HTTP client that does not read cannot receive the code.
+			// A plain HTTP client that does not read cannot receive the error code, so check only
+			// that the handler returns.
 			w := watch("x")
 			<-ended
 			w.stop()
@@ -466,7 +468,8 @@ func TestPreparedOnce(t *testing.T) {
 	}
 }
 
-// A client that sets accepted receives the transaction ID before the response.
+// A client that sets the envelope's "accepted" field receives the transaction ID before the
+// response.
 func TestAccepted(t *testing.T) {
 	submitted, release := make(chan txn.ID, 1), make(chan struct{})
 	s := start(t, edge.Config{}, &fake{create: func(ctx context.Context, in *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {

@@ -266,8 +266,8 @@ func TestDeadlines(t *testing.T) {
 	if a.Code != 504 || a.Status.Code != int(codes.DeadlineExceeded) || !strings.Contains(a.Body, "the-id") {
 		t.Errorf("HTTP: %d %s", a.Code, a.Body)
 	}
-	// Over gRPC the handler times out only 50 ms before the client, which is not always enough, so
-	// retry.
+	// Over gRPC the handler times out only 50 ms before the client does, so its error may arrive
+	// too late. Retry until it arrives in time.
 	for told, end := false, time.Now().Add(time.Minute); !told; {
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, err := client.ReadPlayer(short, &rpgv1.ReadPlayerRequest{})

@@ -30,7 +30,7 @@ type owner struct {
 	ran  int
 	// done holds the responses by idempotency key.
 	done map[string]*rkcyv1.Response
-	// If hold is set, responses are kept in held instead of being delivered.
+	// If hold is true, responses are queued until release is called.
 	hold bool
 	held [][]byte
 }

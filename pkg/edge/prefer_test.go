@@ -124,7 +124,7 @@ func TestPreferAfterARead(t *testing.T) {
 }
 
 // After a transaction becomes asynchronous, the handler cannot start another, even if it ignores
-// the error. Synchronous opts out.
+// the error. With edge.Synchronous, both transactions run.
 func TestPreferAndSeveralTransactions(t *testing.T) {
 	for _, synchronous := range []bool{false, true} {
 		o := newOwner(t)

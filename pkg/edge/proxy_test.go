@@ -74,7 +74,7 @@ func TestClientAddress(t *testing.T) {
 			if _, text, err := ws.Read(t.Context()); err != nil || !strings.Contains(string(text), `"id":"`+c.want+`"`) {
 				t.Errorf("WebSocket: %s, %v", text, err)
 			}
-			// An envelope cannot set it.
+			// An envelope's headers cannot set the client address.
 			if a := s.do(http.MethodPost, edge.BatchPath, strings.Replace(body, `"method"`, `"headers":{"x-forwarded-for":"1.1.1.1"},"method"`, 1)); !strings.Contains(a.Body, "cannot be set") {
 				t.Errorf("%d %s", a.Code, a.Body)
 			}

@@ -123,8 +123,8 @@ func (s *Server) Serving() bool { return s.gateway.Serving() }
 // body is JSON if asJSON is set, and binary protobuf otherwise.
 //
 // txnIDs is a comma-separated list of the transactions that the request ran; it may be set even if
-// err is not nil. err carries a gRPC status. again reports whether a retry with the same
-// idempotency key may succeed.
+// err is not nil. err carries a gRPC status. The boolean result reports whether a retry with the
+// same idempotency key may succeed.
 func (s *Server) Call(ctx context.Context, caller auth.Principal, asJSON bool, e *edgev1.Envelope) (txnIDs string, again bool, err error) {
 	return s.gateway.Call(ctx, caller, asJSON, e)
 }
@@ -142,7 +142,7 @@ type Status struct {
 	Watches int
 	// Shed counts the requests rejected because Config.MaxInFlight was reached.
 	Shed uint64
-	// Limited counts the requests rejected by a caller's rate or share, by entry of Config.Callers.
+	// Limited counts, for each entry of Config.Callers, the requests that its limits have rejected.
 	Limited map[string]uint64
 }
 

@@ -138,7 +138,7 @@ func TestDrain(t *testing.T) {
 func TestDrainDelay(t *testing.T) {
 	s := start(t, edge.Config{DrainDelay: 3 * time.Second}, &fake{})
 	client := s.client()
-	if _, err := client.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{}); err != nil { // connects
+	if _, err := client.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{}); err != nil { // establish the connection
 		t.Fatal(err)
 	}
 	s.stop()

@@ -24,8 +24,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// want is the mapping as documented; the test below walks the enum, so that a
-// new code cannot be forgotten.
+// want is the documented mapping of error codes to gRPC and HTTP statuses. The test below iterates
+// over the enum, so it fails if a new code is missing here.
 var want = map[errcode.Code]struct {
 	grpc codes.Code
 	http int

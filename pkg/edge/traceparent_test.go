@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// The response continues the client's trace on every protocol, even for a rejected request. It has
-// the edge's span if tracing is on, and the client's otherwise.
+// The response continues the client's trace on every protocol, even for a rejected request. Its
+// traceparent names the edge's span if tracing is on, and the client's span otherwise.
 func TestContractTrace(t *testing.T) {
 	const id = "0af7651916cd43dd8448eb211c80319c"
 	const trace = "00-" + id + "-b7ad6b7169203331-01"

@@ -49,7 +49,8 @@ type Application struct {
 	Embedded Servers
 }
 
-// Concern is an entity type. The generator writes a constructor for each of its fields.
+// Concern is an entity type. The code generator writes the functions that return its Definition and
+// its Mapping.
 type Concern = struct {
 	// Definition holds the Concern's commands and their handlers.
 	Definition concern.Definition
@@ -62,7 +63,8 @@ type Servers = interface {
 	// StartBroker starts a Kafka-compatible broker with its log in dir. It listens on addr, or on a
 	// free port if addr is empty.
 	StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error)
-	// StartDatabase starts PostgreSQL with its data in dir. It reports status messages to progress.
+	// StartDatabase starts PostgreSQL with its data in dir. It passes status messages to the
+	// progress function.
 	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
 }
 

@@ -16,13 +16,13 @@ import (
 
 // ChangeHandler reacts to the committed changes of one Concern. Create one with OnChange.
 type ChangeHandler = struct {
-	// Name identifies the handler among those of its Concern, and its position in the log. The name
-	// "events" is reserved.
+	// Name must be unique among the handlers of a Concern. The handler's position in the log is
+	// stored under this name. The name "events" is reserved.
 	Name string
 	// Message is the type of the Concern's instances.
 	Message protoreflect.FullName
-	// All makes a new handler start at the oldest change in the log, instead of the first change
-	// after it is published.
+	// If All is true, a new handler starts at the oldest change in the log. Otherwise it starts at
+	// the first change that is committed after the handler is published.
 	All bool
 	// Do handles one serialized change.
 	Do func(context.Context, *rkcyv1.Change) error
@@ -57,10 +57,10 @@ type Change[M proto.Message] struct {
 //		return mailer.Send(ctx, c.ID, c.After.GetEmail(), "Thank you")
 //	})
 //
-// do is called in order for each instance, and concurrently for different instances. If it fails or
-// takes longer than 30 s, it is retried with a backoff of up to one minute, which delays only later
-// changes to the same instance. Delivery is at least once: after a crash, do may receive a change
-// again, and can recognize it by its ID.
+// The function is called in order for each instance, and concurrently for different instances. If
+// it fails or takes longer than 30 s, it is retried with a backoff of up to one minute, which
+// delays only later changes to the same instance. Delivery is at least once: after a crash, the
+// function may receive a change again, and can recognize it by its ID.
 //
 // A new change handler receives the changes committed after it is published. Set All on the result
 // to also receive the earlier changes that the log still retains.

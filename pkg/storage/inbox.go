@@ -16,7 +16,8 @@ type InboxRequest struct {
 	Concern, Key, Command string
 	// Payload is the command's payload in JSON.
 	Payload []byte
-	// Begun is the time of the first attempt, or zero if no attempt can have taken effect.
+	// Begun is the time of the first attempt to run the command. It is zero if no earlier attempt
+	// can have taken effect.
 	Begun time.Time
 }
 
@@ -33,8 +34,8 @@ type InboxResponse struct {
 // Inbox is a database through which other programs request commands. Implementations must be safe
 // for concurrent use.
 type Inbox interface {
-	// Serve passes the pending requests to run, stores its responses, and returns the number of
-	// completed requests. Normally only one process serves at a time, but after a failure run may
-	// receive a request again.
+	// Serve passes the pending requests to the run function, stores the responses that it returns,
+	// and returns the number of completed requests. Normally only one process serves the inbox at a
+	// time, but after a failure a request may be delivered again.
 	Serve(ctx context.Context, run func(context.Context, []InboxRequest) []InboxResponse) (completed int, err error)
 }

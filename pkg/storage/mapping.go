@@ -141,7 +141,9 @@ func (m Mapping) KeyColumns() (key []Column) {
 	return key
 }
 
-// Shared reports whether some columns are read-only, and whether all columns except the key are.
+// Shared reports whether the table is shared with other programs, which own its read-only columns.
+// The first result is true if any column is read-only, and the second if every column outside the
+// key is.
 func (m Mapping) Shared() (some, all bool) {
 	all = true
 	for _, c := range m.Columns {

@@ -32,16 +32,18 @@ type Batch struct {
 	From int64
 	// Next is the applied offset after the batch.
 	Next int64
-	// FromNumber is the sequence number that the target must have before the batch. Changes can
-	// share an offset, so the target must compare it as well as From.
+	// FromNumber is the sequence number of the last change that the target must have applied before
+	// the batch. Several changes can share an offset, so the target must check FromNumber as well
+	// as From.
 	FromNumber uint64
-	// Number is the sequence number after the batch.
+	// Number is the sequence number of the last applied change once the batch is written.
 	Number uint64
 	// Changes lists the changes in log order. It can be empty, because skipped duplicates also
 	// advance the applied offset. A change that carries idempotency records has no key.
 	Changes []*rkcyv1.Change
-	// Rejected holds the keys of the instances whose changes must be set aside instead of written,
-	// each with the reason. Writing an instance removes its rejected change.
+	// Rejected maps instance keys to the reason why the target rejected their rows. The changes of
+	// these instances must be stored separately (see RejectedRow) instead of in their table. A
+	// later successful write of an instance removes its rejected change.
 	Rejected map[string]string
 }
 

@@ -61,12 +61,14 @@ func (b *Builder) errorf(format string, args ...any) {
 	b.errs = append(b.errs, fmt.Errorf(format, args...))
 }
 
-// NotBefore delays the transaction: no step runs before at, which has millisecond resolution and
-// may be months away. Handlers see at as the effective time. If the processors or the database are
-// down at that time, the transaction starts later. Its timeout applies to each attempt.
+// NotBefore delays the transaction: no step runs before the given time, which has millisecond
+// resolution and may be months away. Handlers see that time as the effective time. If the
+// processors or the database are down then, the transaction starts later. Its timeout applies to
+// each attempt.
 func (b *Builder) NotBefore(at time.Time) { b.notBefore = at }
 
-// Delay returns the time from now until the transaction may start, or 0 if it is not delayed.
+// Delay returns how long the transaction must still wait before it may start, or 0 if it is not
+// delayed.
 func (b *Builder) Delay(now time.Time) time.Duration {
 	if b.notBefore.IsZero() {
 		return 0
@@ -74,8 +76,8 @@ func (b *Builder) Delay(now time.Time) time.Duration {
 	return max(b.notBefore.Sub(now), 0)
 }
 
-// TotalTimeout returns timeout plus the retry time of every external call in the transaction.
-// External calls extend it to at most MaxTimeout.
+// TotalTimeout returns timeout plus the retry time (Step.Within) of every external call in the
+// transaction. The retry times never raise the result above MaxTimeout.
 func (b *Builder) TotalTimeout(timeout time.Duration) time.Duration {
 	all := timeout
 	for _, s := range b.steps {
@@ -163,8 +165,8 @@ func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath st
 	return nil
 }
 
-// After makes step run after earlier, which must have been added before it; otherwise Build returns
-// an error.
+// After orders two steps: the first argument (step) runs after the second (earlier). The earlier
+// step must have been added first; otherwise Build returns an error.
 //
 // Steps on the same instance always keep their order, and a step always runs after the steps whose
 // results it uses. Other steps may be reordered. Use After to visit a contended instance last,
@@ -186,9 +188,9 @@ func (b *Builder) Len() int { return len(b.steps) }
 // Build validates the steps, groups them into visits and returns the transaction. It reports all
 // problems in one Error with errcode.InvalidArgument.
 //
-// now and deadline are truncated to milliseconds. deadline assumes that the transaction starts at
-// now. Build extends it by the delay set with NotBefore, and by the retry time of external calls
-// (see TotalTimeout).
+// Both times are truncated to milliseconds. The caller computes the deadline as if the transaction
+// started immediately. Build extends it by the delay set with NotBefore, and by the retry time of
+// external calls (see TotalTimeout).
 func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo) (*rkcyv1.Transaction, error) {
 	errs := b.errs
 	if b.used {
@@ -281,8 +283,9 @@ func encodePayload(s Step) ([]byte, error) {
 	return raw, txnplan.CheckText(s.Payload, raw)
 }
 
-// SkipWhen skips step if the field path in the result of the earlier step from satisfies a
-// condition. If a step has several conditions, it is skipped only if all of them hold.
+// SkipWhen skips a step if a field in the result of an earlier step (from) satisfies a condition.
+// The path argument names the field. If a step has several conditions, it is skipped only if all of
+// them hold.
 //
 // op is "==", "!=", "<", "<=", ">", ">=", "set" or "not set". value is a bool, an integer, a float,
 // a string or a value of the field's enum; it is nil for "set" and "not set". A field without

@@ -156,8 +156,8 @@ func AsError(err error) *Error {
 	return &Error{Code: errcode.Internal, Message: err.Error(), cause: err}
 }
 
-// Size limits of an error in a record. They keep a handler that puts a whole document into its
-// message from producing a record that the brokers reject.
+// Size limits of an error in a record. Without them, a handler that puts a whole document into its
+// error message could produce a record that the brokers reject.
 const (
 	maxErrorMessage = 8 << 10
 	maxErrorDetail  = 1 << 10

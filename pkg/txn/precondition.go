@@ -15,9 +15,9 @@ import (
 // checks it as part of the transaction.
 type Precondition = rkcyv1.Precondition
 
-// About makes the instance of step the subject of the transaction. Clients receive the subject's
-// version, and Require applies to it. If a transaction visits only one instance, that instance is
-// its subject by default.
+// About makes the instance on which a step runs the subject of the transaction. The subject is the
+// instance whose version clients receive, and to which Require applies. If a transaction visits
+// only one instance, that instance is its subject by default.
 func About[R proto.Message](b *Builder, step *Handle[R]) {
 	if step.builder != b {
 		b.errorf("about: the step belongs to another builder")
@@ -36,9 +36,9 @@ type instanceName struct{ concern, key string }
 // transaction keeps others from changing the instance until the transaction ends.
 func (b *Builder) Require(p *Precondition) { b.precondition = p }
 
-// Unchanged requires the instance of step to still have the given version, typically from an
-// earlier read. Otherwise the transaction aborts as described for Require. Unchanged can be called
-// for several instances.
+// Unchanged requires that the instance on which a step runs still has the given version, which
+// typically comes from an earlier read. Otherwise the transaction aborts as described for Require.
+// Unchanged can be called for several instances.
 func Unchanged[R proto.Message](b *Builder, step *Handle[R], version uint64) {
 	if step.builder != b {
 		b.errorf("unchanged: the step belongs to another builder")

@@ -35,14 +35,16 @@ func WithExplain(ctx context.Context) context.Context {
 	return txnctx.WithExplanation(ctx)
 }
 
-// WithIdempotency makes the transactions that are run with the returned context the work of one
-// request. A retry with the same key and fingerprint gets their original results. fingerprint
-// identifies the request; if it is nil, the steps of each transaction are used.
+// WithIdempotency returns a context whose transactions all belong to one idempotent request. A
+// retry with the same key and fingerprint gets their original results instead of running them
+// again. The fingerprint identifies the request's content, typically as a hash; if it is nil, the
+// steps of each transaction are used instead.
 //
-// Transactions that write run one at a time. A retry must run the same commands on the same instances
-// in the same order. Its payloads and the keys of instances that it creates may differ, so take
-// generated values from the results. Otherwise the transaction and all later writes fail with
-// errcode.AlreadyExists and the detail errdetail.OriginalTxnID. Reads may differ freely.
+// The request's writing transactions run one at a time. A retry must run the same commands on the
+// same instances in the same order. Otherwise the first transaction that differs, and all later
+// writes, fail with errcode.AlreadyExists and the detail errdetail.OriginalTxnID. Payloads and the
+// keys of created instances may differ; the original values remain in effect, so read generated
+// values from the results. Reads may differ freely.
 func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
 	switch {
 	case key == "":
@@ -71,7 +73,8 @@ type Result struct {
 	builder *Builder
 }
 
-// NewResult returns a Result that the handles of b accept. It is for implementations of Runner.
+// NewResult returns a Result that can be read with the handles of b. Only implementations of Runner
+// need it.
 func (b *Builder) NewResult(id ID, steps []*rkcyv1.StepResult) *Result {
 	return &Result{ID: id, Attempts: 1, Steps: steps, builder: b}
 }
@@ -120,8 +123,9 @@ func (h *Handle[R]) Result(r *Result) (R, error) {
 // up, await or watch the outcome.
 //
 // The transaction runs even if the processors or the database are down for a long time, and
-// Builder.NotBefore can delay it by months. Each attempt may take as long as the time now remaining
-// in ctx. Preconditions of the client's request, such as If-Match, do not apply to it.
+// Builder.NotBefore can delay it by months. The time that remains until the deadline of ctx becomes
+// the timeout of each attempt. Preconditions of the client's request, such as If-Match, do not
+// apply to the transaction.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit.

@@ -36,7 +36,8 @@ type Step struct {
 	Payload proto.Message
 	// Compensation is the command of the same Concern that undoes the step in a saga.
 	Compensation string
-	// CompensateWithResult passes the step's result to the compensation, instead of its payload.
+	// If CompensateWithResult is true, the compensation's payload is the step's result instead of
+	// the step's payload.
 	CompensateWithResult bool
 	// NoCompensation declares that a saga need not undo the step.
 	NoCompensation bool
@@ -90,8 +91,9 @@ func (s TypedStep[R]) WithoutCompensation() TypedStep[R] {
 	return s
 }
 
-// External returns a copy of s that is an external call, retried for up to within. It runs after
-// all steps added before it, and before all steps added after it.
+// External returns a copy of s that is marked as an external call, which is retried for at most the
+// given duration. The step runs after all steps added before it, and before all steps added after
+// it.
 func (s TypedStep[R]) External(within time.Duration) TypedStep[R] {
 	s.Within = within
 	return s
@@ -100,11 +102,11 @@ func (s TypedStep[R]) External(within time.Duration) TypedStep[R] {
 // AllFields is the update path that selects every field.
 const AllFields = "*"
 
-// UpdatePayload returns the payload of the built-in update command, which copies the fields named
-// by paths from in. Use [AllFields] to copy every field.
+// UpdatePayload returns the payload of the built-in update command, which copies the named fields
+// from the given message to the instance. Use [AllFields] to copy every field.
 //
-// Build returns an error if in cannot be serialized or paths is empty. Treating an empty list as
-// all fields would clear every field that a client omitted.
+// Build returns an error if the message cannot be serialized or no path is given. An empty list
+// does not mean all fields, because the update would then clear every field that a client omitted.
 func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if len(paths) == 0 {
 		return unserializable{fmt.Errorf("the update names no field; use %q to update every field", AllFields)}
@@ -119,8 +121,8 @@ func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	return &rkcyv1.UpdatePayload{Value: value, Paths: paths}
 }
 
-// unserializable stands in for a payload that failed to serialize, so that
-// constructors need no error result; Build reports it.
+// unserializable stands in for an invalid payload. It carries the error to Build, so that step
+// constructors need not return one.
 type unserializable struct{ err error }
 
 func (unserializable) ProtoReflect() protoreflect.Message {

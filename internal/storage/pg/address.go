@@ -32,8 +32,8 @@ func ParseDSN(dsn string) (*pgxpool.Config, error) {
 	}
 	cfg.ConnConfig.BuildFrontend = newFrontend
 	if cfg.ConnConfig.ValidateConnect == nil {
-		// Reject standbys, whose rows may be stale. After a failover, the former primary may return
-		// as one.
+		// Reject standbys, whose rows may be stale. After a failover, the former primary may come
+		// back as a standby at the same address.
 		cfg.ConnConfig.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
 	}
 	cfg.BeforeConnect = func(_ context.Context, c *pgx.ConnConfig) error {

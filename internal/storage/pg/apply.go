@@ -41,7 +41,7 @@ set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interva
 CASE WHEN version() LIKE '%linux%' THEN set_config('tcp_user_timeout', '8000', true) END,
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', $1, true) END`
 
-	// An applied offset that was never written counts as 0.
+	// insertAppliedOffset advances an applied offset from 0. A missing row counts as offset 0.
 	insertAppliedOffset = `INSERT INTO ` + appliedOffsetTable + ` AS w (concern, generation, partition, next_offset, last_number) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (concern, generation, partition) DO UPDATE
 SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now() WHERE w.next_offset = 0 AND w.last_number = 0`
@@ -70,7 +70,7 @@ func (l batchChange) fail(err error) error {
 	}
 }
 
-// reject returns an error that rejects only this change.
+// reject returns an error that blames this change alone, so that the writer can set its row aside.
 func (l batchChange) reject(err error) error {
 	return l.fail(fmt.Errorf("%w: %w", storage.ErrRejected, err))
 }
@@ -257,7 +257,7 @@ func (t *table) queue(work *pgx.Batch, last map[string]batchChange) error {
 			if err := t.queuePut(work, rows); err != nil {
 				return err
 			}
-			rows, size = rows[:0], 0 // the parameters are copies
+			rows, size = rows[:0], 0 // queuePut has copied the values, so the slice can be reused
 		}
 		rows = append(rows, r)
 		size += r.bytes
@@ -302,8 +302,8 @@ func (t *table) encode(l batchChange) (row, error) {
 		return row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
 	if in, number := txnplan.UnknownField(m); in != nil { // the row would silently drop the field
-		// Stall instead of rejecting the row: all other changes by the newer program also need a
-		// newer storage worker.
+		// Block the partition instead of setting this row aside, because the newer program's other
+		// changes need a newer storage worker too.
 		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this program does not know: run the newer program's storage workers, or reserve the number if the field was removed",
 			number, in.FullName()))
 	}
@@ -366,7 +366,7 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 
 // AppliedOffsets implements storage.Target.
 func (t *Target) AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
-	for _, p := range partitions { // a writer calls AppliedOffsets before its first write
+	for _, p := range partitions { // writers call AppliedOffsets before their first write, so backfill unique values now
 		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			return nil, fmt.Errorf("postgres: read the applied offsets: %w", Describe(err))
 		}

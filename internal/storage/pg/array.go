@@ -51,8 +51,8 @@ func (c cells[T]) Index(i int) any { return &c[i] }
 // IndexType implements pgxtype.ArrayGetter.
 func (c cells[T]) IndexType() any { return new(T) }
 
-// collect converts column c of all rows. A nil value bypasses convert and becomes the zero value of
-// T, which represents NULL.
+// collect applies the convert function to column c of every row. A nil value is not converted; it
+// becomes the zero value of T, which represents NULL.
 func collect[T any](rows []row, c int, convert func(any) (T, bool)) (cells[T], error) {
 	out := make(cells[T], len(rows))
 	for i, r := range rows {
@@ -117,7 +117,8 @@ func toBytes(v any) ([]byte, bool) {
 	return b, ok
 }
 
-// flat converts cells to a pgxtype.FlatArray, for element types that are already references.
+// flat converts cells to a pgxtype.FlatArray. Use it if the elements are already references, such
+// as byte slices.
 func flat[T any](c cells[T], err error) (pgxtype.FlatArray[T], error) {
 	return pgxtype.FlatArray[T](c), err
 }

@@ -19,7 +19,7 @@ var platformTables = []string{appliedOffsetTable, rejectedTable, instanceTable, 
 // found describes a column that exists in the database.
 type found struct {
 	name, typ         string
-	notNull, unfilled bool // unfilled: no default, not generated
+	notNull, unfilled bool // unfilled is true if the column has no default and is not generated
 }
 
 // readColumns lists the columns of the given tables. Types outside pg_catalog are always
@@ -181,8 +181,8 @@ func (w wantedTable) differences(concern string, have []found, unique [][]string
 	return errs
 }
 
-// fits reports whether a column of type have can stand in for type want. Integer and float columns
-// may have been widened.
+// fits reports whether a column's actual type (have) is compatible with the type that the mapping
+// requires (want). Integer and float columns may have been widened.
 func fits(want, have string) bool {
 	switch want {
 	case have:

@@ -168,7 +168,7 @@ CREATE TABLE own_note (
 	if err != nil && strings.Count(err.Error(), "\n") != 3 {
 		t.Errorf("other faults too: %v", err)
 	}
-	// Names that are already in use.
+	// Table names that are already in use are rejected.
 	other := k.ChildMapping("other", "own_word")
 	other.Children[0].Table = appliedOffsetTable
 	err = Config{DSN: dsn, Mappings: []storage.Mapping{m, other}}.WithDefaults().Validate()

@@ -35,7 +35,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	}
 	var up, down strings.Builder
 	for _, m := range t.cfg.Mappings {
-		var empty []any // nil for existing tables, whose multi-column keys cannot be empty
+		var empty []any // column values of an empty instance; nil for existing tables, whose composite keys cannot be empty
 		if !m.Existing {
 			if empty, err = m.Encode(m.New()); err != nil {
 				return "", fmt.Errorf("postgres: mapping of %s: %w", m.Concern, err)
@@ -114,8 +114,8 @@ func (w wantedTable) spelled() []storage.Column {
 // an empty instance, if they are known.
 func (w wantedTable) draft(up, down *strings.Builder, concern string, have []found, unique [][]string, empty []any) {
 	table := w.table
-	// A column without a field may have been renamed. If it is kept instead, it needs a default,
-	// because inserts no longer supply a value.
+	// A column that no field maps to may belong to a renamed field. If it does not and stays in the
+	// table, it needs a default, because inserts no longer supply a value.
 	have = slices.Clone(have)
 	var unused []found
 	filled := map[string]string{}
@@ -180,8 +180,8 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 	}
 }
 
-// alike reports whether a column of type have is similar enough to type want to be a rename
-// candidate.
+// alike reports whether an existing column's type (have) is so similar to a missing column's type
+// (want) that the field may have been renamed.
 func alike(want, have string) bool {
 	number := func(typ string) bool {
 		return slices.Contains([]string{pgtype.Integer, pgtype.Bigint, pgtype.Real, pgtype.Double, "smallint"}, typ) || strings.HasPrefix(typ, "numeric")

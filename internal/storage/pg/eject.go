@@ -60,9 +60,10 @@ END $$`}
 	return statements
 }
 
-// Eject drops the platform's tables and the tables listed in others, in one transaction. Imported
-// tables remain, with current data. Call it only after the platform has stopped and all changes
-// have been written. It fails if there are rejected rows or unprocessed inbox commands.
+// Eject removes the platform from a database. In one transaction, it drops the platform's tables
+// and the additional tables that the caller lists. Imported tables remain, with current data. Call
+// it only after the platform has stopped and all changes have been written. It fails if there are
+// rejected rows or unprocessed inbox commands.
 func Eject(ctx context.Context, dsn string, others []string) error {
 	cfg, err := ParseDSN(dsn)
 	if err != nil {

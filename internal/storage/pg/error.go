@@ -57,8 +57,8 @@ func classify(err error) class {
 
 const migrateHint = "have the migrations been run?"
 
-// Describe adds a remedy to an error, and the table, column and constraint that a server error
-// refers to. It adds no row values.
+// Describe adds context to a database error: a remedy if one is known, and the table, column and
+// constraint that the server named. It never adds row values.
 func Describe(err error) error {
 	if todo := connectRemedy(err); todo != "" {
 		return fmt.Errorf("%w; %s", err, todo)

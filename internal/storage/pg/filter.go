@@ -45,8 +45,8 @@ func (t *table) kept(p pgtype.Path) (storage.Column, error) {
 	return t.mapping.Columns[at], nil
 }
 
-// indexed returns the field's expression as it appears in a list index. compared is true for
-// equality comparisons.
+// indexed returns the SQL expression for the field that matches the index used by lists. The
+// argument is true if the field is compared for equality.
 func (f field) indexed(compared bool) string {
 	if compared && f.Whole() {
 		return f.Bare
@@ -203,8 +203,8 @@ func (f *filter) next(text string) bool {
 }
 
 // expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
-// tightly in AIP-160. If not is true, they return the negated condition. Pushing negation down to
-// the comparisons avoids SQL's three-valued logic.
+// tightly in AIP-160. If their argument is true, both return the negated condition. Pushing
+// negation down to the comparisons avoids SQL's three-valued logic.
 func (f *filter) expression(not bool) (string, error) { return f.joined("AND", not, f.factor) }
 func (f *filter) factor(not bool) (string, error)     { return f.joined("OR", not, f.term) }
 

@@ -23,18 +23,21 @@ const (
 	// Only the database's clock decides which records have expired.
 	deleteKeys = `DELETE FROM ` + idempotencyTable + ` WHERE id = ANY(ARRAY(SELECT id FROM ` + idempotencyTable + `
 WHERE written < now() - $1::interval ORDER BY written LIMIT $2 FOR UPDATE SKIP LOCKED))`
-	// A plan that was cached while the table was small must not scan it, so sequential scans
-	// are disabled, and the condition on written cannot use its index.
+	// beginKeys disables sequential scans, because a plan that was cached while the table was small
+	// would keep scanning it as it grows. selectKeys phrases its condition on the "written" column
+	// so that the planner cannot choose that column's index.
 	beginKeys  = `SELECT now() - $1::interval, set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
 	selectKeys = `SELECT blocks FROM ` + idempotencyTable + ` WHERE terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
 	scanKeys   = `SELECT terms FROM ` + idempotencyTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
 
-	// expiryMargin delays deletion, so that a UUIDv7 key from a fast clock is
-	// rejected as expired by the time its record is deleted.
+	// expiryMargin delays the deletion of expired records. A UUIDv7 key from a client whose clock
+	// runs fast thus looks expired by the time its record is deleted, and a retry is rejected
+	// instead of run again.
 	expiryMargin = time.Minute
 )
 
-// queueKeys adds the statements that store the idempotency records in batches and delete expired ones.
+// queueKeys adds the statements that store the batches' idempotency records and delete expired
+// records.
 func queueKeys(work *pgx.Batch, batches []storage.Batch) error {
 	var window time.Duration
 	inserted := 0
@@ -53,14 +56,16 @@ func queueKeys(work *pgx.Batch, batches []storage.Batch) error {
 		}
 	}
 	if window > 0 {
-		// Deleting more rows than were inserted clears a backlog without a long transaction.
+		// Delete up to about twice as many rows as were inserted. This clears a backlog gradually,
+		// without a long transaction.
 		work.Queue(deleteKeys, window+expiryMargin, 2*inserted+100)
 	}
 	return nil
 }
 
-// LoadKeys returns the idempotency records of keys that were written within the window,
-// and the start of the window by the database's clock. Errors are as for Load.
+// LoadKeys returns the idempotency records of the given keys, omitting records older than the
+// window. It also returns the start of the window according to the database's clock. It returns the
+// same errors as Load.
 func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error) {
 	terms, hashes := idempotency.Probe(keys)
 	err = t.guarded(ctx, idempotencyTable, func(ctx context.Context) error {
@@ -86,8 +91,10 @@ func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Durati
 	return found, since, nil
 }
 
-// ScanKeys calls add with the index terms of the rows that have hash terms and
-// belong to the partition or to another generation. add must not retain terms.
+// ScanKeys supplies the data from which a processor rebuilds a partition's Bloom filter of
+// idempotency keys. It passes each row's index terms to the add function, which must not retain
+// them. It reads only rows that contain hashed keys and belong to the given partition or to another
+// generation.
 func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error {
 	rows, err := t.pool.Query(ctx, scanKeys, int64(generation), partition)
 	if err == nil {

@@ -16,8 +16,8 @@ const (
 	// inboxLock is the advisory lock held while serving the inbox. See also migrationLock.
 	inboxLock = 0x726b6379_696e6278
 
-	// readInbox reads all commands of each database transaction, because they were committed
-	// together.
+	// readInbox reads the oldest pending commands. It never splits the commands that one database
+	// transaction inserted, because they must run as one transaction.
 	readInbox = `SELECT number, transaction::text, concern, key, command, payload::text, coalesce(begun, 'epoch') FROM ` + inboxTable + `
 WHERE answered IS NULL AND transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE answered IS NULL ORDER BY number LIMIT 1000) ORDER BY number`
 	beginInbox  = `UPDATE ` + inboxTable + ` SET begun = now() WHERE number = ANY($1::bigint[]) AND begun IS NULL`

@@ -121,7 +121,7 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	for _, o := range q.orders {
 		sql := o.SQL
 		if !pgtype.IsExpression(sql) {
-			sql = "t." + sql // unqualified, it would refer to the output column, which may be cast to text
+			sql = "t." + sql // without the alias, ORDER BY would use the output column, which may be cast to text
 		}
 		values, by = append(values, o.SQL+"::text"), append(by, sql+o.Direction())
 	}

@@ -59,8 +59,8 @@ func (t *Target) tableOf(concern string) (*table, error) {
 	return tbl, nil
 }
 
-// guarded runs a processor's read with the timeout and the circuit breaker, and converts its error
-// to a *txn.Error. name describes the data being read.
+// guarded runs a read under LoadTimeout and the circuit breaker, and converts its error to a
+// *txn.Error. The name argument identifies the data in error messages.
 func (t *Target) guarded(ctx context.Context, name string, read func(context.Context) error) error {
 	if !t.breaker.enter() {
 		return txn.Errorf(errcode.Unavailable, "the database is not responding; try again later")
@@ -72,8 +72,8 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	defer cancel()
 	err := read(ctx)
 	if err != nil && ctx.Err() == nil && again(err) {
-		// The connection may predate a database restart, or its prepared statement a migration.
-		// Retry once on a new connection.
+		// The database may have restarted since the connection was opened, or a migration may have
+		// invalidated its prepared statement. Retry once on a new connection.
 		t.pool.Reset()
 		err = read(ctx)
 	}
@@ -89,8 +89,8 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	case errors.Is(caller.Err(), context.Canceled), hurried && caller.Err() != nil:
 		t.breaker.leave(unknown)
 	case classify(err) == classUnavailable || errors.Is(ctx.Err(), context.DeadlineExceeded):
-		// The pool's other connections may be equally dead. New ones can reach a server that has
-		// taken over.
+		// The pool's other connections may be dead too, so close them. After a failover, new
+		// connections can reach the new primary.
 		t.pool.Reset()
 		t.breaker.leave(silent)
 	default:
@@ -145,7 +145,8 @@ type loaded struct {
 
 const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
 
-// scanError says that the driver could not decode a row. That ends the query, and does not identify the row.
+// scanError means that the driver could not decode a row. Such an error ends the whole query and
+// does not identify the row; see bisect.
 type scanError struct{ error }
 
 func (e scanError) Unwrap() error { return e.error }
@@ -369,7 +370,7 @@ func (b *breaker) enter() bool {
 	return true
 }
 
-// verdict is a call's evidence about the database's health.
+// verdict is what the outcome of a call shows about the database's health.
 type verdict int
 
 const (

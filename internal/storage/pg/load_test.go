@@ -23,7 +23,8 @@ func TestLoadSkipsUnreadableRows(t *testing.T) {
 	if err := target.Apply(t.Context(), batch(storagetest.First, 0, changes...)); err != nil {
 		t.Fatal(err)
 	}
-	// The mapping rejects b. The rejected change of d ends the query, since it is no protobuf.
+	// Corrupt two instances. The mapping cannot decode the row of "b". The rejected change of "d"
+	// is not valid protobuf, which ends the whole query.
 	execute(t, target.cfg.DSN, `UPDATE first SET words = '{"no":"list"}' WHERE id = 'b';
 		INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('`+storagetest.First+`', 'd', 0, 0, '\xff', '')`)
 	found, err := target.Load(t.Context(), storagetest.First, keys)

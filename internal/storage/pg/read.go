@@ -128,8 +128,8 @@ func (t *table) shadow(ctx context.Context, tx pgx.Tx, n int, last map[string]ba
 	if !some {
 		return nil
 	}
-	// Create two temporary tables: "later" holds the new versions of the changed rows, and
-	// "changed" holds their old versions, whose keys the view excludes.
+	// Create two temporary tables. rkcy_later_N holds the new versions of the changed rows.
+	// rkcy_changed_N holds their old versions, so that the view can exclude them by key.
 	m, own, changed := t.mapping, nameOf(t.mapping), fmt.Sprintf("pg_temp.rkcy_changed_%d", n)
 	m.Schema, m.Table, m.Children = "pg_temp", fmt.Sprintf("rkcy_later_%d", n), slices.Clone(m.Children)
 	for i := range m.Children {

@@ -24,8 +24,9 @@ ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, parti
 	selectRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	listRejected   = `SELECT concern, key, reason, since FROM ` + rejectedTable + ` ORDER BY since, concern, key`
 
-	// A retry locks the rejected changes. A writer with a later change touches this table before
-	// any row, so it waits for the lock. Changes that another process is retrying are skipped.
+	// lockRejected locks rejected changes for a retry, skipping any that another process is
+	// retrying. A writer that has a newer change for the same instance accesses this table before
+	// the instance's row, so it is blocked until the retry ends.
 	lockRejected = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
 WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOCKED`
 	lockSome = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
@@ -75,7 +76,7 @@ func collectRejected(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	return out, err
 }
 
-// RejectedRow implements storage.Target.
+// RejectedRows implements storage.Target.
 func (t *Target) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error) {
 	rows, err := t.pool.Query(ctx, listRejected)
 	if err != nil {

@@ -114,8 +114,9 @@ type planNode struct {
 	Plans []planNode `json:"Plans"`
 }
 
-// scans reports whether a plan contains a full scan. An index scan without a condition counts only
-// if expensive is true, meaning that the page limit is not expected to end it early.
+// scans reports whether a plan contains a full scan. An index scan without a condition counts as a
+// full scan only if the plan is expensive, that is, if the page's LIMIT is not expected to end the
+// scan early.
 func (n planNode) scans(expensive bool) bool {
 	if n.Type == "Seq Scan" || expensive && strings.HasPrefix(n.Type, "Index") && n.Cond == "" {
 		return true

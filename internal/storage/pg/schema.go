@@ -14,8 +14,8 @@ import (
 // Schema returns the statements that create a mapping's tables, each terminated by ";" and a
 // newline. It returns "" for an existing table.
 //
-// Single-column indexes use methods that accept values of any size. A btree index would reject text
-// longer than about 2.7 kB, leaving the instance as a rejected row.
+// Single-column indexes use index methods that accept values of any size. A btree index cannot hold
+// text longer than about 2.7 kB, so the database would reject such a row.
 func Schema(m storage.Mapping) string {
 	if m.Existing {
 		return ""

@@ -43,8 +43,8 @@ func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) 
 // Close ends the session.
 func (s *Session) Close(ctx context.Context) error { return s.conn.Close(ctx) }
 
-// Exec runs semicolon-separated statements and returns the results of the successful ones. Each
-// result is limited to the number of rows given by most.
+// Exec runs semicolon-separated statements and returns the results of the successful ones. The last
+// argument limits the number of rows in each result.
 func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Result, err error) {
 	results := s.conn.PgConn().Exec(ctx, sql)
 	for results.NextResult() {

@@ -20,9 +20,10 @@ const (
 	// and triggers that write it have the same name.
 	changedTable = "rkcy_changed"
 
-	// A mark is a PostgreSQL snapshot, and a change is new if that snapshot cannot see it. readMark
-	// also checks that the previous mark is not in the future, because transaction IDs restart when
-	// a dump is restored.
+	// A mark is a PostgreSQL snapshot that records how far Changed has read: a change is new if
+	// that snapshot cannot see it. readMark takes a new mark. It also checks that the previous mark
+	// is not in the future, which can happen because transaction IDs restart when a dump is
+	// restored.
 	readMark    = `SELECT pg_current_snapshot()::text, $1 <> '' AND pg_snapshot_xmax(nullif($1, '')::pg_snapshot) <= pg_snapshot_xmax(pg_current_snapshot())`
 	readChanged = `SELECT concern, key FROM ` + changedTable + ` WHERE changed >= pg_snapshot_xmin($1::text::pg_snapshot) AND NOT pg_visible_in_snapshot(changed, $1::text::pg_snapshot)`
 
@@ -99,8 +100,8 @@ func (t *Target) unwatched(ctx context.Context) (out []storage.Mapping, err erro
 	return out, err
 }
 
-// current updates the read-only columns of a rejected instance from its row, because other programs
-// own them.
+// current returns a rejected instance with its read-only columns taken from the table's row. Other
+// programs own these columns and may have changed them since the rejection.
 func (t *table) current(rejected *rkcyv1.Instance, row []any) (*rkcyv1.Instance, error) {
 	m := t.mapping.New()
 	if err := proto.Unmarshal(rejected.GetValue(), m); err != nil {

@@ -104,8 +104,9 @@ func (t *table) where(key []storage.Column) string {
 	return fmt.Sprintf("(%s) IN (SELECT %s FROM unnest(%s) AS u(%s))", strings.Join(names, ", "), strings.Join(parts, ", "), strings.Join(params, ", "), strings.Join(list, ", "))
 }
 
-// keyArgs returns the parameters for the condition built by where. It omits keys that no row can
-// have, because they would make the query fail. some is false if no keys remain.
+// keyArgs returns the query parameters for the condition that table.where builds. It omits keys
+// that no row can have, because they would make the query fail. The boolean result is false if no
+// keys remain.
 func (t *table) keyArgs(keys []string) (args []any, some bool) {
 	columns := make([]pgxtype.FlatArray[string], len(t.mapping.KeyColumns()))
 	for _, key := range keys {

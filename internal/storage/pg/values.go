@@ -24,10 +24,11 @@ const (
 	valuesAtOnce = 1000
 )
 
-// CompleteValues backfills the tables of unique values from the rows that predate the platform's
-// first write. It does so only once per table, because afterward a row may lag behind its reserved
-// values. If two rows have the same value, the error names them. Load and AppliedOffsets also backfill
-// if necessary, but with shorter timeouts.
+// CompleteValues backfills the index table of each unique field from the rows that existed before
+// the platform's first write. Each table is backfilled only once: afterward, rows and their
+// reserved values are written independently, so a row may be out of date. If two rows have the same
+// value, the error names them. Load and AppliedOffsets also backfill if necessary, but with shorter
+// timeouts.
 func (t *Target) CompleteValues(ctx context.Context) error {
 	for _, m := range t.cfg.Mappings {
 		if err := t.completeValues(ctx, t.tables[m.Concern]); err != nil {

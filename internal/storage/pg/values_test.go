@@ -16,7 +16,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// uniqueUsers are mappings in which the user field is unique, ignoring case.
+// uniqueUsers returns mappings in which the user field is unique, ignoring case.
 func uniqueUsers(k storagetest.Kind) []storage.Mapping {
 	first := k.Mapping(storagetest.First, "first")
 	return []storage.Mapping{first, storage.UniqueMapping(storagetest.Names, &storage.UniqueValues{Of: first, Field: "user", Value: func(m proto.Message) string {
@@ -124,7 +124,7 @@ func TestReadersWaitForValues(t *testing.T) {
 	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("before: %v", err)
 	}
-	// A storage worker calls this first.
+	// A storage worker calls AppliedOffsets at startup, which triggers the backfill.
 	if _, err := target.AppliedOffsets(t.Context(), []storage.Partition{{Concern: storagetest.Names, Generation: 1}}); err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,8 @@ import (
 
 // Verification is the result of Verify.
 type Verification struct {
-	// Rows is the number of rows checked. Faults is the number that did not survive the round trip.
+	// Rows is the number of rows checked. Failures is the number that did not survive the round
+	// trip.
 	Rows, Failures int
 	// First describes the first ten failures, each with the key of its row.
 	First []string

@@ -213,7 +213,8 @@ func (p *checkParser) array() (items []check, err error) {
 	return items, err
 }
 
-// expressions parses a comma-separated list, up to and including the token end.
+// expressions parses a comma-separated list of expressions, up to and including the given closing
+// token.
 func (p *checkParser) expressions(end string) (all []check, err error) {
 	for !p.take(end) {
 		if len(all) > 0 {

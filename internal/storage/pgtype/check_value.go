@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// number is an exact numeric value. If rat is nil, the value is float, which is NaN or infinite.
+// number is an exact numeric value. A finite value is stored in rat. For NaN and the infinities,
+// rat is nil and the value is stored in float.
 type number struct {
 	rat   *big.Rat
 	float float64
@@ -92,7 +93,7 @@ func kindOf(typ string) string {
 // bits holds the width of each integer type.
 var bits = map[string]int{Smallint: 16, Integer: 32, Bigint: 64}
 
-// as casts c to the given type.
+// The method as casts c to the given type.
 func (c check) as(to string) (check, error) {
 	if to == "bpchar" { // character without a limit
 		to = "character"

@@ -40,7 +40,7 @@ func columnsOf(desc protoreflect.MessageDescriptor) rowColumns {
 		fd := desc.Fields().Get(i)
 		field, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 		d, err := describe(fd)
-		if field.GetTransient() || err != nil { // CheckDescribed reports it
+		if field.GetTransient() || err != nil { // CheckDescribed reports the error
 			continue
 		}
 		described := Described(fd)
@@ -154,8 +154,9 @@ func Reference(of proto.Message, i int) func(proto.Message) string {
 	}
 }
 
-// joined returns a function that joins the named columns into one key. Its ok result is false if a
-// column is NULL or the where condition is not true. If fold is set, citext values are lowercased.
+// joined returns a function that joins the named columns into one key. That function returns false
+// if a column is NULL or the WHERE condition is not met. If fold is true, citext values are
+// lowercased.
 func joined(desc protoreflect.MessageDescriptor, names []string, where string, fold bool) (func(proto.Message) (key string, ok bool), error) {
 	columns := columnsOf(desc)
 	if len(names) == 0 {

@@ -284,10 +284,10 @@ func Key(types []string) func(key string) (parts []string, ok bool) {
 }
 
 // Keep returns a function that enforces read-only columns. The function resets each read-only field
-// of after to its value in before, and returns an error for the first field that differed. A nil
-// message means that the instance does not exist; if all columns are read-only, creating or
-// deleting an instance is also an error. Errors are of type *txn.Error, with
-// errcode.FailedPrecondition and, for a modified field, a detail that names it.
+// of the new state (after) to its value in the previous state (before), and returns an error for
+// the first field that differed. A nil message means that the instance does not exist; if all
+// columns are read-only, creating or deleting an instance is also an error. Errors are of type
+// *txn.Error, with errcode.FailedPrecondition and, for a modified field, a detail that names it.
 func Keep(of proto.Message) func(after, before proto.Message) error {
 	var others []protoreflect.FieldDescriptor
 	desc := of.ProtoReflect().Descriptor()

@@ -20,8 +20,9 @@ const (
 	maxDepth = 256
 )
 
-// encodeJSON returns the JSON text of a message, list or map field. If doubtful is set, it verifies
-// that the text round-trips, and falls back to the wire format if not.
+// encodeJSON returns the JSON text of a message, list or map field. It falls back to the wire
+// format if the value has no storable JSON form. If the field is doubtful (see doubtfulType), it
+// also falls back if the text does not decode to the same value.
 func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plannedField, doubtful bool) ([]byte, error) {
 	if !r.Has(fd) { // an empty list or map
 		if fd.IsMap() {
@@ -52,7 +53,7 @@ func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plan
 	return json.Marshal(map[string][]byte{wireKey: wire})
 }
 
-// jsonOf returns the JSON of the only populated field of alone, or nil if the field has no storable
+// jsonOf returns the JSON of a message's only populated field, or nil if the field has no storable
 // JSON form.
 func jsonOf(alone protoreflect.Message) []byte {
 	object, err := protojson.MarshalOptions{AllowPartial: true, UseProtoNames: true, UseEnumNumbers: true}.

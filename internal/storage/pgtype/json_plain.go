@@ -13,9 +13,9 @@ import (
 )
 
 // plan describes how to encode one message type as JSON without protojson, which inspects the
-// descriptor on every call. The output is byte-for-byte identical. plain is false, and the plan
-// unusable, for well-known types, types with name collisions (see takenName), and types that use
-// proto2 groups or extensions.
+// descriptor on every call. The output is byte-for-byte identical. A plan is usable only if its
+// plain field is true. That excludes well-known types, types with name collisions (see takenName),
+// and types that use proto2 groups or extensions.
 type plan struct {
 	fields []plannedField
 	plain  bool
@@ -23,7 +23,7 @@ type plan struct {
 
 type plannedField struct {
 	fd   protoreflect.FieldDescriptor
-	name []byte // with quotes and colon
+	name []byte // the field's JSON key, including the quotes and the colon
 	// message is the plan for the field's message type or, for a map, its value type.
 	message *plan
 }
@@ -70,7 +70,7 @@ func (ps plans) of(m protoreflect.MessageDescriptor) *plan {
 	return p
 }
 
-// propagate clears plain for every type that contains a type that is not plain.
+// propagate marks a type as not plain if any type nested in it is not plain.
 func (ps plans) propagate() {
 	for again := true; again; {
 		again = false

@@ -22,7 +22,7 @@ type Path struct {
 	In string
 	// SQL is an expression for the field's value, with NULL replaced by Zero if there is one.
 	SQL string
-	// Bare is the same expression without the replacement.
+	// Bare is like SQL, but leaves NULL as it is.
 	Bare string
 	// Type is the PostgreSQL type of the SQL expression.
 	Type string

@@ -28,7 +28,7 @@ const (
 	catchUpTimeout = 10 * time.Second
 	// pollInterval is the interval between checks of the database's applied offsets.
 	pollInterval = 10 * time.Millisecond
-	// knownTxns is the number of transaction IDs per Concern that are cached as applied.
+	// knownTxns limits how many IDs of applied transactions are cached per Concern.
 	knownTxns = 16_384
 	// maxPositionRequests limits concurrent position requests.
 	maxPositionRequests = 64
@@ -76,9 +76,10 @@ type concernState struct {
 	watermarks shared[watermarks]
 
 	mu sync.Mutex
-	// known holds the IDs of transactions that the database is known to have applied.
+	// known holds the IDs of transactions that the database is known to have applied, so reads need
+	// not wait for them.
 	known map[string]bool
-	// order lists the keys of known, oldest first, for eviction.
+	// order lists the same IDs, oldest first. They are evicted in this order.
 	order []string
 }
 
@@ -96,8 +97,9 @@ func (f *Database) concern(name string) *concernState {
 	return c
 }
 
-// Await waits until the database has applied the changes that the acknowledged transactions in
-// after made to the Concern name. If after is empty, it waits for all acknowledged transactions.
+// Await waits until the database has applied the changes that the listed transactions made to the
+// named Concern. The transactions must have been acknowledged. If the list is empty, Await waits
+// for all acknowledged transactions.
 func (f *Database) Await(ctx context.Context, name string, after []string) error {
 	c := f.concern(name)
 	if failpoint.Off(failpoint.ListSession) || len(after) > 0 && c.has(after) {
@@ -116,7 +118,7 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 	return nil
 }
 
-// reach waits until the database has applied a Concern's changes up to the positions in want.
+// reach waits until the database has applied a Concern's changes up to the given positions.
 func (f *Database) reach(ctx context.Context, name string, want positions) error {
 	c := f.concern(name)
 	ask := make([]storage.Partition, 0, len(want))
@@ -147,8 +149,8 @@ func (f *Database) reach(ctx context.Context, name string, want positions) error
 	}
 }
 
-// positions returns a position for each partition of a Concern that covers all transactions
-// acknowledged so far.
+// positions asks the processors how far the database must apply each partition of a Concern in
+// order to include all transactions acknowledged so far.
 func (f *Database) positions(ctx context.Context, name string) (positions, error) {
 	client, err := f.Client()
 	if err != nil {
@@ -178,7 +180,8 @@ func partitionsOf(router *topology.Router, names ...string) (out []storage.Parti
 	return out
 }
 
-// ask requests the position of each partition. A nonzero cut also announces that epoch to them.
+// ask requests the position of each partition from its owner. If cut is not 0, the request also
+// starts that read epoch in the partition.
 func ask(ctx context.Context, client *txnclient.Client, router *topology.Router, cut uint64, partitions []storage.Partition) (positions, error) {
 	var mu sync.Mutex
 	out := positions{}
@@ -259,7 +262,8 @@ func (s *shared[T]) do(ctx context.Context, fn func(context.Context) (T, error))
 			if c.err == nil || ctx.Err() != nil {
 				return c.value, c.err
 			}
-			// Retry, since the leader may have had an earlier deadline.
+			// Retry, because the caller that ran the shared call may have had an earlier deadline
+			// than this one.
 		case <-ctx.Done():
 			return c.value, txn.Errorf(errcode.Unavailable, "the platform did not respond in time: %w", ctx.Err())
 		}

@@ -64,8 +64,7 @@ func (p *readerPool) close() {
 	p.idle, p.closed = nil, true
 }
 
-// Read calls fn in a read-only transaction over all tables, with the consistency that seen
-// requests.
+// Read calls fn in a read-only transaction over all tables, with the given consistency.
 func (f *Database) Read(ctx context.Context, seen storage.Consistency, fn func(postgres.Tx) error) error {
 	if f.Target == nil {
 		return ErrNoDatabase()
@@ -102,9 +101,9 @@ func ErrNoDatabase() error {
 	return txn.Errorf(errcode.Unimplemented, "this edge has no address for the primary storage target; add it to the platform file")
 }
 
-// tail starts a new epoch and returns the changes from earlier epochs that the database has not
-// applied. The database's snapshot was taken before the epoch started, so it contains no later
-// changes.
+// tail starts a new read epoch, and returns the changes from earlier read epochs that the database
+// has not applied. The database's snapshot was taken before the new read epoch started, so it
+// contains no change from that epoch or a later one.
 func (f *Database) tail(ctx context.Context, router *topology.Router, partitions []storage.Partition, marks watermarks) (map[string][]*rkcyv1.Change, error) {
 	if failpoint.Off(failpoint.SnapshotTail) {
 		return nil, nil
@@ -131,8 +130,8 @@ func (f *Database) tail(ctx context.Context, router *topology.Router, partitions
 	return changes, err
 }
 
-// makeCut starts a new epoch. It returns the epoch and positions that cover all changes from
-// earlier epochs.
+// makeCut starts a new read epoch in all partitions. It returns that epoch and, for each partition,
+// a position that includes all changes from earlier read epochs.
 func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Router, partitions []storage.Partition) (uint64, positions, error) {
 	for {
 		cut := client.NewReadEpoch()
@@ -148,11 +147,12 @@ func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Rou
 				locked = append(locked, p)
 			}
 		}
-		if latest > cut { // another caller has started a later epoch
+		if latest > cut { // another caller has started a later read epoch, so start over
 			continue
 		}
-		// All commit markers of earlier epochs are in the log by now. Only partitions with locks
-		// can be waiting for one, so ask those again.
+		// All commit markers of earlier read epochs are in the log by now, but may not have been
+		// applied yet. That matters only for partitions with unresolved locks, so request their
+		// positions again.
 		later, err := ask(ctx, client, router, 0, locked)
 		maps.Copy(ends, later)
 		return cut, ends, err
@@ -173,14 +173,15 @@ type storageTail struct {
 	last    uint64 // sequence number of the last change needed
 }
 
-// readTails reads the tails and returns the changes from epochs before cut, by Concern.
+// readTails reads the given parts of the storage partitions. It returns, by Concern, the changes
+// whose read epoch is less than cut.
 func readTails(ctx context.Context, reader *kafka.Reader, tails map[record.TopicPartition]*storageTail, cut uint64) (map[string][]*rkcyv1.Change, error) {
 	ctx, cancel := context.WithTimeout(ctx, protocol.DefaultTimeout)
 	defer cancel()
 	out := map[string][]*rkcyv1.Change{}
 	from, until, order := map[record.TopicPartition]int64{}, map[record.TopicPartition]int64{}, map[record.TopicPartition]*record.Sequence{}
 	for tp, t := range tails {
-		if t.read.Number < t.last { // only the last sequence number is known, not its offset
+		if t.read.Number < t.last { // the last change's offset is unknown, so read until its sequence number appears
 			from[tp], until[tp], order[tp] = t.read.Next, math.MaxInt64, &record.Sequence{}
 			order[tp].Begin(t.read.Number)
 		}

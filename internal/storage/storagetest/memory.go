@@ -131,7 +131,7 @@ func (m *Memory) reject(p storage.Partition, c *rkcyv1.Change, reason string) {
 	m.rejected = append(m.rejected, rejectedChange{storage.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
 }
 
-// RejectedRow implements storage.Target.
+// RejectedRows implements storage.Target.
 func (m *Memory) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -236,7 +236,8 @@ func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[str
 	return out, nil
 }
 
-// LoadKeys returns the idempotency records of keys that were written within the window, and the start of the window.
+// LoadKeys returns the idempotency records of the given keys, omitting records older than the
+// window. It also returns the start of the window.
 func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -245,7 +246,8 @@ func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration
 	return found, since, err
 }
 
-// ScanKeys calls add with the index terms of the idempotency records that can belong to a partition.
+// ScanKeys passes to the add function the index terms of the idempotency records that may belong to
+// a partition.
 func (m *Memory) ScanKeys(_ context.Context, generation uint32, partition int32, add func(terms []int64)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

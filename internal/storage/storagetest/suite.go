@@ -235,7 +235,8 @@ func (s *suite) appliedOffsets() {
 		}
 	}
 	for _, b := range []storage.Batch{
-		// The writer expects an offset where there is none, and the reverse.
+		// The batch expects an applied offset although the partition was never written, or expects
+		// none although it was.
 		{Partition: part(Second, 0), From: 3, Next: 4}, {Partition: part(First, 0), From: 0, Next: 4},
 		// The offset matches, but the sequence number does not.
 		{Partition: ask[3], Number: 1}, {Partition: ask[3], FromNumber: 1, Next: 1, Number: 3},

@@ -11,8 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// withChildren returns an instance with the given words and parts, and with a note unless it is
-// empty.
+// withChildren returns an instance with the given words, parts and note. An empty note is left
+// unset.
 func (k Kind) withChildren(id string, words, parts []string, note string) proto.Message {
 	m := k.Thing(id, map[string]any{"order": int32(len(words))}) //nolint:gosec // small
 	r := m.ProtoReflect()

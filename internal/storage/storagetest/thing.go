@@ -97,7 +97,7 @@ func (k Kind) Thing(id string, fields map[string]any) proto.Message {
 func Put(m proto.Message, version uint64) *rkcyv1.Change {
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		panic(err) // nothing in a Thing is required
+		panic(err) // unreachable: a Thing has no required fields
 	}
 	r := m.ProtoReflect()
 	return &rkcyv1.Change{

@@ -29,18 +29,20 @@ type partition struct {
 	bytes    int
 	// ends is parallel to pending. It holds each change's size, and the applied offset after it.
 	ends []changeEnd
-	// batchLimit, if not 0, limits the changes in a batch while the writer bisects for a rejected
-	// row. batchSize is the number of changes in the last batch.
+	// batchLimit, if not 0, limits the number of changes in a batch while the writer searches for a
+	// rejected row by bisection. batchSize is the number of changes in the last batch.
 	batchLimit, batchSize int
-	// next and number are the applied offset after all pending changes.
+	// next and number are the offset and sequence number that the target will have reached once all
+	// pending changes are written.
 	next   int64
 	number uint64
 	// order filters out duplicate and out-of-order records.
 	order record.Sequence
-	// gap is true if later changes have arrived, but not the one that follows number.
+	// gap is true if the change with the next sequence number is missing although later changes
+	// have arrived.
 	gap bool
-	// corruption is the error from decoding the record at next. The changes before it are still
-	// written.
+	// corruption is the error from decoding the record at offset p.next, or nil. The changes before
+	// that record are still written.
 	corruption error
 	// blockage tracks failures that affect only this partition.
 	blockage backoff
@@ -55,7 +57,7 @@ type changeEnd struct {
 	bytes int
 }
 
-// batch returns the next batch to write. rejected holds the reasons of the rejected rows,
+// batch returns the next batch to write. The rejected map gives the reason for each rejected row,
 // by key.
 func (p *partition) batch(of storage.Partition, rejected map[string]string) storage.Batch {
 	p.batchSize = len(p.pending)
@@ -102,8 +104,9 @@ func (p *partition) take(r record.Record) {
 		return // the record has been read already, or will be read again
 	}
 	if !p.order.Take(&r) && !failpoint.Off(failpoint.StorageSequence) {
-		// A record that arrived early will be resent. Until then, do not advance past it, so that
-		// it stays in the log.
+		// The record is a duplicate, or has overtaken a missing change and will be resent. In the
+		// second case, do not advance the offset until the gap is filled, so that the log retains
+		// the record.
 		if p.gap = p.gap || r.Sequence > p.number; !p.gap {
 			p.next = r.Next()
 		}

@@ -10,12 +10,13 @@ import (
 )
 
 const (
-	// rejectAfter is the time for which a rejected row blocks its partition before it is set aside,
-	// because a row that it references may be about to arrive. There is no wait if other rows have
-	// already been set aside.
+	// rejectAfter is how long a rejected row blocks its partition before it is set aside. The delay
+	// helps if the row references another row that is about to be written. It is skipped if other
+	// rows have already been set aside.
 	rejectAfter = time.Second
-	// maxRejected limits the rejected rows of a Concern. Beyond that, the cause is unlikely to be
-	// in the rows, so the partition blocks.
+	// maxRejected limits the number of rejected rows per Concern. If that many fail, the rows
+	// themselves are probably not at fault, so the writer blocks the partition instead of setting
+	// more aside.
 	maxRejected = 1000
 	// maxRetryInterval is the maximum time between retries of the rejected rows.
 	maxRetryInterval = time.Minute

@@ -19,8 +19,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Duplicate, late and early changes are applied once and in order, at whichever offset one writer
-// hands over to another. Without the sequence check, they are not.
+// Duplicate, late and early changes are applied once and in order, regardless of the offset at
+// which one writer takes over from another. With the sequence number check disabled, the test must
+// detect a violation.
 func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 	r := newRig(t, 1)
 	const changes = 8

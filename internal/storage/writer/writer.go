@@ -43,12 +43,12 @@ type Config struct {
 	BatchBytes int
 	// Linger is the minimum time between flushes that are not full, so that an instance that
 	// changes several times is written once. A change that follows an idle period is written
-	// immediately. The time grows by Linger for every 1,000 changes in the last flush, up to four
-	// times Linger. Default 100 ms.
+	// immediately. Under load the interval grows by Linger for every 1,000 changes in the last
+	// flush, up to four times Linger. Default 100 ms.
 	Linger time.Duration
 	// ApplyTimeout limits the duration of one flush. Default 30 s.
 	ApplyTimeout time.Duration
-	// StopTimeout is the time that a flush in progress has to finish after Run's context ends.
+	// StopTimeout limits how long a flush in progress may continue after Run's context ends.
 	// Default 5 s.
 	StopTimeout time.Duration
 	// RetryMax is the maximum backoff between attempts to write. Default 2 s.
@@ -122,8 +122,8 @@ type Writer struct {
 	background sync.WaitGroup
 	// nextFlush is the time until which changes accumulate, unless they fill a batch.
 	nextFlush time.Time
-	// uncommitted holds the applied offsets that have not been committed to the consumer group yet.
-	// Processors read them from there.
+	// uncommitted holds the applied offsets that have not yet been committed to the consumer group,
+	// where processors read them.
 	uncommitted map[record.TopicPartition]kafka.Position
 	commitRetry backoff
 
@@ -277,7 +277,8 @@ func (w *Writer) start(ctx context.Context) {
 		applied := offsets[query[i]]
 		at := applied.Next
 		if at < low[p.tp] || at > high[p.tp] {
-			// The consumer would silently start at another offset.
+			// The applied offset is outside the log. Block the partition, or the consumer would
+			// silently start at another offset.
 			w.block(p, fmt.Errorf("the target has applied %s[%d] up to offset %d, but the log holds offsets %d to %d: changes are missing, or the target was written from a different topic",
 				p.tp.Topic, p.tp.Partition, at, low[p.tp], high[p.tp]))
 			continue
@@ -289,7 +290,9 @@ func (w *Writer) start(ctx context.Context) {
 		w.unblock(p)
 		*p = partition{tp: p.tp, started: true, position: applied, next: at, number: applied.Number}
 		p.order.Begin(applied.Number)
-		w.uncommitted[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: at, Number: applied.Number}) // even if 0: the database may have been replaced
+		// Commit the offset to the group even if it is 0, because the database may have been
+		// replaced by an empty one.
+		w.uncommitted[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: at, Number: applied.Number})
 		w.cfg.Logger.Debug("storage partition started", "topic", p.tp.Topic, "partition", p.tp.Partition, "offset", at)
 	}
 	for _, p := range w.parts {
@@ -390,7 +393,7 @@ func (w *Writer) flush(ctx context.Context) {
 		}
 	}
 	if len(ready) == 0 || time.Now().Before(w.nextFlush) && !slices.ContainsFunc(ready, func(p *partition) bool { return len(p.pending) > 0 }) {
-		return // skipped records alone wait until nextFlush
+		return // only offsets have advanced, which can wait until nextFlush
 	}
 	if !w.isolating {
 		w.flushPartitions(ctx, ready)

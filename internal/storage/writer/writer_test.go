@@ -40,7 +40,8 @@ type rig struct {
 	producer     *kafka.Producer
 	admin        *kafka.Admin
 
-	// numbered makes random assign sequence numbers, and send some changes twice, late or early.
+	// If numbered is true, rig.random assigns sequence numbers, and sends some changes twice, late
+	// or early.
 	numbered bool
 
 	sent [][]*rkcyv1.Change              // by partition, in order
@@ -119,7 +120,7 @@ func (r *rig) numbers(partition int32, numbers ...int) (records []record.Record)
 	return records
 }
 
-// since returns the sequence numbers from number to the partition's last one.
+// since returns the sequence numbers from the given one through the partition's last one.
 func (r *rig) since(partition int32, number int) (numbers []int) {
 	for n := max(number, 1); n <= len(r.sent[partition]); n++ {
 		numbers = append(numbers, n)
@@ -127,9 +128,9 @@ func (r *rig) since(partition int32, number int) (numbers []int) {
 	return numbers
 }
 
-// astray returns the records with which a partition's last change reaches the log. It sometimes
-// adds duplicates of earlier changes. It sometimes drops the change, notes its sequence number in
-// failed, and resends it after a later change has arrived.
+// astray returns the records that carry a partition's last change, simulating unreliable delivery.
+// It sometimes adds duplicates of earlier changes. It sometimes drops the change, records its
+// sequence number in the map, and resends it after a later change has arrived.
 func (r *rig) astray(partition int32, failed map[int32]int) []record.Record {
 	r.Helper()
 	last := len(r.sent[partition])
@@ -161,7 +162,7 @@ func (r *rig) write(records ...record.Record) {
 	}
 }
 
-// random appends n changes of 50 keys.
+// random appends n random changes, spread over 50 keys.
 func (r *rig) random(n int) {
 	r.Helper()
 	rng := rand.New(rand.NewPCG(uint64(n), 1)) // repeatable
@@ -295,7 +296,7 @@ func (r *rig) check(target storagetest.Target) {
 	if !ok {
 		return
 	}
-	// Every change once, in order.
+	// Every change must have been applied once, in order.
 	byPartition := make([][]*rkcyv1.Change, r.partitions)
 	for _, c := range memory.Applied() {
 		p := record.PartitionFor([]byte(c.GetKey()), r.partitions)
@@ -474,7 +475,8 @@ func TestLargeChanges(t *testing.T) {
 	}
 }
 
-// A writer that is no longer in the group applies a batch first.
+// If a writer that has left the group applies a batch first, the current writer reloads the applied
+// offset.
 func TestStaleOffsetIsReloaded(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
@@ -625,7 +627,8 @@ func TestMissingChangesBlockPartition(t *testing.T) {
 	r.awaitOffsets(1)
 	r.await("the status", func() bool { return strings.Contains(w.Status().Failing, "changes are missing") })
 	stop()
-	// The log ends before the applied offset, so it is a different log.
+	// The log ends before the applied offset, so the target must have been written from a different
+	// log.
 	r.Log("above the end")
 	target = memory(r)
 	err := target.Apply(t.Context(), []storage.Batch{{

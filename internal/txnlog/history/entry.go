@@ -18,7 +18,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Kinds of search terms. A term is the hash of a kind and an attribute of a transaction.
+// Kinds of search terms. A term is a hash under which the table indexes one attribute of a
+// transaction, such as its ID or caller. The kind is part of the hashed input.
 const (
 	termID       = "t"
 	termInstance = "i"
@@ -30,7 +31,8 @@ const (
 	termSlow     = "d"
 )
 
-// slow returns the duration thresholds that are indexed as terms.
+// slow returns the duration thresholds. A transaction is indexed under each threshold that its
+// duration reaches.
 func slow() []time.Duration {
 	return []time.Duration{time.Second, 10 * time.Second, time.Minute, 10 * time.Minute}
 }
@@ -76,8 +78,8 @@ func (e entry) took() time.Duration { return max(e.ended.Sub(e.id.Time()), 0) }
 // errNoTransaction marks a response to a request about a partition, such as a position request.
 var errNoTransaction = errors.New("the response does not belong to a transaction")
 
-// read scans a serialized response and calls add for each of its terms, possibly with duplicates.
-// ended is the end time to use if the response has none.
+// read scans a serialized response and passes each of its search terms to the add function,
+// possibly more than once. The given end time is used if the response contains none.
 func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 	e := entry{ended: ended, rank: txnlog.RankCommitted}
 	err := fields(response, func(number protowire.Number, field, value []byte) (err error) {
@@ -150,8 +152,9 @@ func step(value []byte, add func(int64)) error {
 	return err
 }
 
-// fields calls each for every field of a serialized message. field is the whole encoded field
-// including its tag. value is the content of a length-delimited field, and nil for other types.
+// fields calls a function for every field of a serialized message. The function receives the
+// field's number, the whole encoded field including its tag, and the field's content, which is nil
+// unless the field is length-delimited.
 func fields(message []byte, each func(number protowire.Number, field, value []byte) error) error {
 	for len(message) > 0 {
 		number, kind, tag := protowire.ConsumeTag(message)
@@ -198,7 +201,7 @@ type pendingEntry struct {
 	terms    []int64
 }
 
-// record extracts the entry and terms from a serialized response.
+// entryOf extracts the entry and search terms from a serialized response.
 func entryOf(response []byte, ended time.Time) (pendingEntry, error) {
 	r := pendingEntry{response: response, terms: make([]int64, 0, 16)}
 	var err error
@@ -232,7 +235,8 @@ func blocks(list []pendingEntry, write func(block) error) error {
 	return nil
 }
 
-// each decompresses a block's transactions column and calls do for each response in it.
+// each decompresses a block's transactions column and calls the given function for every response
+// in it.
 func each(transactions []byte, do func(response []byte) error) error {
 	responses, err := s2.Decode(nil, transactions)
 	if err != nil {

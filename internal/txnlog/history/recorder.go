@@ -46,7 +46,8 @@ type Recorder struct {
 	cfg Config
 	// assigned lists the partitions that are assigned but not yet started.
 	assigned []record.TopicPartition
-	// read holds, for each started partition, the range of offsets collected in list.
+	// read holds, for each started partition, the range of offsets that has been read but not yet
+	// written.
 	read     map[int32]span
 	list     []pendingEntry
 	bytes    int
@@ -186,7 +187,7 @@ func (r *Recorder) start(ctx context.Context, group *kafka.Group) error {
 	for _, tp := range r.assigned {
 		from := at[tp.Partition]
 		r.read[tp.Partition] = span{from, from}
-		if err := group.Start(tp, from); err != nil { // falls back to the earliest record if from has been deleted
+		if err := group.Start(tp, from); err != nil { // if that offset has been deleted, reading starts at the earliest record
 			return err
 		}
 	}

@@ -32,7 +32,8 @@ type Query struct {
 	Instances []Instance
 	// Commands matches transactions with a step that runs any of these commands.
 	Commands []Command
-	// ID, if set, matches the transaction with this ID as an alternative to Instances.
+	// ID, if set, also matches the transaction with this ID, even if it has no step on any of
+	// Instances.
 	ID      txn.ID
 	Request string
 	Caller  string
@@ -43,7 +44,8 @@ type Query struct {
 	Least time.Duration
 	// Limit is the page size. It must be positive.
 	Limit int
-	// After is the place that Search returned with the previous page.
+	// After is the position after which the page starts. Use the Place that Search returned with
+	// the previous page.
 	After Place
 }
 
@@ -54,7 +56,7 @@ type Place struct {
 	ID    txn.ID
 }
 
-// before reports whether p precedes other in search results.
+// before reports whether p precedes the other place in search results.
 func (p Place) before(other Place) bool {
 	if !p.Ended.Equal(other.Ended) {
 		return p.Ended.After(other.Ended)
@@ -67,12 +69,13 @@ type Ended struct {
 	Place
 	State  string
 	Answer *rkcyv1.Response
-	// Txn is empty if the transaction was an idempotent repeat of another.
+	// Txn is empty if the request was a retry that received the result of an earlier transaction
+	// with the same idempotency key.
 	Txn *rkcyv1.Transaction
 }
 
-// terms returns the terms for q. A matching transaction has every term in all, and at least one
-// term of each group.
+// terms returns the search terms for q. A matching transaction has every term in the first result,
+// and at least one term from each group.
 func (q Query) terms() (all []int64, groups [][]int64) {
 	if q.Request != "" {
 		all = append(all, term(termRequest, strings.ToLower(q.Request)))
@@ -139,8 +142,8 @@ type rows struct {
 	args  []any
 	// list holds the remaining candidates, unless many is set.
 	list []rowAt
-	// many is set if there are too many candidates to sort in memory. The index on the column last
-	// is then scanned in order, which is efficient because matches are dense.
+	// many is true if there are too many candidates to sort in memory. The index on the "last"
+	// column is then scanned in order, which is efficient because many rows match.
 	many bool
 	// last is the most recently read row.
 	last rowAt
@@ -175,7 +178,7 @@ func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64
 	return r, err
 }
 
-// next calls take for up to n more rows, and reports whether further rows may exist.
+// next passes up to n more rows to the take function, and reports whether further rows may exist.
 func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transactions []byte) error) (more bool, err error) {
 	var transactions []byte
 	if !r.many {
@@ -218,8 +221,8 @@ func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transa
 	return got == n, err
 }
 
-// Search returns a page of finished transactions, newest first. next is the value of Query.After
-// for the next page, or the zero Place if this page is the last.
+// Search returns a page of finished transactions, newest first. It also returns the value of
+// Query.After for the next page, or the zero Place if this page is the last.
 func (t *Table) Search(ctx context.Context, q Query) (list []Ended, next Place, err error) {
 	if q.Limit <= 0 {
 		return nil, next, txn.Errorf(errcode.InvalidArgument, "history: the page size is %d; it must be positive", q.Limit)
@@ -266,7 +269,8 @@ type search struct {
 	sorted int
 }
 
-// take adds the matches in a row. last is the latest end time in the row.
+// take adds the matching transactions of one row to s.found. The time argument is the latest end
+// time in the row.
 func (s *search) take(last time.Time, transactions []byte) error {
 	slices.SortFunc(s.found, compare)
 	for s.sorted < len(s.found) && s.found[s.sorted].Ended.After(last) {
@@ -305,8 +309,9 @@ func newEnded(at Place, r *rkcyv1.Response) (Ended, error) {
 	return e, proto.Unmarshal(r.GetTxn(), e.Txn)
 }
 
-// dropSuperseded removes the errors that are not their transaction's outcome: the earlier responses
-// of a stuck saga that has responded again, and the rejections of duplicates.
+// dropSuperseded removes the error responses that are not their transaction's outcome. These are
+// the earlier responses of a stuck saga that has since responded again, and the rejections of
+// duplicate requests.
 func (t *Table) dropSuperseded(ctx context.Context, list []Ended) ([]Ended, error) {
 	outcomes := map[txn.ID]*txnlog.Outcome{}
 	for _, e := range list {

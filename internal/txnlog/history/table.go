@@ -81,8 +81,8 @@ ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDE
 	})
 }
 
-// fresh removes the responses that a processor has resent and that are already in the table or in
-// list.
+// fresh returns the entries without duplicates. It drops a resent response if the original is
+// already in the table or among the entries.
 func (t *Table) fresh(ctx context.Context, list []pendingEntry) ([]pendingEntry, error) {
 	if !slices.ContainsFunc(list, func(r pendingEntry) bool { return r.resent }) {
 		return list, nil
@@ -130,9 +130,9 @@ func (t *Table) eachOf(ctx context.Context, ids []txn.ID, fn func(e entry, respo
 	})
 }
 
-// query runs sql and calls each after scanning every row into into. The planner cannot estimate the
-// size and contents of these rows, so query forces an index scan if ordered is true and a bitmap
-// scan otherwise.
+// query runs an SQL query. For every row, it scans the columns into the given destinations and
+// calls the callback. The planner's estimates for this table are unreliable, so query forces an
+// index scan if ordered is true, and a bitmap scan otherwise.
 func (t *Table) query(ctx context.Context, ordered bool, sql string, args, into []any, each func() error) error {
 	return pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_indexscan', $1, true), set_config('enable_bitmapscan', $2, true)",

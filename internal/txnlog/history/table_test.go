@@ -51,7 +51,7 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	step := func(key, command string) *rkcyv1.Step {
 		return &rkcyv1.Step{Concern: "character", Key: key, Command: command, Payload: []byte("\x0a\x04\x08\x05\x10\x03")}
 	}
-	// of returns a step result that holds a character.
+	// This helper returns a step result that contains a serialized character.
 	of := func(key string) *rkcyv1.StepResult {
 		value := fmt.Sprintf("\x0a\x24%s\x12\x240199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d\x1a\x10Number %09d\x32\x12\x0a\x02i1\x12\x0ca rusty rope", key, rand.IntN(1e9)) //nolint:gosec // no secret
 		return &rkcyv1.StepResult{Value: []byte(value), Version: 9}

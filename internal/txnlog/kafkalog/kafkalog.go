@@ -32,7 +32,8 @@ type Log struct {
 	admin *kafka.Admin
 
 	mu sync.Mutex
-	// layout is derived from published, and cached until the router has another configuration.
+	// layout is derived from the published field. It is cached until the router's configuration
+	// changes.
 	layout    *txnlog.Layout
 	published *rkcyv1.PlatformConfig
 }
@@ -79,8 +80,8 @@ func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
 	return txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetEdgeSlots()})...)
 }
 
-// Changes returns the storage partition that has an instance's changes. It returns a txn.Error if
-// the Concern does not exist.
+// Changes returns the storage partition that contains an instance's changes. It returns a txn.Error
+// if the Concern does not exist.
 func (l *Log) Changes(concern, key string) (record.TopicPartition, error) {
 	p := l.cfg.Router.Config()
 	c, err := topology.ConcernOf(p, concern)
@@ -160,8 +161,8 @@ func (l *Log) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Off
 	return l.Read(ctx, from, nil, fn)
 }
 
-// Unavailable gives an error of the Kafka client the code Unavailable. It returns nil and
-// authorization errors unchanged, since a retry would not help.
+// Unavailable wraps an error from the Kafka client in a txn.Error with the code Unavailable. It
+// returns nil for nil, and leaves authorization errors unchanged, since a retry would not fix them.
 func Unavailable(err error) error {
 	if err == nil || kafka.IsDenied(err) {
 		return err

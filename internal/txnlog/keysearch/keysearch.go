@@ -31,8 +31,8 @@ type Expander struct {
 }
 
 // Expand returns the instances that key may refer to: the instance with that key in each Concern
-// and, if key is a unique value, its owner and the owner's children. If only is not empty, Expand
-// returns only instances of that Concern.
+// and, if key is the value of a unique field, the instance that has this value and its children. If
+// a Concern is named in the "only" argument, the result is limited to that Concern.
 func (x Expander) Expand(ctx context.Context, only, key string) (out []history.Instance, err error) {
 	add := func(concern string, keys ...string) {
 		for _, key := range keys {

@@ -27,7 +27,7 @@ import (
 
 var update = flag.Bool("update", false, "write testdata/failures")
 
-// rules implements the account handlers. Setting twice makes them impure.
+// rules implements the account handlers. A test makes them impure by setting the field named twice.
 type rules struct{ twice func() int64 }
 
 func (r rules) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
@@ -217,7 +217,7 @@ func TestRunner(t *testing.T) {
 	if got := r.Changes(); len(got) != 2 || got[0].Before == nil || got[0].After == nil || len(r.Changes()) != 0 {
 		t.Errorf("changes %v", got)
 	}
-	// All or nothing.
+	// A failed transfer changes neither account.
 	if err := transfer(t.Context(), r, txn.New(), 40); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Error(err)
 	}
@@ -305,7 +305,7 @@ func TestExternalCallIsRetried(t *testing.T) {
 	concerntest.Run(t, supplier, saga.StockSendBack("a", &saga.Order{})).Ok()
 }
 
-// The clock jumps to the next timer, so nothing hangs.
+// The clock jumps to the next timer, so the test never waits in real time.
 func TestRunnerClock(t *testing.T) {
 	refuse := 3
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{saga.NewStock(stocks{&refuse})}, Impure: true})
@@ -321,7 +321,7 @@ func TestRunnerClock(t *testing.T) {
 	if got := r.Instance(saga.StockConcern, "a").(*saga.Stock).GetPieces(); got != 5 {
 		t.Errorf("%d pieces", got)
 	}
-	if took := r.Now().Sub(began); took != 700*time.Millisecond { // 100, 200, 400
+	if took := r.Now().Sub(began); took != 700*time.Millisecond { // the sum of three backoffs: 100, 200 and 400 ms
 		t.Errorf("undone after %v", took)
 	}
 	b = txn.New()
@@ -366,13 +366,13 @@ func TestRetryResumesStuckSaga(t *testing.T) {
 	if pieces() != 5 {
 		t.Errorf("%d pieces", pieces())
 	}
-	r.Retry(id) // finds nothing
+	r.Retry(id) // the saga is no longer stuck, so this has no effect
 	if pieces() != 5 {
 		t.Errorf("%d pieces", pieces())
 	}
 }
 
-// A guild pays 10,000 members, all or none.
+// One atomic transaction pays all 10,000 members of a guild.
 func TestRunnerPayout(t *testing.T) {
 	const members = 10_000
 	r := newRunner(t)

@@ -45,8 +45,8 @@ func (c Concern) Given(instance proto.Message) Concern {
 	return c
 }
 
-// WithChild returns a fixture in which the given instance has an additional child. message holds
-// the fields that the relation copies.
+// WithChild returns a fixture in which the instance passed to Given has an additional child.
+// message contains the child's fields that the relation copies to the parent.
 func (c Concern) WithChild(concern, key string, message proto.Message) Concern {
 	c.children = append(slices.Clone(c.children), child{concern, key, message})
 	return c
@@ -60,7 +60,7 @@ func (c Concern) WithConfig(d concern.ConfigDefinition, instances ...proto.Messa
 	return c
 }
 
-// At returns a fixture with the given effective time. Default Epoch.
+// At returns a fixture in which commands run at the given effective time. The default is Epoch().
 func (c Concern) At(now time.Time) Concern {
 	c.now = now
 	return c
@@ -217,8 +217,8 @@ func (o *Outcome[R]) Publishes(want ...proto.Message) *Outcome[R] {
 	return o
 }
 
-// Rejected asserts that the command failed with code, that the error message contains each of words,
-// and that nothing changed.
+// Rejected asserts that the command failed with the given code, that the error message contains
+// each of the given words, and that nothing changed.
 func (o *Outcome[R]) Rejected(code errcode.Code, words ...string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {

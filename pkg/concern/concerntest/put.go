@@ -65,8 +65,9 @@ func (r *Runner) children(parent, key string) (out []*rkcyv1.RelatedInstance) {
 	return out
 }
 
-// Children returns, in key order, the children of the Concern named child as the handlers of the
-// parent instance see them.
+// Children returns the copies that a parent instance keeps of its children, in key order. These
+// copies are what the parent's handlers see. The parent and child parameters are Concern names, and
+// key is the parent's key.
 func (r *Runner) Children(parent, key, child string) (out []proto.Message) {
 	r.t.Helper()
 	d := r.named(child)

@@ -95,8 +95,8 @@ func (r *Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return r.client.Run(ctx, b)
 }
 
-// RunFor supports asynchronous requests to an edge; see txnclient.Client.RunFor. The transaction
-// has run to completion even if RunFor returns no result.
+// RunFor lets an edge use the Runner for asynchronous requests; see txnclient.Client.RunFor. The
+// transaction has run to completion even if RunFor returns no result.
 func (r *Runner) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	return r.client.RunFor(ctx, b, wait)
 }
@@ -188,7 +188,8 @@ func (r *Runner) Retry(id txn.ID) {
 	}
 }
 
-// definition returns the first Concern for which is returns true, or fails the test.
+// definition returns the first Concern that satisfies the predicate. It fails the test if none
+// does.
 func (r *Runner) definition(is func(concern.Definition) bool, what string) concern.Definition {
 	r.t.Helper()
 	for _, d := range r.concerns {

@@ -27,7 +27,7 @@ type embedding struct{ byValue }
 func TestOptionalFinds(t *testing.T) {
 	for name, c := range map[string]struct {
 		h    any
-		want string // "": not found
+		want string // empty if the method must not be found
 	}{
 		"value":            {byValue{}, "hello bob"},
 		"pointer to value": {&byValue{}, "hello bob"},
@@ -52,7 +52,7 @@ func TestOptionalFinds(t *testing.T) {
 	}
 }
 
-// A method that would never be called is a programming error.
+// Optional panics if the handler has a method of the right name that would never be called.
 func TestOptionalPanics(t *testing.T) {
 	for name, c := range map[string]struct {
 		h    any

@@ -130,7 +130,7 @@ func (a *Authenticator) Authenticate(ctx context.Context, c Credentials) (Princi
 	return Principal{}, unauthenticated("credentials are missing; give %s", a.accepted())
 }
 
-// accepted describes the accepted kinds of credentials, for error messages.
+// accepted returns a phrase, used in error messages, that lists the accepted kinds of credentials.
 func (a *Authenticator) accepted() string {
 	switch {
 	case a.tokens == nil:

@@ -167,7 +167,7 @@ func (t *tokens) close() {
 	}
 }
 
-// of validates a token and returns its principal.
+// The method of validates a token and returns the principal that it identifies.
 func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	if len(token) > maxToken {
 		return Principal{}, unauthenticated("the token is longer than %d bytes", maxToken)

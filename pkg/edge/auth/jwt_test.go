@@ -36,7 +36,7 @@ func newIssuer(t testing.TB, kid string) *issuer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	point, err := key.PublicKey.Bytes() // 4, x and y
+	point, err := key.PublicKey.Bytes() // uncompressed form: the byte 4, then x and y
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -164,7 +164,7 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 			*h.HeaderAddr = header
 		}
 	}
-	if !onlyReads(method) { // later reads need not wait for a read-only transaction
+	if !onlyReads(method) { // later reads need not wait for a read-only transaction, so omit it from the session
 		c.session.addHeader(header.Get(txnIDKey)...)
 	}
 	return err
@@ -180,9 +180,9 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	return conn.NewStream(ctx, desc, method, opts...)
 }
 
-// withRetries calls do until it succeeds or a retry would not help. do reports whether it made progress,
-// which resets the attempt count. A request that is not repeatable is retried only if the edge says
-// that it had no effect.
+// withRetries calls the function do until it succeeds or a retry would not help. That function
+// reports whether it made progress, which resets the attempt count. A request that is not
+// repeatable is retried only if the edge reports that it had no effect.
 func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error)) error {
 	for attempt := 1; ; attempt++ {
 		conn, addr, err := c.current()
@@ -196,7 +196,7 @@ func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc
 		if fresh {
 			attempt = 1
 		}
-		if fresh && isSlowReader(err) { // the receiver has caught up by now
+		if fresh && isSlowReader(err) { // the callback has consumed the backlog, so reopen the stream at once
 			continue
 		}
 		wait, requested := retry(err)
@@ -211,7 +211,7 @@ func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc
 			return err
 		}
 		if !c.pause(ctx, attempt, wait) {
-			return err // more informative than a deadline error
+			return err // the last attempt's error is more informative than a deadline error
 		}
 	}
 }
@@ -237,8 +237,8 @@ func isSlowReader(err error) bool {
 	return false
 }
 
-// repeatable reports whether a request is safe to send twice: it is read-only, or it has an
-// idempotency key and is not for one of the platform's own methods, which ignore keys.
+// repeatable reports whether a request is safe to send twice. That is the case if it is read-only
+// or has an idempotency key. A key does not count for the platform's own methods, which ignore it.
 func repeatable(method string, in any, md metadata.MD) bool {
 	if batch, ok := in.(*edgev1.BatchRequest); ok {
 		return !slices.ContainsFunc(batch.GetItems(), func(i *edgev1.Envelope) bool {
@@ -253,7 +253,8 @@ func hasKey(md metadata.MD) bool {
 	return slices.ContainsFunc(md.Get(idempotencyKey), func(k string) bool { return k != "" })
 }
 
-// pause waits before the next attempt. It returns false if ctx ends, or would end, first.
+// pause waits before the next attempt. It returns false if ctx ends during the wait, or has a
+// deadline that is too close.
 func (c *Client) pause(ctx context.Context, attempt int, least time.Duration) bool {
 	d := min(c.cfg.Backoff<<min(attempt-1, 16), c.cfg.MaxBackoff)
 	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // jitter

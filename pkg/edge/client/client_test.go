@@ -334,7 +334,7 @@ func TestCancel(t *testing.T) {
 	}
 }
 
-// Reads list the transactions from the client's earlier responses.
+// A read request lists the transaction IDs from the client's earlier responses.
 func TestSession(t *testing.T) {
 	g := &game{}
 	c := connect(t, serve(t, g))

@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 )
 
-// Config configures a Client. A zero field selects the default.
+// Config configures a Client. Fields that are left zero take their default values.
 type Config struct {
 	// Addrs lists the gRPC addresses of the edges as host:port. The client uses one edge at a time,
 	// and fails over to the next.
@@ -25,8 +25,8 @@ type Config struct {
 	APIKey string
 	// Timeout applies to requests whose context has no deadline. Default 30 s.
 	Timeout time.Duration
-	// Attempts limits how many times a request is sent, or a stream is opened without receiving a
-	// message. Default 8.
+	// Attempts limits how many times a request is sent. For a stream, it limits the consecutive
+	// attempts that receive no message. Default 8.
 	Attempts int
 	// Backoff is the delay before the first retry. It doubles with each attempt, has random jitter,
 	// and is never shorter than the delay that the edge requests. Default 100 ms.

@@ -15,7 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// owner is an edge that redirects each key to a configured address, or serves it if that is empty.
+// owner is an edge that redirects each key to a configured address. It serves the key itself if
+// that address is empty.
 type owner struct {
 	*game
 	name  string

@@ -11,8 +11,9 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// sessionLength is the maximum number of transactions that a read can list. The server treats a
-// full list as truncated, and then accounts for all transactions, so dropping older IDs is safe.
+// sessionLength is the maximum number of transaction IDs that a read request can list. Dropping
+// older IDs is safe: the server assumes that a full list is truncated, and then makes the read
+// reflect all acknowledged transactions.
 const sessionLength = 64
 
 // session holds the IDs of the client's most recent transactions.
@@ -21,8 +22,9 @@ type session struct {
 	ids []string
 }
 
-// addHeader adds the IDs in rkcy-txn-id header values. An error response may have them too, if a later
-// transaction of the request failed.
+// addHeader adds the transaction IDs in the given values of the rkcy-txn-id header. Even an error
+// response can carry this header, because a request may fail after some of its transactions have
+// committed.
 func (s *session) addHeader(values ...string) {
 	for _, v := range values {
 		for id := range strings.SplitSeq(v, ",") {

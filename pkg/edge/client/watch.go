@@ -68,8 +68,8 @@ type callbackError struct{ error }
 // streamMethod is a streaming method of the push service.
 type streamMethod[In, Event any] func(edgev1.PushServiceClient, context.Context, *In, ...grpc.CallOption) (grpc.ServerStreamingClient[Event], error)
 
-// follow passes the events of a stream to handle, and reopens the stream after failures. handle
-// must update in with the position from which to resume.
+// follow opens a stream, passes its events to the handle function, and reopens the stream after
+// failures. The handle function must store the position from which to resume in the request (in).
 func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, handle func(*Event) error) error {
 	ctx, leave, err := c.enter(ctx)
 	if err != nil {

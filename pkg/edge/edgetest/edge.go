@@ -74,8 +74,8 @@ func (e *Edge) Stop() {
 	}
 }
 
-// Inject applies f to every transaction that a handler runs, until remove is called. If there are
-// several faults, the oldest runs first.
+// Inject applies f to every transaction that a handler runs, until the returned function is called.
+// If several faults are injected, the oldest runs first.
 func (e *Edge) Inject(f Fault) (remove func()) { return e.faults.add(f) }
 
 // Run implements txn.Runner. Injected faults apply.

@@ -139,7 +139,7 @@ func TestRateLimitAppliesToEveryProtocol(t *testing.T) {
 	}
 }
 
-// The client receives UNAVAILABLE, and the request has no effect.
+// With the Unavailable fault, the client receives UNAVAILABLE, and the request has no effect.
 func TestAway(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	remove := e.Inject(edgetest.Unavailable())
@@ -199,7 +199,7 @@ func TestFaultsInOrder(t *testing.T) {
 	}
 }
 
-// A held request continues when it is released or its caller times out.
+// A blocked request continues when it is released or its caller times out.
 func TestHold(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	until, reached := make(chan struct{}), make(chan struct{})

@@ -44,8 +44,9 @@ func LoseResponse() Fault {
 	}
 }
 
-// Block returns a fault that blocks each transaction until the channel until is closed or the
-// request's context ends. If reached is not nil, it receives a value as each transaction arrives.
+// Block returns a fault that blocks each transaction until the first channel is closed or the
+// request's context ends. If the second channel is not nil, it receives a value as each transaction
+// arrives.
 func Block(until <-chan struct{}, reached chan<- struct{}) Fault {
 	return func(ctx context.Context, _ *txn.Builder, run Next) (*txn.Result, error) {
 		if reached != nil {
@@ -135,7 +136,8 @@ func (f *faults) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 	return result, id, err
 }
 
-// before calls run through the currently injected faults.
+// before passes a transaction through the injected faults, oldest first, and then to the run
+// function.
 func (f *faults) before(ctx context.Context, b *txn.Builder, run Next) (*txn.Result, error) {
 	f.mu.Lock()
 	var list []Fault

@@ -10,11 +10,11 @@ const (
 	Origin       = "FOREIGN_ORIGIN"      // the Origin or Host header is not allowed
 	TooLarge     = "REQUEST_TOO_LARGE"   // the request exceeds a size limit; do not retry
 	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached MaxInFlight
-	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate or share
+	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate limit or its share of the edge's capacity
 	NotRun       = "NOT_RUN"             // a batch item was not started
 	Precondition = "PRECONDITION_FAILED" // If-Match or If-None-Match was not satisfied
 	NotModified  = "NOT_MODIFIED"        // the client's cached response is current
-	Explained    = "EXPLAINED"           // the message contains the requested plan
+	Explained    = "EXPLAINED"           // the client asked for the transaction's plan, which is in the error message
 )
 
 // Reasons for rejecting or ending a watch or subscription.

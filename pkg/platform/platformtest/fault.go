@@ -28,8 +28,9 @@ type injected struct {
 	fault            Fault
 }
 
-// Inject runs fault before each execution of a command, until remove is called. The built-in
-// commands are named create, update and delete; read does not support faults.
+// Inject runs fault before each execution of a command of the named Concern, until the returned
+// function is called. The built-in commands are named create, update and delete; read does not
+// support faults.
 func (p *Platform) Inject(name, command string, fault Fault) (remove func()) {
 	p.t.Helper()
 	p.checkCommand(name, command)
@@ -64,7 +65,7 @@ func (p *Platform) checkCommand(name, command string) {
 	p.t.Fatalf("the application has no Concern %q", name)
 }
 
-// of returns the faults of a command, oldest first.
+// The method of returns the faults injected into a command, oldest first.
 func (f *faults) of(name, command string) (out []Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// noisyBills publishes an event of as many bytes as a payment has cents.
+// noisyBills publishes an event for each payment. The event has one byte per cent paid.
 type noisyBills struct{}
 
 func (noisyBills) Pay(ctx concern.Context, b *event.Bill, in *event.Payment) (*event.Bill, error) {
@@ -59,7 +59,8 @@ func TestTransactionWithTooManyEventsIsRejected(t *testing.T) {
 		t.Errorf("got %v, want RESOURCE_EXHAUSTED", err)
 	}
 	must(t, pay(legal))
-	// The markers span several batches, which Sum does not wait for. A read waits for its lock.
+	// The commit markers are applied over several batches, and Sum would not wait for them. Read
+	// each bill instead, because a read blocks until the bill's lock is released.
 	for i := range legal {
 		if bill, err := txn.Do(within(t), p, event.BillRead(fmt.Sprint(i))); err != nil || bill.GetPaid() != 1 {
 			t.Errorf("bill %d: %v, %v", i, bill, err)

@@ -284,7 +284,8 @@ func (o output) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// await polls done until it returns an empty reason, and fails the test after Config.Timeout.
+// await polls the done function until it no longer returns a reason to wait. It fails the test if
+// that takes longer than Config.Timeout.
 func (p *Platform) await(what string, done func(ctx context.Context) (why string, err error)) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)

@@ -18,7 +18,7 @@ type member struct {
 	cancel context.CancelFunc
 	done   chan error
 	ended  bool
-	killed bool // ignore the error with which it exits
+	killed bool // the test killed the node, so the error with which it exits is ignored
 }
 
 // start runs a node until the test ends.
@@ -81,7 +81,7 @@ func (m *member) stop() {
 type Processor struct{ m *member }
 
 // StartProcessor starts an additional processor, which takes over some partitions, and waits until
-// the body is only ready.
+// it is ready.
 func (p *Platform) StartProcessor() *Processor {
 	p.t.Helper()
 	x := p.newProcessor()

@@ -42,8 +42,8 @@ func (p *Platform) Idle() {
 			before = nil
 			return left, err
 		}
-		// A transaction that is moving between partitions may not show up as lag, but it does move
-		// the end offsets. Require two identical samples.
+		// A transaction that is moving between partitions may not show up as lag, but it does
+		// advance the end offsets. So wait until two consecutive polls see the same end offsets.
 		same := before != nil && maps.Equal(before, ends)
 		before = ends
 		if !same {
@@ -118,7 +118,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 	return strings.Join(words, ", "), ends, nil
 }
 
-// scheduled describes the schedules that are running or due.
+// scheduled returns a description of each schedule that is running or due.
 func (p *Platform) scheduled(ctx context.Context) (words []string, err error) {
 	schedules, now := p.router.Config().GetSchedules(), time.Now()
 	if len(schedules) == 0 {
@@ -188,7 +188,8 @@ func (p *Platform) Stored(name string) map[string]proto.Message {
 	return p.messages(name, found)
 }
 
-// feed returns the latest state of each instance in the storage topic. Version 0 means deleted.
+// feed returns the latest state of each instance in a Concern's storage topic. A deleted instance
+// has version 0.
 func (p *Platform) feed(name string) map[string]*rkcyv1.Instance {
 	p.t.Helper()
 	p.definition(name)

@@ -53,10 +53,10 @@ func (c *Codec) Decode(row []any) (proto.Message, error) { return c.codec.Decode
 func Fit(of proto.Message) func(effective time.Time, m proto.Message) error { return pgtype.Fit(of) }
 
 // Keep returns a function that enforces read-only columns. The function resets each read-only field
-// of after to its value in before, and returns an error for the first field that differed. A nil
-// message means that the instance does not exist; if all columns are read-only, creating or
-// deleting an instance is also an error. Errors are of type *txn.Error, with
-// errcode.FailedPrecondition and, for a modified field, a detail that names it.
+// of the new state (after) to its value in the previous state (before), and returns an error for
+// the first field that differed. A nil message means that the instance does not exist; if all
+// columns are read-only, creating or deleting an instance is also an error. Errors are of type
+// *txn.Error, with errcode.FailedPrecondition and, for a modified field, a detail that names it.
 func Keep(of proto.Message) func(after, before proto.Message) error { return pgtype.Keep(of) }
 
 // Unique returns a function that joins the columns of the message's ith UNIQUE constraint into one

@@ -51,13 +51,15 @@ func (noReader) Read(context.Context, storage.Consistency, func(Tx) error) error
 // chooseStep is the increase in Choose's maximum backoff per attempt.
 const chooseStep = 5 * time.Millisecond
 
-// Choose runs a transaction on instances selected by a query, such as the cheapest free seat.
-// propose queries the database and builds a transaction, passing the rkcy_version of each row that
-// it relies on to txn.Unchanged. If one of those instances has changed, the transaction has no
-// effect, and Choose calls propose again on a state that includes all acknowledged transactions.
-// This repeats until ctx ends. If the first call to propose fails, it is also repeated on such a
-// state, and only a second error is returned. Because propose may run several times, it must not
-// have side effects.
+// Choose runs a transaction on instances selected by a query, such as the cheapest free seat. The
+// propose function queries the database and builds a transaction. For each row that it relies on,
+// it must pass the row's rkcy_version to txn.Unchanged. If one of those instances has changed, the
+// transaction has no effect, and Choose calls propose again, this time with storage.Acknowledged
+// consistency. This repeats until ctx ends.
+//
+// The first call to propose reads with storage.Eventual consistency, so it may fail merely because
+// the database lags. Choose therefore retries it once before returning the error. Because propose
+// may run several times, it must not have side effects.
 //
 // A retry with the same idempotency key gets the original result only if propose names the same
 // instances again. Otherwise it fails with errcode.AlreadyExists and errdetail.OriginalTxnID.

@@ -4,8 +4,9 @@ package errdetail
 const (
 	// TxnID is the transaction's id, as text.
 	TxnID = "txn_id"
-	// OriginalTxnID comes with errcode.AlreadyExists when a retry runs a different transaction
-	// than the first request with its idempotency key. It is the id of the first one.
+	// OriginalTxnID is set with errcode.AlreadyExists if a retry runs a different transaction than
+	// the original request with the same idempotency key did. It is the id of the original
+	// transaction.
 	OriginalTxnID = "original_txn_id"
 	// Outcome is set to OutcomeUnknown if the transaction may or may not have taken effect.
 	Outcome = "outcome"
@@ -44,8 +45,9 @@ const (
 
 // Keys in the error of a direct read that reached the wrong node.
 const (
-	// NotOwner is "true" if the node does not own the instance, is no longer sure that it does, or
-	// cannot give the requested session guarantee. Find the owner again, or read through the log.
+	// NotOwner is "true" if the node does not own the instance, cannot confirm that it still does,
+	// or cannot provide the requested session consistency. The client should look up the owner
+	// again, or read through the log.
 	NotOwner = "not_owner"
 	// Owner is the ID of the node that advertises the instance's partition.
 	Owner = "owner"
@@ -65,7 +67,8 @@ func KeptEffects(details map[string]string) bool {
 	return details[Saga] == SagaStuck || details[Kept] != ""
 }
 
-// Plan is set on an error that carries a plan instead of a failure. See txn.WithExplain.
+// Plan is set if an error reports no failure, and only describes how a transaction would run. See
+// txn.WithExplain.
 const Plan = "plan"
 
 // Values of Saga.
