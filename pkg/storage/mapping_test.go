@@ -44,7 +44,7 @@ func TestRowsRejectsInvalidChildRows(t *testing.T) {
 		"other key":  {0, func(proto.Message) ([][]any, error) { return [][]any{{"b", int32(1), "w"}}, nil }, `has the key "b"`},
 		"same place": {0, func(proto.Message) ([][]any, error) { return [][]any{{"a", int32(1), "w"}, {"a", int32(1), "v"}}, nil }, "two rows have the order 1"},
 		"same text":  {1, func(proto.Message) ([][]any, error) { return [][]any{{[]byte{}, "n", "a"}, {[]byte{}, "n", "a"}}, nil }, "two rows have the name n"},
-		"no place":   {0, func(proto.Message) ([][]any, error) { return [][]any{{"a", nil, "w"}}, nil }, "has no order"},
+		"no place":   {0, func(proto.Message) ([][]any, error) { return [][]any{{"a", nil, "w"}}, nil }, "has no value for the row key order"},
 		"too short":  {0, func(proto.Message) ([][]any, error) { return [][]any{{"a"}}, nil }, "1 values for 3 columns"},
 		"two notes":  {2, func(proto.Message) ([][]any, error) { return [][]any{{"a", "x"}, {"a", "y"}}, nil }, "2 rows where one is allowed"},
 	} {

@@ -110,7 +110,7 @@ func ExampleSaga() {
 	_, err := b.Build(txn.NewID(), time.Now(), time.Now().Add(time.Second), nil)
 	fmt.Println(err)
 	// Output:
-	// INVALID_ARGUMENT: step 1 (place Move): a saga cannot undo it: declare a compensation in the options of Move, or use CompensatedBy or WithoutCompensation
+	// INVALID_ARGUMENT: step 1 (place Move): a saga cannot undo this step: declare a compensation in the options of Move, or use CompensatedBy or WithoutCompensation
 }
 
 // South moves only if north is in one of the first three partitions. Build checks paths and operators.
