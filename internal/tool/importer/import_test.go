@@ -34,7 +34,7 @@ var (
 		`n = 1 AND (m = 2 OR m IS NULL)`, `s + s < 100`, `amount > 'NaN'::numeric OR amount < 'Infinity'::numeric`,
 	}
 	refusedChecks = map[string]string{
-		`n / 2 > 1`: `/`, `note < 'b'`: "the order of text depends on the database", `note ~ '\d'`: "is not supported", `note ~* 'a'`: "is not supported", `jsonb_typeof(data) = 'object'`: "function jsonb_typeof",
+		`n / 2 > 1`: `/`, `note < 'b'`: "the sort order of type text depends on the database", `note ~ '\d'`: "is not supported", `note ~* 'a'`: "is not supported", `jsonb_typeof(data) = 'object'`: "function jsonb_typeof",
 		`email = 'a'`: "is not supported", `lower(note) = note`: "function lower", `since > '2020-01-01'`: "is not supported", `interval_column > '1 day'`: "interval_column is not a mapped column",
 		`data = '{}'`: "is not supported", `note LIKE 'a%'`: "~", `CASE WHEN b THEN n > 0 ELSE true END`: "case is not a mapped column", `f + 1 > 0`: "is not supported", `note ~ note`: "regular expression",
 		`'a' = ANY (tags)`: "is not supported", `n IS DISTINCT FROM m`: "IS DISTINCT", `f::numeric > 0`: "a cast from double precision to numeric", `since::date = d`: "a cast from",
