@@ -249,7 +249,7 @@ func (s sizedVisit) bytesOf(v *rkcyv1.Visit) int {
 // local visits would take quadratic time.
 func (x *executor) sizeOfNext(v, next *rkcyv1.Visit) int {
 	n, known := 0, x.sized.bytesOf(v)
-	if m := x.env.current; x.sized.visit != v && m != nil && m.visit == v {
+	if m := x.env.current; x.sized.visit != v && m != nil && (m.visit == v || followsKeyCheck(m.visit, v)) {
 		known = len(m.record.Value) + fieldOverhead*len(v.GetTxn().GetSteps()) // each step gets a result
 	}
 	if known > 0 && v.GetTxn() == next.GetTxn() && !protocol.Undoing(next) && len(next.GetRelated()) >= len(v.GetRelated()) {
@@ -269,4 +269,11 @@ func (x *executor) sizeOfNext(v, next *rkcyv1.Visit) int {
 	}
 	x.sized = sizedVisit{next, n}
 	return n
+}
+
+// followsKeyCheck reports whether v is the first visit after the given check of its idempotency key.
+// It then contains nothing that the check did not.
+func followsKeyCheck(check, v *rkcyv1.Visit) bool {
+	return check.GetCheckIdempotency() && check.GetTxn() == v.GetTxn() && !protocol.Undoing(v) &&
+		len(v.GetResults())+len(v.GetParticipants())+len(v.GetRelated()) == 0
 }
