@@ -139,7 +139,7 @@ func TestReadRejectsInvalidInput(t *testing.T) {
 		{get, "/x/1", `{"a_float":1}`, "takes no body"},
 		{post, "/x/a", `{"a_string":"a"}`, ""},
 		{post, "/x/a", `{"a_string":"b"}`, `a_string is "a" in the path and "b" in the body`},
-		{post, "/x/a?a_float=1", "", `has none`},
+		{post, "/x/a?a_float=1", "", `accepts: none`},
 		{field, "/x", "[1,2]", ""},
 		{field, "/x", `{"a":1}`, "unexpected token {"},
 	} {
