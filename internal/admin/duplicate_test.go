@@ -20,7 +20,7 @@ import (
 // records is a fake watch stream that counts the records sent to it, by kind of topic.
 type records struct {
 	grpc.ServerStreamingServer[adminv1.WatchedRecord]
-	ctx   context.Context //nolint:containedctx // returned by Context
+	ctx   context.Context //nolint:containedctx // the stream's Context method returns this field
 	kinds map[string]int
 }
 
@@ -78,7 +78,7 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 	}
 
 	write(l.names.DeadLetterTopic("thing"), []uint64{1, 2, 1, 2, 3}, func(n uint64) (string, proto.Message) {
-		return "k", &rkcyv1.DeadLetter{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"} //nolint:gosec // small
+		return "k", &rkcyv1.DeadLetter{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"} //nolint:gosec // the value is too small to overflow
 	})
 	list, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{Concern: "thing"})
 	if err != nil || len(list.GetDeadLetters()) != 3 {

@@ -43,7 +43,7 @@ func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	for i, at := range on {
 		concern, key, _ := strings.Cut(at, "/")
 		t.Steps = append(t.Steps, &rkcyv1.Step{Concern: concern, Key: key, Command: "Append", Payload: []byte(at)})
-		t.Visits = append(t.Visits, &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}}) //nolint:gosec // a small count
+		t.Visits = append(t.Visits, &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}}) //nolint:gosec // the count is too small to overflow
 	}
 	return t
 }

@@ -145,7 +145,7 @@ func (s *Service) commands(concern, command string, keyed bool) (out []history.C
 func endedActivity(e history.Ended) *adminv1.Activity {
 	a := &adminv1.Activity{
 		TxnId: e.ID.String(), State: e.State, SubmittedMs: ms(e.ID.Time()), EndedMs: ms(e.Ended), Attempts: e.Answer.GetAttempts(), Error: e.Answer.GetError(),
-		Saga: txnplan.IsSaga(e.Txn), StepCount: int32(len(e.Txn.GetSteps())), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(), //nolint:gosec // a small count
+		Saga: txnplan.IsSaga(e.Txn), StepCount: int32(len(e.Txn.GetSteps())), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(), //nolint:gosec // the count is too small to overflow
 	}
 	for _, s := range e.Txn.GetSteps()[:min(len(e.Txn.GetSteps()), maxSteps)] {
 		a.Steps = append(a.Steps, &adminv1.ActivityStep{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand()})

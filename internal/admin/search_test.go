@@ -19,7 +19,7 @@ func TestStepOutcomesAndSummary(t *testing.T) {
 	}
 	visits := make([]*rkcyv1.VisitPlan, len(steps))
 	for i := range visits {
-		visits[i] = &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}} //nolint:gosec // a small count
+		visits[i] = &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}} //nolint:gosec // the count is too small to overflow
 	}
 	at := map[string]string{errdetail.Concern: "purse", errdetail.Key: "4", errdetail.Command: "Pay", errdetail.Step: "4"}
 	with := func(more ...string) map[string]string {

@@ -37,7 +37,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	if err != nil {
 		return nil, kafkalog.Unavailable(err)
 	}
-	out.Brokers = int32(brokers) //nolint:gosec // a small count
+	out.Brokers = int32(brokers) //nolint:gosec // the count is too small to overflow
 	// Run the queries concurrently, because most of their time is spent connecting.
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.Go(func() (err error) {
@@ -193,7 +193,7 @@ func (l *statusCollector) measure(ctx context.Context) error {
 		group := names.SourceGroup(c.GetName())
 		groups = append(groups, group)
 		if n := l.topics[c.GetTopic()]; n > 0 {
-			of[group] = partitionsOf(c.GetTopic(), int32(n))                                                      //nolint:gosec // a small count
+			of[group] = partitionsOf(c.GetTopic(), int32(n))                                                      //nolint:gosec // the count is too small to overflow
 			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() }) // another source may read the same topic
 			all = append(all, of[group]...)
 		}

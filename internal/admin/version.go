@@ -153,7 +153,7 @@ func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}
 		switch a.Kind {
 		case rollout.ActionCreateTopic:
-			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication) //nolint:gosec // a small count
+			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication) //nolint:gosec // the count is too small to overflow
 		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config
 		case rollout.ActionPublish:

@@ -61,7 +61,7 @@ publish concurrently, one fails and can be repeated.`,
 			if file == "" {
 				return usagef("--file is required; it must list all instances of %s", definition.Name)
 			}
-			data, err := os.ReadFile(file) //nolint:gosec // the file the user named
+			data, err := os.ReadFile(file) //nolint:gosec // the user chose the file
 			if errors.Is(err, fs.ErrNotExist) {
 				return usagef("file %s does not exist", file)
 			}

@@ -19,7 +19,7 @@ func (d *doctor) leftovers() {
 		d.add(check, checkFailed, "", "%v", err)
 		return
 	}
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the user's data directory
+	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the path is inside the user's data directory
 	if errors.Is(err, fs.ErrNotExist) {
 		d.add(check, checkOK, "", "none in %s", dir)
 		return
@@ -29,7 +29,7 @@ func (d *doctor) leftovers() {
 		return
 	}
 	defer func() { _ = lock.Close() }()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor fits in an int
 		d.add(check, checkOK, "", "%s is in use by an embedded run, whose servers are the default for commands in this directory", dir)
 		return
 	}
@@ -49,7 +49,7 @@ func oneLine(text string) string {
 
 // postmasterOf returns the PID of the PostgreSQL server that uses dir, or 0 if there is none.
 func postmasterOf(dir string) int {
-	text, err := os.ReadFile(filepath.Join(dir, "postmaster.pid")) //nolint:gosec // the user's data directory
+	text, err := os.ReadFile(filepath.Join(dir, "postmaster.pid")) //nolint:gosec // the path is inside the user's data directory
 	if err != nil {
 		return 0
 	}

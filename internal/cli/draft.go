@@ -85,7 +85,7 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 	}
 	path := filepath.Join(dir, fmt.Sprintf("%05d_%s.sql", number, name))
 	// Never overwrite a file: it may already have been reviewed.
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // a source file
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // source files are meant to be world-readable
 	if err != nil {
 		return usagef("%w", err)
 	}

@@ -149,7 +149,7 @@ func terminalWidth(w io.Writer) int {
 	if !ok {
 		return 0
 	}
-	width, _, err := term.GetSize(int(f.Fd())) //nolint:gosec // a file descriptor
+	width, _, err := term.GetSize(int(f.Fd())) //nolint:gosec // a file descriptor fits in an int
 	if err != nil {
 		return 0
 	}

@@ -110,7 +110,7 @@ func lockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, usagef("--data-dir: %w", err)
 	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor fits in an int
 		_ = lock.Close()
 		return nil, txn.Errorf(errcode.FailedPrecondition, "the data directory %s is in use by another process; stop that process, or choose another --data-dir", dir)
 	}

@@ -78,17 +78,17 @@ func LocalRun(app string) (at Addresses, ok bool) {
 		return Addresses{}, false
 	}
 	dir := "." + app
-	raw, err := os.ReadFile(filepath.Join(dir, serversFile)) //nolint:gosec // the user's data directory
+	raw, err := os.ReadFile(filepath.Join(dir, serversFile)) //nolint:gosec // the path is inside the user's data directory
 	if err != nil || json.Unmarshal(raw, &at) != nil {
 		return Addresses{}, false
 	}
 	// A killed run leaves the file behind, but no longer holds the lock.
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the user's data directory
+	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR, 0) //nolint:gosec // the path is inside the user's data directory
 	if err != nil {
 		return Addresses{}, false
 	}
 	defer func() { _ = lock.Close() }()
-	used := syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil //nolint:gosec // a file descriptor
+	used := syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) != nil //nolint:gosec // a file descriptor fits in an int
 	if !used {
 		return Addresses{}, false
 	}

@@ -187,14 +187,14 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 			return err
 		})
 		if cmd.Context().Err() != nil {
-			return nil //nolint:nilerr // interrupted
+			return nil //nolint:nilerr // an interrupt is not an error
 		}
 		return err
 	}
 	for previous := ""; ; {
 		response, more, err := callAllPages(ctx, c, m, in)
 		if watch && cmd.Context().Err() != nil {
-			return nil //nolint:nilerr // interrupted
+			return nil //nolint:nilerr // an interrupt is not an error
 		}
 		if err != nil {
 			return err
@@ -242,7 +242,7 @@ func callAllPages(ctx context.Context, c caller, m protoreflect.MethodDescriptor
 	}
 	for {
 		if next != nil {
-			request.Set(size, protoreflect.ValueOfInt32(int32(min(left, admin.MaxPage)))) //nolint:gosec // bounded
+			request.Set(size, protoreflect.ValueOfInt32(int32(min(left, admin.MaxPage)))) //nolint:gosec // min keeps the value in range
 		}
 		if err := c(ctx, m, in, nil, func(part proto.Message) error {
 			if out == nil {

@@ -142,7 +142,7 @@ func emptyTarget(ctx context.Context, app node.Application, t *platformv1.Target
 
 // confirm prompts the user to type name, and returns an error for any other input.
 func confirm(cmd *cobra.Command, name string) error {
-	if f, ok := cmd.InOrStdin().(*os.File); ok && !term.IsTerminal(int(f.Fd())) { //nolint:gosec // a file descriptor
+	if f, ok := cmd.InOrStdin().(*os.File); ok && !term.IsTerminal(int(f.Fd())) { //nolint:gosec // a file descriptor fits in an int
 		return usagef("standard input is not a terminal; confirm with --yes")
 	}
 	if _, err := terminal.Fprintf(cmd.OutOrStdout(), "Type %s to delete it: ", name); err != nil {

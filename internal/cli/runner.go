@@ -105,7 +105,7 @@ func runChildren(ctx context.Context, s serveConfig, errOut io.Writer) error {
 	}
 	if err := s.announce(ctx, at); err != nil {
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // interrupted
+			return nil //nolint:nilerr // an interrupt is not an error
 		}
 		return err
 	}
@@ -303,7 +303,7 @@ func newOutputs(out, errOut io.Writer, format string) *outputs {
 // hasColor reports whether w is a terminal on which color is allowed.
 func hasColor(w io.Writer) bool {
 	f, ok := w.(*os.File)
-	return ok && os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(f.Fd())) //nolint:gosec // a file descriptor
+	return ok && os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(f.Fd())) //nolint:gosec // a file descriptor fits in an int
 }
 
 // output is one child's share of outputs.

@@ -35,7 +35,7 @@ func readSeeds(app node.Application, file string) ([]seed, error) {
 	if file == "" {
 		return nil, nil
 	}
-	data, err := os.ReadFile(file) //nolint:gosec // the file the user named
+	data, err := os.ReadFile(file) //nolint:gosec // the user chose the file
 	if err != nil {
 		return nil, usagef("--seed-file: %w", err)
 	}

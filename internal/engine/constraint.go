@@ -66,11 +66,11 @@ func extend(v *rkcyv1.Visit, results []*rkcyv1.StepResult, steps []*rkcyv1.Step)
 	// steps. The next attempt may need different ones.
 	submitted := v.GetTxn().GetSubmittedSteps()
 	if submitted == 0 {
-		submitted = uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // < MaxSteps
+		submitted = uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // the value is at most MaxSteps
 	}
 	// No other code appends to these slices, so they can grow in place.
 	t := protocol.WithPlan(v.GetTxn(), append(v.GetTxn().GetSteps(), steps...), v.GetTxn().GetVisits(), submitted)
-	first := uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // < MaxSteps
+	first := uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // the value is at most MaxSteps
 	for _, p := range txnplan.Visits(steps, nil, nil) {
 		own := &rkcyv1.VisitPlan{}
 		for _, i := range p.GetSteps() {

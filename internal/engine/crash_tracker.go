@@ -41,7 +41,7 @@ type suspectID struct {
 }
 
 func suspectOf(v *rkcyv1.Visit) suspectID {
-	return suspectID{txn.ID(v.GetTxn().GetId()), uint32(protocol.PlanIndex(v)), protocol.Undoing(v)} //nolint:gosec // few visits
+	return suspectID{txn.ID(v.GetTxn().GetId()), uint32(protocol.PlanIndex(v)), protocol.Undoing(v)} //nolint:gosec // a transaction has too few visits to overflow
 }
 
 // suspect is a visit that may have crashed its process: its handler was started, but is not known

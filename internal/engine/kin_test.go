@@ -172,7 +172,7 @@ func (k *kin) takeOver(concerns ...string) {
 		}
 		k.engines[c] = fresh[shared]
 		s := k.served["process."+c]
-		r := newRestorer(newPartition(tpOfTopic(s.Topics.Process), s), uint64(k.applied[tpOfTopic(s.Topics.Storage)])) //nolint:gosec // positive
+		r := newRestorer(newPartition(tpOfTopic(s.Topics.Process), s), uint64(k.applied[tpOfTopic(s.Topics.Storage)])) //nolint:gosec // the value is never negative
 		for _, rec := range k.log[tpOfTopic(s.Topics.State)] {
 			k.must(r.AddState(rec))
 		}
@@ -300,7 +300,7 @@ func (k *kin) persist() {
 			k.applied[storage] = r.Offset + 1
 		}
 		e := k.engines[s.Commands.Definition.Name]
-		e.advance(tpOfTopic(topic), uint64(k.applied[storage])) //nolint:gosec // positive
+		e.advance(tpOfTopic(topic), uint64(k.applied[storage])) //nolint:gosec // the value is never negative
 		e.env.cache.Evict()
 	}
 }

@@ -70,7 +70,7 @@ func NewMover(m Move, applied []record.AppliedOffset) *Mover {
 	}
 	mv := &Mover{move: m, changes: map[string]record.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
 	for i := range mv.parts {
-		tp := record.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		tp := record.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
 		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: applied[i].Next, number: applied[i].Number}
 		mv.parts[i].changes.Begin(applied[i].Number)
 	}

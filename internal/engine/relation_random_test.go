@@ -16,7 +16,7 @@ func TestRelationsAtRandom(t *testing.T) {
 	for seed := range seeds {
 		for _, together := range []bool{false, true} {
 			k := newKin(t, together)
-			rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // repeatable
+			rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a fixed seed makes the run reproducible
 			parents := []string{"p1", "p2", "p3"}
 			for _, p := range parents {
 				k.run(0, create("parent", p, "name of "+p, ""))

@@ -55,7 +55,7 @@ func rerouted(r record.Record, concern, topic string, partitions int32) []record
 	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
 		all := make([]record.Record, partitions)
 		for i := range all {
-			all[i] = record.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers} //nolint:gosec // below partitions
+			all[i] = record.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers} //nolint:gosec // the value is below the partition count
 		}
 		return all
 	default:

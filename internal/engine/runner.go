@@ -222,7 +222,7 @@ func isPlainRead(v *rkcyv1.Visit) bool {
 // decode unmarshals an instance. It returns nil if the instance does not exist.
 func (s *CommandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
 	if base.GetVersion() == 0 {
-		return nil, nil //nolint:nilnil // no instance
+		return nil, nil //nolint:nilnil // nil means that the instance does not exist
 	}
 	m := s.Definition.New()
 	if err := proto.Unmarshal(base.GetValue(), m); err != nil {

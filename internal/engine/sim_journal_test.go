@@ -338,7 +338,7 @@ func (cl *simCluster) acquireJournal(w *simWorker) {
 	coordinator := w.owns[0]
 	w.journal = record.TopicPartition{Topic: cl.sim.served[coordinator.Topic].Topics.Journal, Partition: coordinator.Partition}
 	cl.sim.brokers.writers++
-	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // positive
+	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
 	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{kind: 'c', writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
 	cl.sim.say("%s[%d] belongs to %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)

@@ -163,7 +163,7 @@ func (s *sim) repartition() {
 	s.moving.counts[c] = partitions
 	s.moving.former[c] = append(s.moving.former[c], old)
 	s.moving.moves++
-	s.served[to.Process] = &Concern{Commands: from.Commands, Topics: to, Generation: uint32(s.moving.generations[c])} //nolint:gosec // few
+	s.served[to.Process] = &Concern{Commands: from.Commands, Topics: to, Generation: uint32(s.moving.generations[c])} //nolint:gosec // the value is too small to overflow
 	for _, f := range s.moving.former[c] {
 		s.served[f.process] = &Concern{
 			Commands: from.Commands, Topics: Topics{Process: f.process, State: f.state, Journal: "journal." + f.process}, Retired: &Retirement{c, to.Process, partitions, f.processEnds},

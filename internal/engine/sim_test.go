@@ -467,7 +467,7 @@ func (ch *simChecker) remember(r record.Record) {
 			part.before = states[len(states)-1].is
 		}
 		part.id, part.submitted, part.readEpoch, part.wrote = x.id, x.submitted, c.GetReadEpoch(), true
-		part.id[0] ^= byte(c.GetVisit() + 1) //nolint:gosec // few visits
+		part.id[0] ^= byte(c.GetVisit() + 1) //nolint:gosec // a transaction has too few visits to overflow
 		x.parts = append(x.parts, part)
 		ch.parts[part.id] = part
 		st.by = part.id

@@ -60,7 +60,7 @@ func TestReadToReturnsErrors(t *testing.T) {
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	n := 0
-	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // must not be wrapped
+	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // the test requires this exact error, not a wrapped one
 		t.Errorf("got %v after %d records", err, n)
 	}
 	if _, err := r.ReadTo(within(t, 5*time.Second), record.TopicPartition{Topic: kafkatest.Name("none")}, 0, nil); err == nil {

@@ -32,7 +32,7 @@ func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) er
 	}
 	tps := make([]record.TopicPartition, r.Partitions)
 	for i := range tps {
-		tps[i] = record.TopicPartition{Topic: r.Topic, Partition: int32(i)} //nolint:gosec // below Partitions
+		tps[i] = record.TopicPartition{Topic: r.Topic, Partition: int32(i)} //nolint:gosec // the value is below Partitions
 	}
 	ends, err := admin.OffsetsSince(ctx, tps, before)
 	if err != nil {

@@ -128,7 +128,7 @@ func (n *Node) Run(ctx context.Context) error {
 	version, err := n.readVersion(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // canceled by the caller
+			return nil //nolint:nilerr // cancellation by the caller is not an error
 		}
 		return fmt.Errorf("start: %w", err)
 	}

@@ -58,7 +58,7 @@ func (n *Node) localState() peers.Local {
 func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
 	for _, u := range n.server.Callers(limit) {
 		out = append(out, &adminv1.CallerUse{
-			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests), Rejected: int32(u.Rejected), //nolint:gosec // counts of one minute
+			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests), Rejected: int32(u.Rejected), //nolint:gosec // the value is too small to overflow
 		})
 	}
 	return out

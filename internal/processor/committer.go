@@ -55,7 +55,7 @@ type committer struct {
 	fast, bulk *kafka.Producer
 
 	// ctx ends when the committer is closed or fails. Its cause is the failure.
-	ctx  context.Context //nolint:containedctx // the lifetime of all sends
+	ctx  context.Context //nolint:containedctx // this context sets the lifetime of all sends
 	stop context.CancelCauseFunc
 	// wg tracks respondLoop and flushLoop.
 	wg sync.WaitGroup

@@ -71,7 +71,7 @@ func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 
 // cancelOnCheck is a context that is cancelled right after its error is first read.
 type cancelOnCheck struct {
-	context.Context //nolint:containedctx // it wraps a context
+	context.Context //nolint:containedctx // this type wraps a context
 	cancel          context.CancelCauseFunc
 }
 

@@ -25,7 +25,7 @@ type submission struct {
 	done   chan submissionResult
 }
 
-func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) } //nolint:forcetypeassert // set by Submit
+func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) } //nolint:forcetypeassert // Submit sets Tag to a *submission
 
 // decline finishes submissions with kafka.ErrNotTaken, which makes their edges send the records
 // through the log.

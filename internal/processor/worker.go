@@ -277,7 +277,7 @@ func (w *worker) finishCommit(r commitResult) {
 		return
 	}
 	w.status.counts.Commits++
-	w.status.counts.Records += uint64(r.records) //nolint:gosec // not negative
+	w.status.counts.Records += uint64(r.records) //nolint:gosec // the value is never negative
 	w.calls.start(w.engine.Committed())
 }
 

@@ -75,7 +75,7 @@ func nextUndo(v *rkcyv1.Visit, index int, failure *rkcyv1.Error) *rkcyv1.Visit {
 		if len(undoSteps(v, j)) > 0 {
 			return &rkcyv1.Visit{
 				Txn: v.GetTxn(), Attempt: v.GetAttempt(), Results: v.GetResults(), Undo: failure,
-				Visit: uint32(2*len(v.GetTxn().GetVisits()) - 1 - j), //nolint:gosec // < 2*MaxSteps
+				Visit: uint32(2*len(v.GetTxn().GetVisits()) - 1 - j), //nolint:gosec // the value is below 2*MaxSteps
 			}
 		}
 	}

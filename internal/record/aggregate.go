@@ -58,15 +58,15 @@ func (l *load) add(key, value []byte) bool {
 
 // appendInner appends r to the value of an aggregated record.
 func appendInner(aggregate []byte, r *Record) []byte {
-	aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldRecords, protowire.BytesType), uint64(sizeInner(r))) //nolint:gosec // positive
+	aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldRecords, protowire.BytesType), uint64(sizeInner(r))) //nolint:gosec // the value is never negative
 	aggregate = appendBytes(appendBytes(aggregate, fieldKey, r.Key), fieldValue, r.Value)
 	for _, h := range r.Headers {
-		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldHeaders, protowire.BytesType), uint64(sizeHeader(h))) //nolint:gosec // positive
+		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldHeaders, protowire.BytesType), uint64(sizeHeader(h))) //nolint:gosec // the value is never negative
 		aggregate = appendBytes(appendBytes(aggregate, fieldKey, []byte(h.Key)), fieldValue, h.Value)
 	}
 	if r.Sequence != 0 {
 		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldNumber, protowire.VarintType), r.Sequence)
-		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldTime, protowire.VarintType), uint64(r.CreateTimeMs)) //nolint:gosec // the same bits
+		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldTime, protowire.VarintType), uint64(r.CreateTimeMs)) //nolint:gosec // the conversion only reinterprets the bits
 	}
 	return aggregate
 }
@@ -77,7 +77,7 @@ func sizeInner(r *Record) int {
 		size += sizeBytes(fieldHeaders, sizeHeader(h))
 	}
 	if r.Sequence != 0 {
-		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.CreateTimeMs)) //nolint:gosec // the same bits
+		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.CreateTimeMs)) //nolint:gosec // the conversion only reinterprets the bits
 	}
 	return size
 }
@@ -170,7 +170,7 @@ func (r *Record) decodeField(field protowire.Number, value []byte) error {
 		r.Sequence, _ = protowire.ConsumeVarint(value)
 	case fieldTime:
 		if ms, _ := protowire.ConsumeVarint(value); ms != 0 {
-			r.Time = time.UnixMilli(int64(ms)) //nolint:gosec // the same bits
+			r.Time = time.UnixMilli(int64(ms)) //nolint:gosec // the conversion only reinterprets the bits
 		}
 	case fieldHeaders:
 		var h Header

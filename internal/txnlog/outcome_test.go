@@ -39,7 +39,7 @@ func TestOutcomeInAnyOrder(t *testing.T) {
 		"stuck twice":               {list{proto.CloneOf(stuck), stuck}, stuck, txnlog.StateStuck, "???", false},
 		"compensated, stuck resent": {list{stuck, compensated, stuck}, compensated, txnlog.StateAborted, "???", true},
 	} {
-		random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // test data
+		random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // test data needs no secure randomness
 		for range 30 {
 			var o txnlog.Outcome
 			order := random.Perm(len(c.responses))

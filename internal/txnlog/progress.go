@@ -174,7 +174,7 @@ func (p *Progress) undo(e *Entry, down int) (out []*edgev1.TransactionEvent) {
 func (p *Progress) step(i int, r *rkcyv1.StepResult) *edgev1.EventStep {
 	s := p.steps[i]
 	out := &edgev1.EventStep{
-		Index: uint32(i), Concern: s.concern, Key: s.key, Command: s.command, //nolint:gosec // < txnplan.MaxSteps
+		Index: uint32(i), Concern: s.concern, Key: s.key, Command: s.command, //nolint:gosec // the value is below txnplan.MaxSteps
 		Version: r.GetVersion(), Skipped: r.GetSkipped(),
 	}
 	if r == nil || r.GetSkipped() || p.ResultType == nil {

@@ -98,7 +98,7 @@ func decodeFor(id txn.ID, kind Kind, r *record.Record) (*Entry, error) {
 		candidate = bytes.Contains(r.Value, id[:])
 	}
 	if !candidate {
-		return nil, nil //nolint:nilnil // as documented
+		return nil, nil //nolint:nilnil // the doc comment defines the nil result
 	}
 	e, err := Decode(kind, r)
 	if err != nil || e.ID != id {

@@ -16,7 +16,7 @@ import (
 
 // reduce applies all records of a transaction, interleaving the partitions at random.
 func reduce(l *memoryLog, id txn.ID, seed uint64) *txnlog.Transaction {
-	random := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // test data
+	random := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // test data needs no secure randomness
 	t, decoder := &txnlog.Transaction{ID: id}, txnlog.NewDecoder(layout)
 	left := maps.Clone(l.records)
 	for tps := layout.Partitions(); len(left) > 0; {

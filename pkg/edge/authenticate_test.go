@@ -103,7 +103,7 @@ func TestContractRoles(t *testing.T) {
 					if w.json {
 						codec = frame.JSON
 					}
-					ws, res, err := s.open(codec, "Authorization", c.ask.auth) //nolint:bodyclose // by the library
+					ws, res, err := s.open(codec, "Authorization", c.ask.auth) //nolint:bodyclose // websocket.Dial closes the response body
 					if err == nil {
 						_ = ws.CloseNow()
 						t.Fatal("connected")
@@ -222,7 +222,7 @@ func TestSocketBearerProtocol(t *testing.T) {
 	dial := func(protocols ...string) (*websocket.Conn, *http.Response, error) {
 		return websocket.Dial(t.Context(), "ws://"+s.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{HTTPClient: s.web, Subprotocols: protocols})
 	}
-	ws, _, err := dial("rkcy.bearer."+keys[auth.Viewer], frame.SubprotocolJSON) //nolint:bodyclose // by the library
+	ws, _, err := dial("rkcy.bearer."+keys[auth.Viewer], frame.SubprotocolJSON) //nolint:bodyclose // websocket.Dial closes the response body
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -235,10 +235,10 @@ func TestSocketBearerProtocol(t *testing.T) {
 	if got, err := toldOf(frame.JSON, own.answer()); err != nil || got.player.GetId() != "key:the-viewer (viewer)" {
 		t.Errorf("%v %v", got, err)
 	}
-	if _, res, err := dial("rkcy.bearer.rkcy_x", frame.SubprotocolJSON); err == nil || res.StatusCode != http.StatusUnauthorized { //nolint:bodyclose // by the library
+	if _, res, err := dial("rkcy.bearer.rkcy_x", frame.SubprotocolJSON); err == nil || res.StatusCode != http.StatusUnauthorized { //nolint:bodyclose // websocket.Dial closes the response body
 		t.Errorf("unknown: %v %v", res, err)
 	}
-	_, res, err := dial("rkcy.bearer."+keys[auth.Viewer], "no-such") //nolint:bodyclose // by the library
+	_, res, err := dial("rkcy.bearer."+keys[auth.Viewer], "no-such") //nolint:bodyclose // websocket.Dial closes the response body
 	if err == nil || res.StatusCode != http.StatusBadRequest {
 		t.Fatalf("no protocol: %v %v", res, err)
 	}

@@ -84,7 +84,7 @@ func TestBatchReturnsOneResultPerItem(t *testing.T) {
 			for i, r := range results {
 				want := []codes.Code{codes.OK, codes.NotFound, codes.Internal, codes.OK}[i%4]
 				p, err := playerOf(frame.JSON, r.GetBody())
-				if r.GetRequestId() != strconv.Itoa(i) || codes.Code(r.GetError().GetCode()) != want || //nolint:gosec // small
+				if r.GetRequestId() != strconv.Itoa(i) || codes.Code(r.GetError().GetCode()) != want || //nolint:gosec // the value is too small to overflow
 					want == codes.OK && (err != nil || p.GetId() != "p"+strconv.Itoa(i)) {
 					t.Fatalf("%v: result %d: %v", mode, i, r)
 				}

@@ -266,7 +266,7 @@ func askHTTP(ctx context.Context, s *running, a ask) (told, error) {
 	for name, v := range a.headers() {
 		headers = append(headers, name, v)
 	}
-	res, text, err := s.send(ctx, method, path, body, a, headers...) //nolint:bodyclose // send has closed it
+	res, text, err := s.send(ctx, method, path, body, a, headers...) //nolint:bodyclose // send has already closed the body
 	if err != nil {
 		return told{}, err
 	}
@@ -306,7 +306,7 @@ func askBatch(codec frame.Codec) func(context.Context, *running, ask) (told, err
 		if codec == frame.Proto {
 			contentType = "application/x-protobuf"
 		}
-		res, text, err := s.send(ctx, http.MethodPost, edge.BatchPath, string(body), a, "Content-Type", contentType) //nolint:bodyclose // send has closed it
+		res, text, err := s.send(ctx, http.MethodPost, edge.BatchPath, string(body), a, "Content-Type", contentType) //nolint:bodyclose // send has already closed the body
 		if err != nil {
 			return told{}, err
 		}
@@ -343,7 +343,7 @@ func askGRPCBatch(ctx context.Context, s *running, a ask) (told, error) {
 // askSocket opens a connection for one request, and sends Cancel when ctx ends.
 func askSocket(codec frame.Codec, batch bool) func(context.Context, *running, ask) (told, error) {
 	return func(ctx context.Context, s *running, a ask) (told, error) {
-		ws, _, err := s.open(codec, "Authorization", a.auth) //nolint:bodyclose // by the library
+		ws, _, err := s.open(codec, "Authorization", a.auth) //nolint:bodyclose // websocket.Dial closes the response body
 		if err != nil {
 			return told{}, err
 		}

@@ -33,7 +33,7 @@ func carriers(t *testing.T) []carrier {
 	post := func(codec frame.Codec) carrier {
 		contentType := map[frame.Codec]string{frame.JSON: "application/json", frame.Proto: "application/x-protobuf"}[codec]
 		send := func(s *running, data []byte) (*edgev1.BatchResponse, *status.Status, error) {
-			res, text, err := s.send(t.Context(), http.MethodPost, edge.BatchPath, string(data), ask{}, "Content-Type", contentType) //nolint:bodyclose // send has closed it
+			res, text, err := s.send(t.Context(), http.MethodPost, edge.BatchPath, string(data), ask{}, "Content-Type", contentType) //nolint:bodyclose // send has already closed the body
 			if err != nil {
 				return nil, nil, err
 			}
@@ -156,7 +156,7 @@ func TestContractInvalidBatches(t *testing.T) {
 					t.Fatal(err)
 				}
 				if c.reason == "" { // only the item fails; the others run
-					if st != nil || codes.Code(out.GetResults()[0].GetError().GetCode()) != c.code { //nolint:gosec // small
+					if st != nil || codes.Code(out.GetResults()[0].GetError().GetCode()) != c.code { //nolint:gosec // the value is too small to overflow
 						t.Fatalf("%v %v", st, out)
 					}
 					for _, r := range out.GetResults()[1:] {

@@ -232,7 +232,7 @@ func TestPanicsAndNilResponsesAreInternalErrors(t *testing.T) {
 	var l logs
 	f := &fake{
 		read:   func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { panic("secret cause") },
-		create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) { return nil, nil }, //nolint:nilnil // on purpose
+		create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) { return nil, nil }, //nolint:nilnil // the test needs a handler that returns nil, nil
 	}
 	s := start(t, edge.Config{Logger: l.logger()}, f)
 	for range 2 { // the server survives

@@ -178,7 +178,7 @@ func (r *running) watchHTTP(in string) watcher {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	res, err := (&http.Client{Transport: r.web.Transport}).Do(req) //nolint:bodyclose // by the test's end
+	res, err := (&http.Client{Transport: r.web.Transport}).Do(req) //nolint:bodyclose // the body is closed when the test ends
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -282,7 +282,7 @@ func TestLastingStreams(t *testing.T) {
 						t.Fatalf("%q: %q %v, want %d", c.in, got, err, i)
 					}
 				}
-				if _, err := w.next(); c.code == codes.OK && err != io.EOF || c.code != codes.OK && status.Code(err) != c.code { //nolint:errorlint // itself
+				if _, err := w.next(); c.code == codes.OK && err != io.EOF || c.code != codes.OK && status.Code(err) != c.code { //nolint:errorlint // the test requires this exact error, not a wrapped one
 					t.Errorf("%q ends with %v, want %v", c.in, err, c.code)
 				}
 			}
@@ -334,7 +334,7 @@ func TestLastingLimits(t *testing.T) {
 		eventually(t, "watches end", func() bool { return s.Status().Watches == 0 })
 		if name == "websocket" {
 			for range 2 { // the final responses of the watches
-				if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.Canceled { //nolint:gosec // a code
+				if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.Canceled { //nolint:gosec // status codes are small and never negative
 					t.Errorf("%v", a)
 				}
 			}
@@ -435,7 +435,7 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 		"a body":     {Method: watchName, RequestId: "1", Body: []byte(`{"x":1}`)},
 	} {
 		ws.send(request(e))
-		if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.InvalidArgument { //nolint:gosec // a code
+		if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.InvalidArgument { //nolint:gosec // status codes are small and never negative
 			t.Errorf("%s: %v", what, a)
 		}
 	}
@@ -443,12 +443,12 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 	ws.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Batch{Batch: &edgev1.BatchRequest{
 		RequestId: "b", Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{{Method: watchName}},
 	}}})
-	if a := ws.receive().GetBatch().GetResults(); len(a) != 1 || codes.Code(a[0].GetError().GetCode()) != codes.Unimplemented { //nolint:gosec // a code
+	if a := ws.receive().GetBatch().GetResults(); len(a) != 1 || codes.Code(a[0].GetError().GetCode()) != codes.Unimplemented { //nolint:gosec // status codes are small and never negative
 		t.Errorf("batch: %v", a)
 	}
 	// A watch with a timeout ends when it expires.
 	ws.send(request(&edgev1.Envelope{Method: watchName, RequestId: "1", Timeout: durationpb.New(50 * time.Millisecond), Body: []byte(`"0 on"`)}))
-	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // a code
+	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // status codes are small and never negative
 		t.Errorf("deadline: %v", a)
 	}
 }
@@ -502,7 +502,7 @@ func TestAccepted(t *testing.T) {
 			t.Errorf("%v", a)
 		}
 		ws.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Batch{Batch: &edgev1.BatchRequest{RequestId: "b", Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{e}}}})
-		if a := ws.receive().GetBatch().GetResults(); codes.Code(a[0].GetError().GetCode()) != codes.InvalidArgument { //nolint:gosec // a code
+		if a := ws.receive().GetBatch().GetResults(); codes.Code(a[0].GetError().GetCode()) != codes.InvalidArgument { //nolint:gosec // status codes are small and never negative
 			t.Errorf("in a batch: %v", a)
 		}
 	}

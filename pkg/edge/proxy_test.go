@@ -61,7 +61,7 @@ func TestClientAddress(t *testing.T) {
 			if c.forwarded != "" {
 				opened.Set("X-Forwarded-For", c.forwarded)
 			}
-			ws, _, err := websocket.Dial(t.Context(), "ws://"+s.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // by the library
+			ws, _, err := websocket.Dial(t.Context(), "ws://"+s.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // websocket.Dial closes the response body
 				Subprotocols: []string{frame.SubprotocolJSON}, HTTPHeader: opened,
 			})
 			if err != nil {

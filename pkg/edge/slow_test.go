@@ -157,7 +157,7 @@ func TestSocketInFlight(t *testing.T) {
 	for i := range 3 {
 		ws.send(read(t, ws.codec, strconv.Itoa(i), "p"))
 	}
-	if a := ws.answer(); a.GetRequestId() != "2" || codes.Code(a.GetError().GetCode()) != codes.ResourceExhausted { //nolint:gosec // small
+	if a := ws.answer(); a.GetRequestId() != "2" || codes.Code(a.GetError().GetCode()) != codes.ResourceExhausted { //nolint:gosec // the value is too small to overflow
 		t.Errorf("%v", a)
 	}
 	close(b.release)

@@ -33,7 +33,7 @@ func (r *running) open(codec frame.Codec, headers ...string) (*socket, *http.Res
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	ws, res, err := websocket.Dial(ctx, "ws://"+r.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // by the library
+	ws, res, err := websocket.Dial(ctx, "ws://"+r.HTTPAddr()+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // websocket.Dial closes the response body
 		HTTPClient: r.web, HTTPHeader: header, Subprotocols: []string{codec.String()},
 	})
 	if err != nil {
@@ -45,7 +45,7 @@ func (r *running) open(codec frame.Codec, headers ...string) (*socket, *http.Res
 
 func (r *running) socket(codec frame.Codec, headers ...string) *socket {
 	r.t.Helper()
-	s, _, err := r.open(codec, headers...) //nolint:bodyclose // by the library
+	s, _, err := r.open(codec, headers...) //nolint:bodyclose // websocket.Dial closes the response body
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -232,7 +232,7 @@ func TestBadFrames(t *testing.T) {
 	} {
 		c.ws.sendRaw([]byte(c.data))
 		a := c.ws.answer()
-		if codes.Code(a.GetError().GetCode()) != c.code || a.GetRequestId() != c.id || len(a.GetError().GetDetails()) == 0 { //nolint:gosec // small
+		if codes.Code(a.GetError().GetCode()) != c.code || a.GetRequestId() != c.id || len(a.GetError().GetDetails()) == 0 { //nolint:gosec // the value is too small to overflow
 			t.Errorf("%s: %v", name, a)
 		}
 	}
@@ -259,7 +259,7 @@ func TestSocketIDInUse(t *testing.T) {
 	ws.send(read(t, ws.codec, "1", "p"))
 	<-b.entered
 	ws.send(read(t, ws.codec, "1", "p"))
-	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.AlreadyExists { //nolint:gosec // small
+	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.AlreadyExists { //nolint:gosec // the value is too small to overflow
 		t.Errorf("second: %v", a)
 	}
 	close(b.release)
@@ -358,7 +358,7 @@ func TestSocketDrain(t *testing.T) {
 		id := time.Duration(i).String()
 		busy.send(request(envelope(t, busy.codec, id, rpgv1.RpgService_CreatePlayer_FullMethodName, &rpgv1.CreatePlayerRequest{})))
 		a := busy.answer()
-		refused = codes.Code(a.GetError().GetCode()) == codes.Unavailable //nolint:gosec // small
+		refused = codes.Code(a.GetError().GetCode()) == codes.Unavailable //nolint:gosec // the value is too small to overflow
 		if a.GetRequestId() != id {
 			t.Fatalf("while draining: %v", a)
 		}
@@ -426,7 +426,7 @@ func TestEnvelopeTimeout(t *testing.T) {
 	f := read(t, ws.codec, "1", "p")
 	f.GetRequest().Timeout = durationpb.New(20 * time.Millisecond)
 	ws.send(f)
-	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // small
+	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // the value is too small to overflow
 		t.Errorf("%v", a)
 	}
 }

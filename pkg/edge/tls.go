@@ -40,7 +40,7 @@ func (c TLSConfig) Validate() error {
 // load returns the listeners' TLS configuration, or nil if TLS is off.
 func (c TLSConfig) load(logger *slog.Logger) (*tls.Config, error) {
 	if !c.Enabled() {
-		return nil, nil //nolint:nilnil // no TLS
+		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}
 	paths := []string{c.CertFile, c.KeyFile}
 	if c.ClientCAFile != "" {

@@ -104,14 +104,14 @@ func TestTLS(t *testing.T) {
 	both.SetHTTP2(true)
 	old.SetHTTP1(true)
 	for want, protocols := range map[string]*http.Protocols{"HTTP/2.0": both, "HTTP/1.1": old} {
-		res, _, err := get(t, known, s.HTTPAddr(), "/v1/players/p", protocols) //nolint:bodyclose // get has closed it
+		res, _, err := get(t, known, s.HTTPAddr(), "/v1/players/p", protocols) //nolint:bodyclose // get has already closed the body
 		if err != nil || res.StatusCode != http.StatusOK || res.Proto != want {
 			t.Errorf("%s: %v %v", want, res, err)
 		}
 	}
 	transport := &http.Transport{TLSClientConfig: known.Clone(), Protocols: old}
 	defer transport.CloseIdleConnections()
-	ws, _, err := websocket.Dial(t.Context(), "wss://"+s.HTTPAddr()+edge.SocketPath, //nolint:bodyclose // by the library
+	ws, _, err := websocket.Dial(t.Context(), "wss://"+s.HTTPAddr()+edge.SocketPath, //nolint:bodyclose // websocket.Dial closes the response body
 		&websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}, Subprotocols: []string{frame.SubprotocolJSON}})
 	if err != nil {
 		t.Fatalf("WebSocket: %v", err)
@@ -138,7 +138,7 @@ func TestTLS(t *testing.T) {
 			t.Errorf("%s speaks TLS 1.1", addr)
 		}
 	}
-	if _, _, err := get(t, newAuthority(t).client(""), s.HTTPAddr(), "/healthz", old); err == nil { //nolint:bodyclose // there is none
+	if _, _, err := get(t, newAuthority(t).client(""), s.HTTPAddr(), "/healthz", old); err == nil { //nolint:bodyclose // the request is expected to fail without a response
 		t.Error("a client that does not know the authority connects")
 	}
 }
@@ -152,7 +152,7 @@ func TestTLSRenewed(t *testing.T) {
 	if err := devtls.Put(files.CertFile, "CERTIFICATE", []byte("broken")); err != nil {
 		t.Fatal(err)
 	}
-	if _, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil); err != nil || name != "one" { //nolint:bodyclose // get has closed it
+	if _, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil); err != nil || name != "one" { //nolint:bodyclose // get has already closed the body
 		t.Errorf("with a broken file: %q %v", name, err)
 	}
 	next := ca.server("two")
@@ -162,7 +162,7 @@ func TestTLSRenewed(t *testing.T) {
 		}
 	}
 	eventually(t, "HTTP has the new certificate", func() bool {
-		_, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil) //nolint:bodyclose // get has closed it
+		_, name, err := get(t, known, s.HTTPAddr(), "/healthz", nil) //nolint:bodyclose // get has already closed the body
 		return err == nil && name == "two"
 	})
 	conn, err := tls.Dial("tcp", s.GRPCAddr(), &tls.Config{RootCAs: known.RootCAs, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2"}})
@@ -199,16 +199,16 @@ func TestClientCertificates(t *testing.T) {
 	if _, err := s.secure(t, known).CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{}); codeOf(err) != codes.PermissionDenied {
 		t.Errorf("gRPC, write: %v", err)
 	}
-	if res, _, err := get(t, known, s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusOK { //nolint:bodyclose // get has closed it
+	if res, _, err := get(t, known, s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusOK { //nolint:bodyclose // get has already closed the body
 		t.Errorf("HTTP: %v %v", res, err)
 	}
-	if res, _, err := get(t, ca.client("stranger.example"), s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusUnauthorized { //nolint:bodyclose // get has closed it
+	if res, _, err := get(t, ca.client("stranger.example"), s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusUnauthorized { //nolint:bodyclose // get has already closed the body
 		t.Errorf("certificate that is not in the key file: %v %v", res, err)
 	}
 	foreign := newAuthority(t).client("robot.example")
 	foreign.RootCAs = known.RootCAs
 	for name, cfg := range map[string]*tls.Config{"no certificate": ca.client(""), "another authority's": foreign} {
-		if res, _, err := get(t, cfg, s.HTTPAddr(), "/healthz", nil); err == nil { //nolint:bodyclose // get has closed it
+		if res, _, err := get(t, cfg, s.HTTPAddr(), "/healthz", nil); err == nil { //nolint:bodyclose // get has already closed the body
 			t.Errorf("HTTP, %s: %v", name, res)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

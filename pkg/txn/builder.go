@@ -160,7 +160,7 @@ func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath st
 		return fmt.Errorf("%s and %s differ in type", txnplan.DescribeField(src, sf), txnplan.DescribeField(dst, df))
 	}
 	put(&b.inputs, to, append(b.inputs[to], &rkcyv1.Input{
-		FromStep: uint32(from), FromType: string(src.FullName()), FromPath: fromPath, ToPath: toPath, //nolint:gosec // < MaxSteps
+		FromStep: uint32(from), FromType: string(src.FullName()), FromPath: fromPath, ToPath: toPath, //nolint:gosec // the value is at most MaxSteps
 	}))
 	return nil
 }
@@ -178,7 +178,7 @@ func After[A, B proto.Message](b *Builder, step *Handle[B], earlier *Handle[A]) 
 	case earlier.index >= step.index:
 		b.errorf("step %d cannot run after step %d, which was not added before it", step.index, earlier.index)
 	default:
-		put(&b.after, step.index, append(b.after[step.index], uint32(earlier.index))) //nolint:gosec // < MaxSteps
+		put(&b.after, step.index, append(b.after[step.index], uint32(earlier.index))) //nolint:gosec // the value is at most MaxSteps
 	}
 }
 
@@ -295,7 +295,7 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 		b.errorf("skip: a step belongs to another builder")
 		return
 	}
-	c := &rkcyv1.Condition{FromStep: uint32(from.index), FromPath: path, Operator: txnplan.Operators[op]} //nolint:gosec // < MaxSteps
+	c := &rkcyv1.Condition{FromStep: uint32(from.index), FromPath: path, Operator: txnplan.Operators[op]} //nolint:gosec // the value is at most MaxSteps
 	switch v := value.(type) {
 	case nil:
 	case protoreflect.Enum:

@@ -185,7 +185,7 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 	if got, err := txntest.Build(b); err != nil || !bytes.Equal(got.GetSteps()[0].GetPayload(), want) {
 		t.Errorf("create is %v, %v; want the payload %x", got, err, want)
 	}
-	if got := txn.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a test
+	if got := txn.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a panic would fail the test
 		t.Errorf("update has %x, want %x", got, want)
 	}
 }

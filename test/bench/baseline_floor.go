@@ -85,7 +85,7 @@ func (f *floor) op(ctx context.Context, _ int, rnd *rand.Rand) error {
 	f.mu.Lock()
 	f.waiting[id] = done
 	f.mu.Unlock()
-	if err := f.producer.Send(ctx, floorTopic, int32(rnd.IntN(f.partitions)), value[:8], value); err != nil { //nolint:gosec // few
+	if err := f.producer.Send(ctx, floorTopic, int32(rnd.IntN(f.partitions)), value[:8], value); err != nil { //nolint:gosec // the value is too small to overflow
 		return err
 	}
 	select {

@@ -34,7 +34,7 @@ func newBaseline(ctx context.Context, dsn string, conns, characters int) (*basel
 	if err != nil {
 		return nil, err
 	}
-	cfg.MaxConns = int32(conns) //nolint:gosec // few
+	cfg.MaxConns = int32(conns) //nolint:gosec // the value is too small to overflow
 	pool, err := pgxpool.NewWithConfig(ctx, cfg)
 	if err != nil {
 		return nil, err

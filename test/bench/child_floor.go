@@ -46,7 +46,7 @@ func runFloor(ctx context.Context, cfg floorConfig) error {
 	}
 	from := map[record.TopicPartition]int64{}
 	for i := range cfg.Partitions {
-		from[record.TopicPartition{Topic: floorTopic, Partition: int32(i)}] = 0 //nolint:gosec // few
+		from[record.TopicPartition{Topic: floorTopic, Partition: int32(i)}] = 0 //nolint:gosec // the value is too small to overflow
 	}
 	done := make(chan error, 1)
 	go func() {

@@ -145,7 +145,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 
 // freeAddr returns an unused loopback address.
 func freeAddr() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // at once
+	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Listen does not block
 	if err != nil {
 		return "", err
 	}
@@ -156,7 +156,7 @@ func freeAddr() (string, error) {
 func (c *client) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	r, err := c.client.Run(ctx, b)
 	if err == nil {
-		c.attempts.Add(uint64(r.Attempts)) //nolint:gosec // positive
+		c.attempts.Add(uint64(r.Attempts)) //nolint:gosec // the value is never negative
 		c.txns.Add(1)
 	}
 	return r, err

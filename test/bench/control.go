@@ -148,7 +148,7 @@ func startChild(kind string, cfg, ready any) (*child, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &child{name: kind, cmd: exec.Command(exe, kind, string(raw))} //nolint:gosec // this program
+	c := &child{name: kind, cmd: exec.Command(exe, kind, string(raw))} //nolint:gosec // runs this same executable
 	c.cmd.Stderr = os.Stderr
 	if c.in, err = c.cmd.StdinPipe(); err != nil {
 		return nil, err

@@ -76,7 +76,7 @@ func settled(ctx context.Context, op operation) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for {
-		err := op(ctx, 0, rand.New(rand.NewPCG(0, 0))) //nolint:gosec // any
+		err := op(ctx, 0, rand.New(rand.NewPCG(0, 0))) //nolint:gosec // any value is acceptable here
 		if err == nil || ctx.Err() != nil {
 			return err
 		}

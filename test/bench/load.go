@@ -43,7 +43,7 @@ func load(ctx context.Context, inFlight int, seed uint64, warm, d time.Duration,
 	end := make(chan struct{})
 	for caller := range inFlight {
 		wg.Go(func() {
-			rnd := rand.New(rand.NewPCG(seed, uint64(caller))) //nolint:gosec // repeatable on purpose
+			rnd := rand.New(rand.NewPCG(seed, uint64(caller))) //nolint:gosec // a fixed seed makes the run reproducible
 			for {
 				select {
 				case <-end:
@@ -119,7 +119,7 @@ func loadUntil(ctx context.Context, inFlight int, stop <-chan struct{}, op opera
 	began := time.Now()
 	for caller := range inFlight {
 		wg.Go(func() {
-			rnd := rand.New(rand.NewPCG(1, uint64(caller))) //nolint:gosec // repeatable on purpose
+			rnd := rand.New(rand.NewPCG(1, uint64(caller))) //nolint:gosec // a fixed seed makes the run reproducible
 			for ctx.Err() == nil {
 				select {
 				case <-stop:

@@ -248,7 +248,7 @@ func (r *result) write(dir string) (string, error) {
 }
 
 func readResult(file string) (*result, error) {
-	raw, err := os.ReadFile(file) //nolint:gosec // named by the user
+	raw, err := os.ReadFile(file) //nolint:gosec // the user chose the file
 	if err != nil {
 		return nil, err
 	}

@@ -95,10 +95,10 @@ func run(ctx context.Context, o options) (err error) {
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(r.dir)) }()
 	}
-	if err := os.MkdirAll(r.dir, 0o755); err != nil { //nolint:gosec // the database's user passes through
+	if err := os.MkdirAll(r.dir, 0o755); err != nil { //nolint:gosec // the database's user must be able to traverse the directory
 		return err
 	}
-	if err := os.Chmod(r.dir, 0o755); err != nil { //nolint:gosec // the same
+	if err := os.Chmod(r.dir, 0o755); err != nil { //nolint:gosec // the database's user must be able to traverse the directory
 		return err
 	}
 	if r.result.Sync, err = syncTime(r.dir); err != nil {
@@ -623,7 +623,7 @@ func newStorageLag(cfg nodeConfig) (*storageLag, error) {
 	}
 	l := &storageLag{admin: admin, group: names.StorageGroup(concernName, targetName)}
 	for i := range cfg.Partitions {
-		l.storage = append(l.storage, record.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)}) //nolint:gosec // few
+		l.storage = append(l.storage, record.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)}) //nolint:gosec // the value is too small to overflow
 	}
 	return l, nil
 }
@@ -670,5 +670,5 @@ func (l *storageLag) drain(ctx context.Context) (int64, error) {
 // rnd returns a deterministic random number generator for the run's seed. Each argument yields a
 // different sequence.
 func (r *runner) rnd(use uint64) *rand.Rand {
-	return rand.New(rand.NewPCG(r.o.Seed, use)) //nolint:gosec // repeatable on purpose
+	return rand.New(rand.NewPCG(r.o.Seed, use)) //nolint:gosec // a fixed seed makes the run reproducible
 }

@@ -103,7 +103,7 @@ func (r *runner) failingLoad(ctx context.Context, proxy *pgProxy, ours, theirs o
 		var once sync.Once // log only the first failure of each system
 		for caller := range failingInFlight {
 			wg.Go(func() {
-				rnd := rand.New(rand.NewPCG(r.o.Seed, uint64(caller))) //nolint:gosec // repeatable on purpose
+				rnd := rand.New(rand.NewPCG(r.o.Seed, uint64(caller))) //nolint:gosec // a fixed seed makes the run reproducible
 				var mine []timed
 				for done := false; !done; {
 					t := time.Now()

@@ -133,7 +133,7 @@ func (g *gameRun) sendKeyed(ctx context.Context) (rss []uint64, err error) {
 		callers, ctx := errgroup.WithContext(ctx)
 		for caller := range scaleInFlight {
 			callers.Go(func() (err error) {
-				rnd := g.rnd(uint64(step*scaleInFlight + caller)) //nolint:gosec // not negative
+				rnd := g.rnd(uint64(step*scaleInFlight + caller)) //nolint:gosec // the value is never negative
 				for err == nil && left.Add(-1) >= 0 {
 					err = trade(ctx, caller, rnd)
 				}

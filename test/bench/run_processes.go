@@ -134,7 +134,7 @@ func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][
 		for _, m := range groups[group].Members {
 			var own []int
 			for i := range r.o.Characters {
-				at := record.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions)) //nolint:gosec // few
+				at := record.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions)) //nolint:gosec // the value is too small to overflow
 				if slices.Contains(m.Partitions, record.TopicPartition{Topic: topic, Partition: at}) {
 					own = append(own, i)
 				}

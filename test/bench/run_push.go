@@ -162,7 +162,7 @@ type sockets struct {
 func openSockets(ctx context.Context, addr string, n int) (*sockets, error) {
 	s := &sockets{}
 	for range n {
-		ws, _, err := websocket.Dial(ctx, "ws://"+addr+edge.SocketPath, &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolProto}}) //nolint:bodyclose // by the library
+		ws, _, err := websocket.Dial(ctx, "ws://"+addr+edge.SocketPath, &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolProto}}) //nolint:bodyclose // websocket.Dial closes the response body
 		if err != nil {
 			return s, err
 		}

@@ -44,13 +44,13 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 				return err
 			}
 			raw, err := proto.Marshal(&rkcyv1.Change{
-				Key: c.GetId(), After: &rkcyv1.Instance{Value: value, Version: uint64(version) + 1}, TxnId: id[:], //nolint:gosec // small
+				Key: c.GetId(), After: &rkcyv1.Instance{Value: value, Version: uint64(version) + 1}, TxnId: id[:], //nolint:gosec // the value is too small to overflow
 				Attempt: 1, Visit: uint32(i*count + version), //nolint:gosec // differs, so that none is a repeat
 			})
 			if err != nil {
 				return err
 			}
-			at := record.PartitionFor([]byte(c.GetId()), int32(cfg.Partitions)) //nolint:gosec // few
+			at := record.PartitionFor([]byte(c.GetId()), int32(cfg.Partitions)) //nolint:gosec // the value is too small to overflow
 			numbers[at]++
 			records = append(records, record.Record{Topic: topic, Partition: at, Key: []byte(c.GetId()), Value: raw, Sequence: numbers[at]})
 		}
@@ -75,7 +75,7 @@ func (r *runner) storage(ctx context.Context, kind, bootstrap string) (err error
 		return err
 	}
 	var ready storageReady
-	c, err := startChild("storage", storageConfig{Node: cfg, Changes: uint64(rows * perInstance)}, &ready) //nolint:gosec // positive
+	c, err := startChild("storage", storageConfig{Node: cfg, Changes: uint64(rows * perInstance)}, &ready) //nolint:gosec // the value is never negative
 	if err != nil {
 		return err
 	}

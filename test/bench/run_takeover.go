@@ -126,7 +126,7 @@ func writeCheckpoints(ctx context.Context, cfg nodeConfig) error {
 	}
 	defer producer.Close()
 	to := engine.Topics{State: p.Names().StateTopic(concernName)}
-	empty := engine.NewMover(engine.Move{To: to, Partitions: int32(cfg.Partitions)}, nil) //nolint:gosec // few
+	empty := engine.NewMover(engine.Move{To: to, Partitions: int32(cfg.Partitions)}, nil) //nolint:gosec // the value is too small to overflow
 	_, err = producer.Deliver(ctx, empty.Checkpoints(nil)).Wait(ctx)
 	return err
 }

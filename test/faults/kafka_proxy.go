@@ -223,7 +223,7 @@ func (c *kafkaConn) answers() {
 		if err != nil || len(frame) < 4 {
 			return
 		}
-		id := int32(binary.BigEndian.Uint32(frame)) //nolint:gosec // the same bits
+		id := int32(binary.BigEndian.Uint32(frame)) //nolint:gosec // the conversion only reinterprets the bits
 		c.mu.Lock()
 		r := c.flying[id]
 		delete(c.flying, id)
@@ -270,7 +270,7 @@ func notLeaderResponse(r *request) []byte {
 		}
 		response.Topics = append(response.Topics, topic)
 	}
-	header := binary.BigEndian.AppendUint32(nil, uint32(r.id)) //nolint:gosec // the same bits
+	header := binary.BigEndian.AppendUint32(nil, uint32(r.id)) //nolint:gosec // the conversion only reinterprets the bits
 	if response.IsFlexible() {
 		header = append(header, 0) // no tags
 	}
@@ -283,16 +283,16 @@ func decodeRequest(frame []byte) (*request, error) {
 		return nil, errors.New("a request is too short")
 	}
 	r := &request{
-		key:     kmsg.Key(binary.BigEndian.Uint16(frame)),                //nolint:gosec // the same bits
-		version: int16(binary.BigEndian.Uint16(frame[2:])),               //nolint:gosec // the same bits
-		id:      int32(binary.BigEndian.Uint32(frame[4:])), frame: frame, //nolint:gosec // the same bits
+		key:     kmsg.Key(binary.BigEndian.Uint16(frame)),                //nolint:gosec // the conversion only reinterprets the bits
+		version: int16(binary.BigEndian.Uint16(frame[2:])),               //nolint:gosec // the conversion only reinterprets the bits
+		id:      int32(binary.BigEndian.Uint32(frame[4:])), frame: frame, //nolint:gosec // the conversion only reinterprets the bits
 	}
 	if r.key != kmsg.Produce {
 		return r, nil
 	}
 	body := &kmsg.ProduceRequest{Version: r.version}
 	rest := frame[8:]
-	n := int(int16(binary.BigEndian.Uint16(rest))) //nolint:gosec // the same bits
+	n := int(int16(binary.BigEndian.Uint16(rest))) //nolint:gosec // the conversion only reinterprets the bits
 	rest = rest[2:]
 	if n > len(rest) {
 		return nil, errors.New("a client id is too long")
@@ -361,7 +361,7 @@ func (p *kafkaProxy) rewrite(r *request, frame []byte) ([]byte, error) {
 		}
 		h, text, _ := net.SplitHostPort(at)
 		n, _ := strconv.Atoi(text)
-		*host, *port, changed = h, int32(n), true //nolint:gosec // a port
+		*host, *port, changed = h, int32(n), true //nolint:gosec // a port number fits in 16 bits
 	}
 	switch a := answer.(type) {
 	case *kmsg.MetadataResponse:
@@ -408,7 +408,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 
 func writeFrame(w io.Writer, frame []byte) error {
 	out := make([]byte, 4, 4+len(frame))
-	binary.BigEndian.PutUint32(out, uint32(len(frame))) //nolint:gosec // below 200 MiB
+	binary.BigEndian.PutUint32(out, uint32(len(frame))) //nolint:gosec // the value is below 200 MiB
 	_, err := w.Write(append(out, frame...))
 	return err
 }

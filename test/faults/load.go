@@ -124,7 +124,7 @@ func firstEntry(concern string) string {
 // create creates all instances.
 func (l *load) create() {
 	l.t.Helper()
-	c := l.edge(rand.New(rand.NewPCG(l.seed, 1))) //nolint:gosec // to be repeatable
+	c := l.edge(rand.New(rand.NewPCG(l.seed, 1))) //nolint:gosec // a fixed seed makes the run reproducible
 	for _, o := range objects() {
 		eventually(l.t, "create "+o.String(), func() error {
 			_, err := call(l.t.Context(), c, []step{{Concern: o.Concern, Key: o.Key, Command: txn.CommandCreate, Entry: firstEntry(o.Concern)}})
@@ -158,7 +158,7 @@ func (l *load) start() {
 	l.cancel = cancel
 	for i := range clients {
 		l.wg.Go(func() {
-			rng := rand.New(rand.NewPCG(l.seed, uint64(i+2))) //nolint:gosec // to be repeatable
+			rng := rand.New(rand.NewPCG(l.seed, uint64(i+2))) //nolint:gosec // a fixed seed makes the run reproducible
 			for ctx.Err() == nil {
 				var o *operation
 				var err error

@@ -170,7 +170,7 @@ func (p *process) cleanup() {
 	}
 	if dir := os.Getenv("RKCY_CHAOS_LOGS"); dir != "" {
 		file := filepath.Join(dir, fmt.Sprintf("%s-%s-%d.log", strings.ReplaceAll(p.t.Name(), "/", "-"), p.name, p.cmd.Process.Pid))
-		_ = os.WriteFile(file, log, 0o600) //nolint:gosec // named by the test
+		_ = os.WriteFile(file, log, 0o600) //nolint:gosec // the test chooses the path
 	}
 	var kept [][]byte
 	for line := range bytes.Lines(log) {

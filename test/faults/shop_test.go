@@ -45,7 +45,7 @@ func shop(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	program, file := childproc.Build(t, "examples/shop"), filepath.Join(t.TempDir(), "platform.yaml")
 	command := func(args ...string) *exec.Cmd {
-		cmd := exec.Command(program, append(args, "-f", file)...) //nolint:noctx,gosec // ended by the test
+		cmd := exec.Command(program, append(args, "-f", file)...) //nolint:noctx,gosec // the test builds the command, and stops the process
 		cmd.Env = append(os.Environ(), "RKCY_KAFKA_BOOTSTRAP="+kafka, "RKCY_POSTGRES_DSN="+dsn, "SHOP_PARTNERS="+server.URL)
 		return cmd
 	}
@@ -119,7 +119,7 @@ func shop(t *testing.T) {
 
 func freeAddr(t testing.TB) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // at once
+	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Listen does not block
 	if err != nil {
 		t.Fatal(err)
 	}

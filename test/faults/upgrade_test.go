@@ -39,7 +39,7 @@ func previousProgram(t *testing.T) string {
 	if c := os.Getenv(envPrevious); c != "" {
 		commit = c
 	}
-	if err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit+"^{commit}").Run(); err != nil { //nolint:gosec // named by the tester
+	if err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit+"^{commit}").Run(); err != nil { //nolint:gosec // the person running the test chooses the commit
 		t.Skipf("the history has no commit %s (%v), so there is no previous program; name one with %s", commit, err, envPrevious)
 	}
 	dir := t.TempDir()
@@ -54,7 +54,7 @@ func previousProgram(t *testing.T) string {
 		t.Fatal(err)
 	}
 	archive := filepath.Join(dir, "source.tar")
-	export := exec.CommandContext(t.Context(), "git", "archive", "-o", archive, commit) //nolint:gosec // named by the tester
+	export := exec.CommandContext(t.Context(), "git", "archive", "-o", archive, commit) //nolint:gosec // the person running the test chooses the commit
 	export.Dir = strings.TrimSpace(string(root))
 	run(export)
 	run(exec.CommandContext(t.Context(), "tar", "-x", "-f", archive, "-C", dir)) //nolint:gosec // the test created dir

@@ -273,7 +273,7 @@ func (a *arena) compareRows(f *feed) error {
 		if _, err := pgx.ForEachRow(rows, []any{&id, &text, &version}, func() error {
 			found++
 			want := f.last[isolation.Object{Concern: c, Key: id}]
-			if got := (row{text, uint64(version)}); got != want { //nolint:gosec // not negative
+			if got := (row{text, uint64(version)}); got != want { //nolint:gosec // the value is never negative
 				return fmt.Errorf("%s/%s has version %d, %q; the feed has %d, %q", c, id, got.version, tail(got.entries), want.version, tail(want.entries))
 			}
 			return nil

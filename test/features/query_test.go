@@ -30,7 +30,7 @@ func TestUnknownQueryParameters(t *testing.T) {
 		"/v1/instances/character/c1:watch?contents=VERSION":                 {400, `(did you mean \"content\"?)`},
 		"/v1/nothing?x=1":                                                   {404, "nothing is served"},
 	} {
-		res, err := http.Get(p.http + path) //nolint:noctx // of a test
+		res, err := http.Get(p.http + path) //nolint:noctx // the test's own timeout is enough
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -40,7 +40,7 @@ func TestUnknownQueryParameters(t *testing.T) {
 			t.Errorf("%s: %d, %v: %s", path, res.StatusCode, err, text)
 		}
 	}
-	res, err := http.Post(p.http+"/v1/characters/c1:fund?gold=5", "application/json", strings.NewReader(`{"currency":{"gold":"5"}}`)) //nolint:noctx // of a test
+	res, err := http.Post(p.http+"/v1/characters/c1:fund?gold=5", "application/json", strings.NewReader(`{"currency":{"gold":"5"}}`)) //nolint:noctx // the test's own timeout is enough
 	if err != nil {
 		t.Fatal(err)
 	}

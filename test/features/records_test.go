@@ -32,7 +32,7 @@ func TestWatchRecordsOverWebSocketAndHTTP(t *testing.T) {
 	since := time.Now().Add(-time.Hour).UnixMilli()
 	query := url.Values{"since_ms": {fmt.Sprint(since)}, "kinds": {"storage"}, "concern": {"character"}}
 
-	ws, _, err := websocket.Dial(ctx, p.http+edge.SocketPath, &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolJSON}}) //nolint:bodyclose // by the library
+	ws, _, err := websocket.Dial(ctx, p.http+edge.SocketPath, &websocket.DialOptions{Subprotocols: []string{frame.SubprotocolJSON}}) //nolint:bodyclose // websocket.Dial closes the response body
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestWatchRecordsOverWebSocketAndHTTP(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		res, err := http.DefaultClient.Do(r) //nolint:bodyclose // end closes it
+		res, err := http.DefaultClient.Do(r) //nolint:bodyclose // end closes the body
 		if err != nil || res.StatusCode != http.StatusOK {
 			t.Fatalf("%v, %v", res, err)
 		}

@@ -39,7 +39,7 @@ func run(t *testing.T, example string, env ...string) *game {
 	t.Helper()
 	dir := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse this directory.
-	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // a temporary directory
+	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
 		t.Fatal(err)
 	}
 	program := filepath.Join(dir, "build", "bin", example)
@@ -56,7 +56,7 @@ func run(t *testing.T, example string, env ...string) *game {
 		t.Fatal(err)
 	}
 	ready := filepath.Join(dir, "ready.json")
-	cmd := exec.Command(program, "run", "--embedded", "--data-dir", filepath.Join(dir, "."+example), //nolint:gosec,noctx // interrupted below
+	cmd := exec.Command(program, "run", "--embedded", "--data-dir", filepath.Join(dir, "."+example), //nolint:gosec,noctx // the test builds the command, and interrupts it below
 		"--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--ready-file", ready)
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), env...), t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {

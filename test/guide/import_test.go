@@ -57,7 +57,7 @@ func buyBefore(ctx context.Context, db *pgxpool.Pool, customer, product, pieces 
 }
 
 func buy(ctx context.Context, runner txn.Runner, customer, product, pieces int) error {
-	order := &shop.Order{Pieces: int32(pieces), Cents: int64(10 * pieces)} //nolint:gosec // small
+	order := &shop.Order{Pieces: int32(pieces), Cents: int64(10 * pieces)} //nolint:gosec // the value is too small to overflow
 	b := txn.New()
 	txn.Add(b, shop.StockTake(fmt.Sprint(product), order))
 	txn.Add(b, shop.WalletPay(fmt.Sprint(customer), order))
@@ -172,7 +172,7 @@ func TestImportedShop(t *testing.T) {
 	defer stop()
 	for customer := 1; customer <= customers; customer++ {
 		all.Go(func() {
-			r := rand.New(rand.NewPCG(1, uint64(customer))) //nolint:gosec // 1 to 20
+			r := rand.New(rand.NewPCG(1, uint64(customer))) //nolint:gosec // customer is between 1 and 20
 			for ctx.Err() == nil {
 				product, pieces := r.IntN(products)+1, r.IntN(3)+1
 				cutOver.RLock()

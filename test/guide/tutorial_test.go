@@ -31,7 +31,7 @@ func newApprentice(t *testing.T) *apprentice {
 	home := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse these directories.
 	for at := home; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
-		if err := os.Chmod(at, 0o711); err != nil { //nolint:gosec // a temporary directory
+		if err := os.Chmod(at, 0o711); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
 			t.Fatal(err)
 		}
 	}
@@ -40,12 +40,12 @@ func newApprentice(t *testing.T) *apprentice {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.MkdirAll(filepath.Join(checkout, "build", "bin"), 0o755); err != nil { //nolint:gosec // a temporary directory
+	if err := os.MkdirAll(filepath.Join(checkout, "build", "bin"), 0o755); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
 		t.Fatal(err)
 	}
 	a := &apprentice{t: t, home: home, dir: home}
 	for _, name := range []string{"GOCACHE", "GOMODCACHE", "GOPATH"} {
-		out, err := exec.CommandContext(t.Context(), "go", "env", name).Output() //nolint:gosec // one of three
+		out, err := exec.CommandContext(t.Context(), "go", "env", name).Output() //nolint:gosec // name is one of three constants
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -88,7 +88,7 @@ func (a *apprentice) shell(command string) (string, int) {
 // beside starts a command that runs until the test ends, and returns its first line of output.
 func (a *apprentice) beside(command string) string {
 	a.t.Helper()
-	cmd := exec.Command("sh", "-c", "exec "+command) //nolint:gosec,noctx // of our own page; interrupted below
+	cmd := exec.Command("sh", "-c", "exec "+command) //nolint:gosec,noctx // the command comes from our own tutorial, and is interrupted below
 	cmd.Dir, cmd.Env, cmd.Stderr = a.dir, a.env, a.t.Output()
 	out := must(cmd.StdoutPipe())
 	if err := cmd.Start(); err != nil {
@@ -126,7 +126,7 @@ func (a *apprentice) run() (string, int) {
 	ready := filepath.Join(a.home, "ready.json")
 	_ = os.Remove(ready)
 	name := filepath.Base(a.dir)
-	cmd := exec.Command(filepath.Join(a.dir, "build", name), "run", "--embedded", //nolint:gosec,noctx // interrupted below
+	cmd := exec.Command(filepath.Join(a.dir, "build", name), "run", "--embedded", //nolint:gosec,noctx // the test builds the command, and interrupts it below
 		"--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--ready-file", ready)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = a.dir, a.env, a.t.Output(), a.t.Output()
 	if err := cmd.Start(); err != nil {

@@ -162,7 +162,7 @@ func (s *system) characters() (map[string]row, error) {
 		if err := protojson.Unmarshal(currency, c); err != nil {
 			return err
 		}
-		out[id] = row{balanceOf(c), uint64(version)} //nolint:gosec // not negative
+		out[id] = row{balanceOf(c), uint64(version)} //nolint:gosec // the value is never negative
 		return nil
 	})
 	return out, err

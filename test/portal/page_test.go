@@ -232,7 +232,7 @@ func smaller(raw []byte) ([]byte, error) {
 	}
 	counts := map[color.RGBA]int{}
 	size := from.Bounds()
-	at := func(x, y int) color.RGBA { return color.RGBAModel.Convert(from.At(x, y)).(color.RGBA) } //nolint:errcheck // it is one
+	at := func(x, y int) color.RGBA { return color.RGBAModel.Convert(from.At(x, y)).(color.RGBA) } //nolint:errcheck // RGBAModel always returns a color.RGBA
 	for y := size.Min.Y; y < size.Max.Y; y++ {
 		for x := size.Min.X; x < size.Max.X; x++ {
 			counts[at(x, y)]++
@@ -262,7 +262,7 @@ func smaller(raw []byte) ([]byte, error) {
 			c := at(x, y)
 			i, ok := known[c]
 			if !ok {
-				i = uint8(palette.Index(c)) //nolint:gosec // 256 at most
+				i = uint8(palette.Index(c)) //nolint:gosec // a palette has at most 256 colors
 				known[c] = i
 			}
 			to.SetColorIndex(x, y, i)

@@ -131,7 +131,7 @@ func (r *runner) test(ctx context.Context, c call, width int) error {
 		env = append(env, devbroker.EnvKafka+"="+r.kafka.Bootstrap())
 	}
 	args := c.command(r.packages, width)
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...) //nolint:gosec // see slices.go
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...) //nolint:gosec // the commands are defined in slices.go
 	// Killing go would leave its test binaries running, so signal the whole process group.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }

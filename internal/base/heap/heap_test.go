@@ -35,7 +35,7 @@ func TestTune(t *testing.T) {
 		"GOGC is set":       {[]string{keepVariable + "=1073741824", "GOGC=80"}, none},
 		"GOMEMLIMIT is set": {[]string{keepVariable + "=1073741824", "GOMEMLIMIT=500MiB"}, "limit=524288000"},
 	} {
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestTune$", "-test.v") //nolint:gosec // this program
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestTune$", "-test.v") //nolint:gosec // runs this same executable
 		for _, v := range os.Environ() {
 			if !strings.HasPrefix(v, "GOGC=") && !strings.HasPrefix(v, "GOMEMLIMIT=") {
 				cmd.Env = append(cmd.Env, v)

@@ -79,7 +79,7 @@ func (b *batch) resumeFrom(f *os.File) error {
 			return usagef("--output: line %d is not the result of the request on line %d; is the output from a different request file?", b.done+1, b.lines[b.done])
 		}
 		if one.Error != nil && b.first == nil && b.mode == edgev1.BatchRequest_ORDERED_STOP_ON_ERROR { // the remaining requests must not run
-			b.first = status.New(codes.Code(uint32(one.Error.Code)), one.Error.Message) //nolint:gosec // written by an earlier run
+			b.first = status.New(codes.Code(uint32(one.Error.Code)), one.Error.Message) //nolint:gosec // an earlier run wrote this status code
 		}
 		whole += int64(len(text))
 		b.done++

@@ -175,7 +175,7 @@ func (s secure) shown(cfg Config) (credentials.PerRPCCredentials, error) {
 	case key != "":
 		return header{"x-api-key": key}, nil
 	}
-	return nil, nil //nolint:nilnil // no credentials
+	return nil, nil //nolint:nilnil // nil means no credentials
 }
 
 // secret reads a file that contains only a secret.

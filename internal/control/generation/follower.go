@@ -65,7 +65,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	for {
 		f.awaitPaused(ctx, false)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // canceled by the caller
+			return nil //nolint:nilerr // cancellation by the caller is not an error
 		}
 		if err := runUntil(ctx, f.follow, func(ctx context.Context) { f.awaitPaused(ctx, true) }); err != nil {
 			return err

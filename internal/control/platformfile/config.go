@@ -50,7 +50,7 @@ const (
 // Load reads a platform file, applies the environment and validates the result. getenv is usually
 // os.Getenv.
 func Load(file string, getenv func(string) string) (Config, error) {
-	data, err := os.ReadFile(file) //nolint:gosec // the file the user named
+	data, err := os.ReadFile(file) //nolint:gosec // the user chose the file
 	if err != nil {
 		return Config{}, fmt.Errorf("platform file: %w", err)
 	}

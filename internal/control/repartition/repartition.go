@@ -416,8 +416,8 @@ func (r *Change) moveConcern(
 	primary := r.cfg.Primary()
 	storage, process := make([]record.TopicPartition, m.FromPartitions), make([]record.TopicPartition, m.FromPartitions)
 	for i := range storage {
-		storage[i] = record.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // below FromPartitions
-		process[i] = record.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		storage[i] = record.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
+		process[i] = record.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
 	}
 	applied, err := r.admin.GroupPositions(ctx, r.old.StorageGroup(m.Concern, primary.GetName()), storage)
 	if err != nil {

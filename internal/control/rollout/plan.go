@@ -268,7 +268,7 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 	p := proto.CloneOf(wanted)
 	if p.ReplicationFactor == 0 {
 		if p.ReplicationFactor = current.GetReplicationFactor(); p.ReplicationFactor == 0 {
-			p.ReplicationFactor = int32(min(3, brokers)) //nolint:gosec // at most 3
+			p.ReplicationFactor = int32(min(3, brokers)) //nolint:gosec // the value is at most 3
 		}
 	}
 	if p.MinInsyncReplicas == 0 {

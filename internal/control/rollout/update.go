@@ -51,7 +51,7 @@ func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Confi
 	}
 	return prepare(ctx, log, cfg.Names(), func(s *registry.State) (*rkcyv1.PlatformConfig, error) {
 		if cfg.GetVersion() != 0 {
-			if err := expect(s, uint64(cfg.GetVersion())); err != nil { //nolint:gosec // validated
+			if err := expect(s, uint64(cfg.GetVersion())); err != nil { //nolint:gosec // the version was validated and is not negative
 				return nil, err
 			}
 		}

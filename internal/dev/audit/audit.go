@@ -84,7 +84,7 @@ func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions 
 	defer admin.Close()
 	tps := make([]record.TopicPartition, partitions)
 	for p := range tps {
-		tps[p] = record.TopicPartition{Topic: topic, Partition: int32(p)} //nolint:gosec // few
+		tps[p] = record.TopicPartition{Topic: topic, Partition: int32(p)} //nolint:gosec // the value is too small to overflow
 	}
 	done, err := admin.GroupOffsets(ctx, group, tps)
 	if err != nil {

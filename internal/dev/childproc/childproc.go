@@ -45,7 +45,7 @@ func Command(program, variable string, task any) (*exec.Cmd, io.Closer, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	cmd := exec.Command(program) //nolint:noctx,gosec // a program of ours, which ends with its standard input
+	cmd := exec.Command(program) //nolint:noctx,gosec // runs our own program, which exits when its standard input closes
 	cmd.Env = append(os.Environ(), variable+"="+string(text))
 	stdin, err := cmd.StdinPipe()
 	return cmd, stdin, err
@@ -79,7 +79,7 @@ func Build(t testing.TB, program string, flags ...string) string {
 	}
 	dir := strings.TrimSpace(string(module))
 	path := filepath.Join(dir, "build", "test", strings.Join(append(flags, filepath.Base(program)), ""))
-	cmd := exec.Command("go", append(append([]string{"build", "-ldflags=-w", "-o", path}, flags...), "./"+program)...) //nolint:gosec // a test
+	cmd := exec.Command("go", append(append([]string{"build", "-ldflags=-w", "-o", path}, flags...), "./"+program)...) //nolint:gosec // the input comes from the test itself
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", program, err, out)

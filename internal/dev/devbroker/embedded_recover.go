@@ -82,7 +82,7 @@ func recoverSequences(dir string) error {
 		if err != nil {
 			return fmt.Errorf("%s is not in a partition directory: %w", path, err)
 		}
-		raw, err := os.ReadFile(path) //nolint:gosec // in the data directory
+		raw, err := os.ReadFile(path) //nolint:gosec // the path is inside the data directory
 		if err != nil {
 			return err
 		}
@@ -127,7 +127,7 @@ const indexEntry = 15
 // truncateInvalid truncates a file to its valid prefix, whose length the callback computes. It
 // ignores a missing file.
 func truncateInvalid(path string, valid func([]byte) int) error {
-	raw, err := os.ReadFile(path) //nolint:gosec // in the data directory
+	raw, err := os.ReadFile(path) //nolint:gosec // the path is inside the data directory
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}

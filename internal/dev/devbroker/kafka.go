@@ -282,7 +282,7 @@ func (k *Kafka) clusterID() (string, error) {
 		return "", err
 	}
 	file := filepath.Join(k.cfg.DataDir, "cluster-id")
-	if id, err := os.ReadFile(file); err == nil && len(id) > 0 { //nolint:gosec // our file
+	if id, err := os.ReadFile(file); err == nil && len(id) > 0 { //nolint:gosec // the path is not user input
 		return string(id), nil
 	}
 	var raw [16]byte
@@ -298,7 +298,7 @@ func (k *Kafka) clusterID() (string, error) {
 func freePorts(n int) ([]string, error) {
 	var out []string
 	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // does not block
+		l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Listen does not block
 		if err != nil {
 			return nil, err
 		}

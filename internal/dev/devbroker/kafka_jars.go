@@ -82,7 +82,7 @@ func (s sums) verify(dir string) error {
 }
 
 func fileSum(path string) (string, error) {
-	f, err := os.Open(path) //nolint:gosec // a file of the cache
+	f, err := os.Open(path) //nolint:gosec // the file is in the download cache
 	if err != nil {
 		return "", err
 	}
@@ -170,7 +170,7 @@ func findJava(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("kafka: %s: %w", help, err)
 	}
-	out, err := exec.CommandContext(ctx, path, "-version").CombinedOutput() //nolint:gosec // the user's Java
+	out, err := exec.CommandContext(ctx, path, "-version").CombinedOutput() //nolint:gosec // runs the user's own Java installation
 	if err != nil {
 		return "", fmt.Errorf("kafka: %s -version: %w\n%s", path, err, tail(out, 5))
 	}

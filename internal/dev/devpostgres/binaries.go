@@ -119,16 +119,16 @@ func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binari
 	if b, err := inspect(ctx, o, filepath.Join(home, "bin")); err == nil {
 		return b, nil
 	}
-	if err := os.MkdirAll(cache, 0o755); err != nil { //nolint:gosec // the owner reads it
+	if err := os.MkdirAll(cache, 0o755); err != nil { //nolint:gosec // the database's user must be able to read the directory
 		return binaries{}, err
 	}
 	// One process downloads while the others wait. The kernel releases the lock if its holder dies.
-	lock, err := os.OpenFile(filepath.Join(cache, "lock"), os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // our own directory
+	lock, err := os.OpenFile(filepath.Join(cache, "lock"), os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // the path is inside a directory that this package manages
 	if err != nil {
 		return binaries{}, err
 	}
 	defer func() { _ = lock.Close() }()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil { //nolint:gosec // a file descriptor
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil { //nolint:gosec // a file descriptor fits in an int
 		return binaries{}, err
 	}
 	if b, err := inspect(ctx, o, filepath.Join(home, "bin")); err == nil {
@@ -231,7 +231,7 @@ func makeWorldReadable(dir string) error {
 }
 
 func freePort() (uint32, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // does not block
+	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // Listen does not block
 	if err != nil {
 		return 0, err
 	}
@@ -240,5 +240,5 @@ func freePort() (uint32, error) {
 	if !ok {
 		return 0, errors.New("no port")
 	}
-	return uint32(at.Port), nil //nolint:gosec // 16 bits
+	return uint32(at.Port), nil //nolint:gosec // the value fits in 16 bits
 }

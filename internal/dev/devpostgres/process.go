@@ -57,7 +57,7 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	if err := os.Rename(logPath, logPath+".old"); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) //nolint:gosec // our own directory
+	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) //nolint:gosec // the path is inside a directory that this package manages
 	if err != nil {
 		return nil, err
 	}
@@ -134,7 +134,7 @@ func (p *process) start() error {
 }
 
 func startError(logPath string, cause error) error {
-	text, _ := os.ReadFile(logPath) //nolint:gosec // our own file
+	text, _ := os.ReadFile(logPath) //nolint:gosec // the path is not user input
 	switch {
 	case bytes.Contains(text, []byte("could not bind")), bytes.Contains(text, []byte("Address already in use")):
 		cause = errors.Join(errPortTaken, cause)
@@ -149,7 +149,7 @@ func startError(logPath string, cause error) error {
 
 // postmaster returns the process ID and status from a data directory's postmaster.pid file.
 func postmaster(dataDir string) (pid int, status string) {
-	text, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid")) //nolint:gosec // our own directory
+	text, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid")) //nolint:gosec // the path is inside a directory that this package manages
 	if err != nil {
 		return 0, ""
 	}

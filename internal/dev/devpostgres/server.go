@@ -194,7 +194,7 @@ func (s *Server) moveOut(dir, blocked string) (string, error) {
 func (s *Server) initialize(ctx context.Context) error {
 	passwordFile := filepath.Join(s.dir, "password")
 	if _, err := os.Stat(s.dataDir()); err == nil {
-		text, err := os.ReadFile(passwordFile) //nolint:gosec // our own directory
+		text, err := os.ReadFile(passwordFile) //nolint:gosec // the path is inside a directory that this package manages
 		if err != nil {
 			return fmt.Errorf("read the password of the existing data directory: %w", err)
 		}
@@ -236,7 +236,7 @@ func (s *Server) dataDir() string { return filepath.Join(s.dir, "data") }
 
 // sameVersion returns a helpful error if the data belongs to a different major version.
 func (s *Server) sameVersion() error {
-	text, err := os.ReadFile(filepath.Join(s.dataDir(), "PG_VERSION")) //nolint:gosec // our own directory
+	text, err := os.ReadFile(filepath.Join(s.dataDir(), "PG_VERSION")) //nolint:gosec // the path is inside a directory that this package manages
 	if err != nil {
 		return fmt.Errorf("data directory %s: %w", s.dir, err)
 	}
@@ -358,7 +358,7 @@ func pick(addr string) (string, error) {
 	if err != nil || port != "0" {
 		return addr, err
 	}
-	l, err := net.Listen("tcp", addr) //nolint:noctx // does not block
+	l, err := net.Listen("tcp", addr) //nolint:noctx // Listen does not block
 	if err != nil {
 		return "", err
 	}

@@ -40,7 +40,7 @@ func (s *Server) follow(ctx context.Context) (*Server, error) {
 	if to.dir, err = temporaryDir(s.owner); err != nil {
 		return nil, err
 	}
-	if out, err := exec.CommandContext(ctx, "cp", "-a", s.dataDir(), to.dataDir()).CombinedOutput(); err != nil { //nolint:gosec // our own directories
+	if out, err := exec.CommandContext(ctx, "cp", "-a", s.dataDir(), to.dataDir()).CombinedOutput(); err != nil { //nolint:gosec // this package manages both directories
 		return nil, fmt.Errorf("copy: %w\n%s", err, out)
 	}
 	if to.lock, err = lockFile(filepath.Join(to.dir, "lock")); err != nil {
@@ -60,7 +60,7 @@ func (s *Server) follow(ctx context.Context) (*Server, error) {
 	if err := to.owner.own(signal); err != nil {
 		return nil, err
 	}
-	settings, err := os.OpenFile(filepath.Join(to.dataDir(), "postgresql.auto.conf"), os.O_APPEND|os.O_WRONLY, 0o600) //nolint:gosec // our own file
+	settings, err := os.OpenFile(filepath.Join(to.dataDir(), "postgresql.auto.conf"), os.O_APPEND|os.O_WRONLY, 0o600) //nolint:gosec // the path is not user input
 	if err != nil {
 		return nil, err
 	}

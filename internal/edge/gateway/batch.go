@@ -85,7 +85,7 @@ func (c *calls) checkBatch(b *edgev1.BatchRequest) (int, *status.Status) {
 		if most == 0 {
 			most = defaultParallel
 		}
-		return int(min(most, uint64(n))), nil //nolint:gosec // at most n
+		return int(min(most, uint64(n))), nil //nolint:gosec // the value is at most n
 	case edgev1.BatchRequest_ORDERED, edgev1.BatchRequest_ORDERED_STOP_ON_ERROR:
 		if most > 1 {
 			return 0, newStatus(codes.InvalidArgument, "", nil, "max_parallel is %d, but the items of an %s batch run sequentially; omit max_parallel or use PARALLEL", most, b.GetMode())

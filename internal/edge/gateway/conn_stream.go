@@ -32,7 +32,7 @@ func (c *conn) stream(ctx context.Context, e *edgev1.Envelope, m *method) {
 	if st == nil && e.GetTimeout() != nil {
 		timeout, bad := timeoutOf(e.GetTimeout(), 0)
 		if st = bad; st == nil {
-			ctx, cancel = context.WithTimeout(ctx, timeout) //nolint:govet // canceled with its parent
+			ctx, cancel = context.WithTimeout(ctx, timeout) //nolint:govet // the context is canceled with its parent
 		}
 	}
 	if st == nil {

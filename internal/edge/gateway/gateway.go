@@ -131,7 +131,7 @@ const streamWorkers = 64
 // exceed those limits: on reaching it, gRPC stops reading the connection until a method returns,
 // which may be never if the method ignores its context.
 func (c Config) maxStreams() uint32 {
-	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // not negative
+	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // the value is never negative
 }
 
 func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable) *grpc.Server {

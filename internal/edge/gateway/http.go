@@ -231,7 +231,7 @@ func parseTimeout(text string) (time.Duration, error) {
 		case digits > uint64(maxTimeout/unit):
 			return 0, fmt.Errorf("grpc-timeout %q is longer than the maximum of %v", text, maxTimeout)
 		default:
-			return time.Duration(digits) * unit, nil //nolint:gosec // below 24 h
+			return time.Duration(digits) * unit, nil //nolint:gosec // the value is below 24 h
 		}
 	}
 	return 0, fmt.Errorf("grpc-timeout %q is not valid; use a positive number of up to 8 digits followed by H, M, S, m, u or n", text)

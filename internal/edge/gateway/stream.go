@@ -28,7 +28,7 @@ func setContext(stream grpc.ServerStream, ctx context.Context) {
 // remoteStream is a call that arrived over gRPC.
 type remoteStream struct {
 	grpc.ServerStream
-	ctx context.Context //nolint:containedctx // returned by Context
+	ctx context.Context //nolint:containedctx // the stream's Context method returns this field
 	// receiveTimeout limits the wait for the request message; 0 means no limit. gRPC calls the
 	// handler as soon as the headers arrive, and would otherwise wait indefinitely.
 	receiveTimeout time.Duration
@@ -68,7 +68,7 @@ func (s *remoteStream) receive(r *request) error {
 // concurrent use.
 type localStream struct {
 	*headerStream
-	ctx      context.Context //nolint:containedctx // returned by Context
+	ctx      context.Context //nolint:containedctx // the stream's Context method returns this field
 	decode   func(any) error // decodes the request
 	read     bool
 	response proto.Message

@@ -63,7 +63,7 @@ func (d *discovery) joinMissing(ctx context.Context, members []*rkcyv1.Member) {
 			d.logger.Debug("cannot join a node; retrying", "addr", addr, "pause", b.delay, "error", err)
 		}
 		// Back off after a success too: the node may take a moment to appear in the cluster.
-		b.next = time.Now().Add(b.delay + rand.N(b.delay)) //nolint:gosec // jitter
+		b.next = time.Now().Add(b.delay + rand.N(b.delay)) //nolint:gosec // jitter needs no secure randomness
 		b.delay = min(2*b.delay, maxJoinBackoff)
 	}
 }

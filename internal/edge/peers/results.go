@@ -78,7 +78,7 @@ func (r *Results) edges() (ids []string) {
 		}
 	}
 	if len(ids) > maxLookupEdges {
-		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] }) //nolint:gosec // not for security
+		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] }) //nolint:gosec // the order needs no secure randomness
 		ids = ids[:maxLookupEdges]
 	}
 	return ids

@@ -24,7 +24,7 @@ type feed struct {
 	// moved is called, with mu held, whenever the partition layout may have changed.
 	moved func()
 
-	ctx  context.Context //nolint:containedctx // the goroutine's lifetime
+	ctx  context.Context //nolint:containedctx // this context sets the goroutine's lifetime
 	stop context.CancelFunc
 	runs sync.WaitGroup
 

@@ -231,20 +231,20 @@ func TestSubscribeSlowReader(t *testing.T) {
 	quick.want("CURRENT 0")
 	missed := 0
 	for i := 1; i <= 20; i++ {
-		log.change(t, "k", uint64(i))               //nolint:gosec // few
-		for quick.next().GetVersion() < uint64(i) { //nolint:gosec // few
+		log.change(t, "k", uint64(i))               //nolint:gosec // the value is too small to overflow
+		for quick.next().GetVersion() < uint64(i) { //nolint:gosec // the value is too small to overflow
 		}
 	}
 	seen := 0
 	for slow.next().GetVersion() < 20 {
 		if slow.last.GetKind() == edgev1.InstanceEvent_GAP {
-			missed += int(slow.last.GetMissed()) //nolint:gosec // few
+			missed += int(slow.last.GetMissed()) //nolint:gosec // the value is too small to overflow
 		} else {
 			seen++
-			missed += int(slow.last.GetMissed()) //nolint:gosec // few
+			missed += int(slow.last.GetMissed()) //nolint:gosec // the value is too small to overflow
 		}
 	}
-	missed += int(slow.last.GetMissed()) //nolint:gosec // few
+	missed += int(slow.last.GetMissed()) //nolint:gosec // the value is too small to overflow
 	if seen++; missed == 0 || seen+missed != 20 {
 		t.Errorf("%d changes delivered and %d reported as missed, want a total of 20", seen, missed)
 	}
@@ -380,7 +380,7 @@ func TestSubscribeLimitsCatchUpReads(t *testing.T) {
 		s := newService(t, log, func(c *push.Config) { c.Current = now.read })
 		defer s.Close()
 		for v := range 3 {
-			log.change(t, "k", uint64(v+1)) //nolint:gosec // few
+			log.change(t, "k", uint64(v+1)) //nolint:gosec // the value is too small to overflow
 		}
 		first := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
 		first.want("CURRENT 0")

@@ -25,7 +25,7 @@ import (
 // eventStream is a server stream that passes sent events to a channel.
 type eventStream[E any] struct {
 	grpc.ServerStream
-	ctx    context.Context //nolint:containedctx // what Context returns
+	ctx    context.Context //nolint:containedctx // the stream's Context method returns this field
 	events chan *E
 }
 
@@ -151,7 +151,7 @@ func newTour(mode rkcyv1.Mode) *tour {
 			s.Compensation = "Undo"
 		}
 		x.t.Steps = append(x.t.Steps, s)
-		x.t.Visits = append(x.t.Visits, &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}}) //nolint:gosec // few
+		x.t.Visits = append(x.t.Visits, &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}}) //nolint:gosec // the value is too small to overflow
 	}
 	return x
 }
@@ -160,7 +160,7 @@ func results(n int) (out []*rkcyv1.StepResult) {
 	for i := range 3 {
 		r := &rkcyv1.StepResult{}
 		if i < n {
-			r.Version, r.Value = uint64(i+1), []byte{byte(i)} //nolint:gosec // few
+			r.Version, r.Value = uint64(i+1), []byte{byte(i)} //nolint:gosec // the value is too small to overflow
 		}
 		out = append(out, r)
 	}
@@ -168,11 +168,11 @@ func results(n int) (out []*rkcyv1.StepResult) {
 }
 
 func (x *tour) visit(attempt, visit, done int) *rkcyv1.Visit {
-	return &rkcyv1.Visit{Txn: x.t, Attempt: uint32(attempt), Visit: uint32(visit), Results: results(done)} //nolint:gosec // few
+	return &rkcyv1.Visit{Txn: x.t, Attempt: uint32(attempt), Visit: uint32(visit), Results: results(done)} //nolint:gosec // the value is too small to overflow
 }
 
 func (x *tour) answer(attempts int, err *rkcyv1.Error) *rkcyv1.Response {
-	r := &rkcyv1.Response{TxnId: x.id[:], Attempts: uint32(attempts), Error: err} //nolint:gosec // few
+	r := &rkcyv1.Response{TxnId: x.id[:], Attempts: uint32(attempts), Error: err} //nolint:gosec // the value is too small to overflow
 	if err == nil {
 		r.Results = results(3)
 	}

@@ -93,7 +93,7 @@ func (s *Service) readFromOwners(ctx context.Context, r tunnel.Read, missing []i
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(hopDelay/2 + rand.N(hopDelay)): //nolint:gosec // jitter
+		case <-time.After(hopDelay/2 + rand.N(hopDelay)): //nolint:gosec // jitter needs no secure randomness
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestResultsAreBounded(t *testing.T) {
 		runtime.GC() // sweep the garbage that the first cycle found
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc) //nolint:gosec // far below 2^63
+		return int64(m.HeapAlloc) //nolint:gosec // the value is far below 2^63
 	}
 	before := live()
 	var first, last txn.ID

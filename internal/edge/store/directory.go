@@ -49,7 +49,7 @@ func lockDirectory(path string) (*directory, error) {
 	if err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
 	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor fits in an int
 		_ = lock.Close()
 		return nil, txn.Errorf(errcode.FailedPrecondition, "store: directory %s is in use by another process; stop that process or choose another directory", path)
 	}
@@ -73,7 +73,7 @@ func (f *directory) unmark() error { return os.Remove(f.suspect()) }
 func (f *directory) suspicion() error {
 	reason, err := os.ReadFile(f.suspect())
 	if err != nil {
-		return nil //nolint:nilerr // no flag file
+		return nil //nolint:nilerr // a missing flag file is not an error
 	}
 	return errors.New(string(reason))
 }
@@ -107,7 +107,7 @@ func (f *directory) full() bool {
 	if err := syscall.Statfs(f.path, &disk); err != nil {
 		return false // let Badger report the underlying problem
 	}
-	return uint64(disk.Bavail)*uint64(disk.Bsize) < 6*memtableBytes //nolint:gosec,unconvert // their types differ by system
+	return uint64(disk.Bavail)*uint64(disk.Bsize) < 6*memtableBytes //nolint:gosec,unconvert // the field types differ between operating systems
 }
 
 func outOfSpace(err error) bool {

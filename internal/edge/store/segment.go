@@ -69,7 +69,7 @@ func (s *Store) readSegments() ([]segment, error) {
 			}
 			last := &out[len(out)-1]
 			last.bytes += item.KeySize() + item.ValueSize() + entryOverhead
-			if at := time.Unix(int64(item.ExpiresAt()), 0).Add(-s.cfg.MaxAge); at.After(last.newest) { //nolint:gosec // a time
+			if at := time.Unix(int64(item.ExpiresAt()), 0).Add(-s.cfg.MaxAge); at.After(last.newest) { //nolint:gosec // a Unix time fits in an int64
 				last.newest = at
 			}
 		}
@@ -165,6 +165,6 @@ func (s *Store) evict() {
 		if err := s.db.DropPrefix(prefixOf(oldest.number)); err != nil {
 			s.recordError("write", err) // the entries still expire through their TTL
 		}
-		s.evicted.Add(uint64(oldest.bytes)) //nolint:gosec // not negative
+		s.evicted.Add(uint64(oldest.bytes)) //nolint:gosec // the value is never negative
 	}
 }

@@ -47,7 +47,7 @@ type Session struct {
 // Open returns a session. It succeeds even if the brokers are unavailable. The caller must call Run
 // and wait for Ready before it uses the client.
 func Open(cfg Config) (*Session, error) {
-	slot := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // less than ResponsePartitions
+	slot := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // the value is less than ResponsePartitions
 	s := &Session{cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: slot}, ready: make(chan struct{}), next: -1}
 	var owner kafka.Owner
 	if cfg.Owners != nil {

@@ -150,7 +150,7 @@ func (c *Client) outcome(id string, err error) error {
 	c.mu.Lock()
 	if p := c.peers[id]; p != nil && timedOut {
 		p.pause = min(max(2*p.pause, minBackoff), maxBackoff)
-		p.until = time.Now().Add(p.pause/2 + rand.N(p.pause)) //nolint:gosec // jitter
+		p.until = time.Now().Add(p.pause/2 + rand.N(p.pause)) //nolint:gosec // jitter needs no secure randomness
 	} else if p != nil && err == nil {
 		p.pause = 0
 	}

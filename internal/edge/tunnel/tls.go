@@ -24,7 +24,7 @@ type credentials struct {
 
 func (c Config) identity() (*identity, error) {
 	if !c.secured() {
-		return nil, nil //nolint:nilnil // no TLS
+		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}
 	files, err := reload.Open([]string{c.CertFile, c.KeyFile, c.CAFile}, nil, c.Logger, func(contents [][]byte) (*credentials, error) {
 		own, err := tls.X509KeyPair(contents[0], contents[1])
@@ -71,7 +71,7 @@ func (i *identity) client() *tls.Config {
 			own := i.files.Get().own
 			return &own, nil
 		},
-		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection verifies
+		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection checks the certificate instead
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if len(s.PeerCertificates) == 0 {
 				return errors.New("the node presented no certificate")

@@ -27,12 +27,12 @@ func ListDefinition(name string) concern.Definition {
 		return concern.Command{
 			Name: name, ReadOnly: readOnly, NewPayload: NewList, NewResult: NewList,
 			Run: func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
-				return run(ctx, instance.(*List), payload.(*List)) //nolint:forcetypeassert // made by NewList
+				return run(ctx, instance.(*List), payload.(*List)) //nolint:forcetypeassert // NewList created the message
 			},
 		}
 	}
 	return concern.Definition{
-		Name: name, New: NewList, KeyOf: func(m proto.Message) string { return string(m.(*List).GetValue()) }, //nolint:forcetypeassert // made by NewList
+		Name: name, New: NewList, KeyOf: func(m proto.Message) string { return string(m.(*List).GetValue()) }, //nolint:forcetypeassert // NewList created the message
 		Commands: []concern.Command{
 			own("Append", false, func(ctx concern.Context, l, payload *List) (proto.Message, error) {
 				l.Paths = append(l.Paths, ctx.TxnID().String())

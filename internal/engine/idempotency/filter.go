@@ -48,7 +48,7 @@ func (f *Filter) mayContain(hash int64) bool {
 // probe returns the position of the ith filter bit for a hash, computed by double hashing.
 func (f *Filter) probe(hash int64, i uint64) (word *uint64, mask uint64) {
 	h := uint64(hash) << 1                                                      //nolint:gosec // drops the sign, which is constant
-	bit, _ := bits.Mul64(h+i*bits.RotateLeft64(h, 32), uint64(len(f.words))*64) //nolint:gosec // not negative
+	bit, _ := bits.Mul64(h+i*bits.RotateLeft64(h, 32), uint64(len(f.words))*64) //nolint:gosec // the value is never negative
 	return &f.words[bit/64], 1 << (bit % 64)
 }
 

@@ -43,7 +43,7 @@ func Rows(changes []*rkcyv1.Change) ([]Row, error) {
 		}
 		stored := &rkcyv1.IdempotencyBlock{Digests: block.GetDigests(), Entries: block.GetEntries()}
 		var err error
-		r.Blocks = protowire.AppendVarint(r.Blocks, uint64(proto.Size(stored))) //nolint:gosec // not negative
+		r.Blocks = protowire.AppendVarint(r.Blocks, uint64(proto.Size(stored))) //nolint:gosec // the value is never negative
 		if r.Blocks, err = (proto.MarshalOptions{}).MarshalAppend(r.Blocks, stored); err != nil {
 			return nil, err
 		}

@@ -120,7 +120,7 @@ func (s *Store) Find(d Digest) (found *rkcyv1.IdempotencyRecord, err error) {
 	id, ok := s.index[d]
 	switch {
 	case !ok:
-		return nil, nil //nolint:nilnil // not in memory
+		return nil, nil //nolint:nilnil // nil means that the record is not in memory
 	case id < s.openID():
 		err = read(s.blocks[id-s.first].IdempotencyBlock, func(other Digest) bool { return other == d }, func(en *rkcyv1.IdempotencyRecord) { found = en })
 		return found, err

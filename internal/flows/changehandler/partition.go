@@ -28,7 +28,7 @@ type partition struct {
 	startErr  string // why the partition cannot be started
 	committed kafka.Position
 
-	loopCtx, callCtx       context.Context //nolint:containedctx // they last as long as the partition is owned
+	loopCtx, callCtx       context.Context //nolint:containedctx // this context lasts as long as the partition is owned
 	stopLoops, cancelCalls context.CancelFunc
 	running                sync.WaitGroup
 
@@ -166,7 +166,7 @@ func (p *partition) handle(c *change) bool {
 			p.w.cfg.Logger.Warn("a change handler failed; retrying", "group", p.w.cfg.Group, "key", c.GetKey(), "partition", p.tp.Partition, "offset", c.offset, "error", err)
 		}
 		select {
-		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter
+		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter needs no secure randomness
 		case <-p.loopCtx.Done():
 			return false
 		}

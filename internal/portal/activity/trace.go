@@ -269,7 +269,7 @@ func (t *tracer) steps() []*adminv1.TracedStep {
 		_, partition, _ := t.cfg.Journal.cfg.Router.Route(s.GetConcern(), s.GetKey())
 		own := &adminv1.TracedStep{
 			Concern: s.GetConcern(), Partition: partition, Key: s.GetKey(), Command: s.GetCommand(), Access: "write",
-			Visit: int32(visits[i]), Payload: admin.Tree(types.Payload(s)), //nolint:gosec // few visits
+			Visit: int32(visits[i]), Payload: admin.Tree(types.Payload(s)), //nolint:gosec // a transaction has too few visits to overflow
 			Added: t.txn.GetSubmittedSteps() > 0 && i >= int(t.txn.GetSubmittedSteps()),
 		}
 		switch {

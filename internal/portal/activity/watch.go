@@ -95,7 +95,7 @@ func (w *watcher) next(m *memory) (out []*adminv1.Activity) {
 	slices.SortStableFunc(out, func(a, b *adminv1.Activity) int {
 		return cmp.Compare(cmp.Or(a.GetEndedMs(), a.GetSubmittedMs()), cmp.Or(b.GetEndedMs(), b.GetSubmittedMs()))
 	})
-	out[0].Missed, w.missed = int32(w.missed), 0 //nolint:gosec // far fewer
+	out[0].Missed, w.missed = int32(w.missed), 0 //nolint:gosec // the value is too small to overflow
 	if begun && m.before.Sub(w.since) > time.Minute {
 		out[0].KnownSinceMs = m.before.UnixMilli()
 	}

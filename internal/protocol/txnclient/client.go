@@ -313,7 +313,7 @@ func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode
 		notifySubmitted(ctx, p.id)
 	}
 	if w.never {
-		return nil, nil //nolint:nilnil // no response yet
+		return nil, nil //nolint:nilnil // nil means that there is no response yet
 	}
 	select {
 	case r := <-response:
@@ -325,7 +325,7 @@ func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode
 	case <-ctx.Done():
 		return nil, unknownOutcome(ctx, p.id)
 	case <-w.until:
-		return nil, nil //nolint:nilnil // no response yet
+		return nil, nil //nolint:nilnil // nil means that there is no response yet
 	}
 }
 

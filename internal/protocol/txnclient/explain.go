@@ -75,7 +75,7 @@ func Explain(t *rkcyv1.Transaction, router txnplan.Router) (string, error) {
 	}
 	fmt.Fprintf(&b, "%s transaction, %s in %s\n", mode, count(len(t.GetSteps()), "step"), count(n, "visit"))
 	for i, p := range t.GetVisits() {
-		v := &rkcyv1.Visit{Txn: t, Visit: uint32(i)} //nolint:gosec // < MaxSteps
+		v := &rkcyv1.Visit{Txn: t, Visit: uint32(i)} //nolint:gosec // the value is at most MaxSteps
 		concern, key := protocol.Instance(v)
 		topic, partition, err := router.Route(concern, key)
 		if err != nil {

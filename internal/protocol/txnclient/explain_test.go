@@ -122,7 +122,7 @@ func TestExplainRunsReadOnlyTransactions(t *testing.T) {
 	if text := txn.AsError(err).Message; !strings.Contains(text, "step 0 look\nthen") || !strings.Contains(text, "step 0 take") || len(log.sent) != 1 {
 		t.Errorf("%d were submitted; the plan is\n%s", len(log.sent), text)
 	}
-	if again := ExplainedBy(ctx, err); again != err { //nolint:errorlint // must be the identical error
+	if again := ExplainedBy(ctx, err); again != err { //nolint:errorlint // the test requires this exact error, not a wrapped one
 		t.Errorf("the plans became %v", again)
 	}
 }

@@ -77,7 +77,7 @@ func copyField(src protoreflect.Message, from string, dst protoreflect.Message, 
 // FieldAt returns the field at a dotted path, or nil if the path is empty.
 func FieldAt(md protoreflect.MessageDescriptor, path string) (protoreflect.FieldDescriptor, error) {
 	if path == "" {
-		return nil, nil //nolint:nilnil // no field: the message itself
+		return nil, nil //nolint:nilnil // nil selects the whole message
 	}
 	var fd protoreflect.FieldDescriptor
 	for name := range strings.SplitSeq(path, ".") {

@@ -78,11 +78,11 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 		v, ok := latest[at]
 		sources := append(SourcesOf(s), after[i]...)
 		if external >= 0 {
-			sources = append(sources, uint32(external)) //nolint:gosec // < MaxSteps
+			sources = append(sources, uint32(external)) //nolint:gosec // the value is at most MaxSteps
 		}
 		if s.GetExternal() {
 			for before := external + 1; before < i; before++ {
-				sources = append(sources, uint32(before)) //nolint:gosec // < MaxSteps
+				sources = append(sources, uint32(before)) //nolint:gosec // the value is at most MaxSteps
 			}
 			external = i
 		}
@@ -101,7 +101,7 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 				visits[v].after = append(visits[v].after, d)
 			}
 		}
-		visits[v].steps = append(visits[v].steps, uint32(i)) //nolint:gosec // < MaxSteps
+		visits[v].steps = append(visits[v].steps, uint32(i)) //nolint:gosec // the value is at most MaxSteps
 		visitOf[i] = v
 	}
 	if router != nil && len(visits) > ManyVisits {
@@ -163,7 +163,7 @@ type ranks []int
 func (r ranks) Len() int           { return len(r) }
 func (r ranks) Less(i, j int) bool { return r[i] < r[j] }
 func (r ranks) Swap(i, j int)      { r[i], r[j] = r[j], r[i] }
-func (r *ranks) Push(x any)        { *r = append(*r, x.(int)) } //nolint:forcetypeassert // only inOrder pushes
+func (r *ranks) Push(x any)        { *r = append(*r, x.(int)) } //nolint:forcetypeassert // only inOrder calls Push, always with an int
 func (r *ranks) Pop() any {
 	last := (*r)[len(*r)-1]
 	*r = (*r)[:len(*r)-1]

@@ -69,7 +69,7 @@ func (r *reader) next() bool {
 func Same(a, b []byte, fields []protowire.Number) bool {
 	next := func(r *reader) []byte {
 		for r.next() {
-			if r.tag == 0 || slices.Contains(fields, protowire.Number(r.tag>>3)) { //nolint:gosec // numbers have 29 bits
+			if r.tag == 0 || slices.Contains(fields, protowire.Number(r.tag>>3)) { //nolint:gosec // field numbers fit in 29 bits
 				return r.field
 			}
 		}

@@ -103,9 +103,9 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 		}
 		p := b.Partition
 		if b.From == 0 && b.FromNumber == 0 {
-			work.Queue(insertAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number)) //nolint:gosec // counted from 1
+			work.Queue(insertAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number)) //nolint:gosec // sequence numbers stay far below 2^63
 		} else {
-			work.Queue(advanceAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number), b.From, int64(b.FromNumber)) //nolint:gosec // counted from 1
+			work.Queue(advanceAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number), b.From, int64(b.FromNumber)) //nolint:gosec // sequence numbers stay far below 2^63
 		}
 	}
 	if err := t.queueRows(work, batches); err != nil {
@@ -394,8 +394,8 @@ func appliedOffsets(ctx context.Context, db querier, partitions []storage.Partit
 	var p storage.Partition
 	var generation, next, number int64
 	_, err = pgx.ForEachRow(rows, []any{&p.Concern, &generation, &p.Partition, &next, &number}, func() error {
-		p.Generation = uint32(generation)                                  //nolint:gosec // written from a uint32
-		out[p] = storage.AppliedOffset{Next: next, Number: uint64(number)} //nolint:gosec // written from a uint64
+		p.Generation = uint32(generation)                                  //nolint:gosec // the stored value came from a uint32
+		out[p] = storage.AppliedOffset{Next: next, Number: uint64(number)} //nolint:gosec // the stored value came from a uint64
 		return nil
 	})
 	return out, err

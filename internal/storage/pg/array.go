@@ -42,7 +42,7 @@ type cells[T any] []T
 
 // Dimensions implements pgxtype.ArrayGetter.
 func (c cells[T]) Dimensions() []pgxtype.ArrayDimension {
-	return []pgxtype.ArrayDimension{{Length: int32(len(c)), LowerBound: 1}} //nolint:gosec // a batch
+	return []pgxtype.ArrayDimension{{Length: int32(len(c)), LowerBound: 1}} //nolint:gosec // a batch has far fewer than 2^31 rows
 }
 
 // Index implements pgxtype.ArrayGetter.

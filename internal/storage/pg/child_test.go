@@ -16,7 +16,7 @@ import (
 
 // worded returns an instance with n words.
 func worded(k storagetest.Kind, id string, n int, double float64) proto.Message {
-	m := k.Thing(id, map[string]any{"order": int32(n), "double": double}) //nolint:gosec // small
+	m := k.Thing(id, map[string]any{"order": int32(n), "double": double}) //nolint:gosec // the value is too small to overflow
 	words := m.ProtoReflect().Mutable(m.ProtoReflect().Descriptor().Fields().ByName("words")).List()
 	for i := range n {
 		words.Append(protoreflect.ValueOfString(fmt.Sprint("word ", i)))
@@ -115,7 +115,7 @@ func TestChildSnapshot(t *testing.T) {
 		})
 	}
 	for n := range 300 {
-		if err := target.Apply(t.Context(), batch("own", int64(n), storagetest.Put(worded(k, "a", n%7, 0), uint64(n+1)))); err != nil { //nolint:gosec // small
+		if err := target.Apply(t.Context(), batch("own", int64(n), storagetest.Put(worded(k, "a", n%7, 0), uint64(n+1)))); err != nil { //nolint:gosec // the value is too small to overflow
 			t.Error(err)
 			break
 		}

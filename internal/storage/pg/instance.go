@@ -24,7 +24,7 @@ func platformValues(rows []row) (versions, times, related any) {
 	v, t := make(cells[pgxtype.Int8], len(rows)), make(cells[pgxtype.Timestamptz], len(rows))
 	r := make(pgxtype.FlatArray[[]byte], len(rows))
 	for i, row := range rows {
-		v[i] = pgxtype.Int8{Int64: int64(row.change.change.GetAfter().GetVersion()), Valid: true} //nolint:gosec // checked in encode
+		v[i] = pgxtype.Int8{Int64: int64(row.change.change.GetAfter().GetVersion()), Valid: true} //nolint:gosec // encode has checked the range
 		t[i] = pgxtype.Timestamptz{Time: time.UnixMilli(row.change.change.GetEffectiveTimeMs()).UTC(), Valid: true}
 		r[i] = row.related
 	}

@@ -59,7 +59,7 @@ func columnsOf(desc protoreflect.MessageDescriptor) rowColumns {
 func columnOf(r protoreflect.Message, fd protoreflect.FieldDescriptor, d *described, n int) (any, error) {
 	switch {
 	case Nullable(fd) && !r.Has(fd):
-		return nil, nil //nolint:nilnil // NULL
+		return nil, nil //nolint:nilnil // nil stands for NULL
 	case d != nil && d.forms != nil:
 		texts, err := d.encode(r.Get(fd))
 		if err != nil {

@@ -53,7 +53,7 @@ func isTimestamp(fd protoreflect.FieldDescriptor) bool {
 func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 	d := &described{fd: fd, columns: Described(fd), isTime: isTimestamp(fd)}
 	if d.columns == nil {
-		return nil, nil //nolint:nilnil // an ordinary field
+		return nil, nil //nolint:nilnil // nil means an ordinary field
 	}
 	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 	d.key = options.GetKey()
@@ -160,7 +160,7 @@ func (d *described) setTime(r protoreflect.Message, t time.Time) {
 		stamp.Set(fields.ByName("seconds"), protoreflect.ValueOfInt64(t.Unix()))
 	}
 	if t.Nanosecond() != 0 {
-		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(t.Nanosecond()))) //nolint:gosec // below 1e9
+		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(t.Nanosecond()))) //nolint:gosec // the value is below 1e9
 	}
 	r.Set(d.fd, protoreflect.ValueOfMessage(stamp))
 }
@@ -213,16 +213,16 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		case first.GetNotNull():
 			return first, errors.New("a value is required")
 		default:
-			return nil, nil //nolint:nilnil // NULL
+			return nil, nil //nolint:nilnil // nil stands for NULL
 		}
 	}
 	v := r.Get(d.fd)
 	switch {
 	case d.forms == nil:
-		if n := d.number(v); first.GetType() == Smallint && n != int64(int16(n)) { //nolint:gosec // detects overflow
+		if n := d.number(v); first.GetType() == Smallint && n != int64(int16(n)) { //nolint:gosec // the conversion is how overflow is detected
 			return first, errors.New("the number does not fit into 16 bits")
 		}
-		return nil, nil //nolint:nilnil // any value fits
+		return nil, nil //nolint:nilnil // nil means that the value is valid
 	case d.isTime:
 		text, err := d.timeText(v)
 		if err != nil {
@@ -249,7 +249,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 			r.Set(d.fd, protoreflect.ValueOfString(written))
 		}
 	}
-	return nil, nil //nolint:nilnil // it fits
+	return nil, nil //nolint:nilnil // nil means that the value is valid
 }
 
 func (d *described) number(v protoreflect.Value) int64 {

@@ -80,7 +80,7 @@ func (k Kind) encodeWords(m proto.Message) ([][]any, error) {
 	list := m.ProtoReflect().Get(k.field("words")).List()
 	var rows [][]any
 	for i := list.Len() - 1; i >= 0; i-- { // the order must not matter
-		rows = append(rows, []any{k.id(m), int32(i), list.Get(i).String()}) //nolint:gosec // small
+		rows = append(rows, []any{k.id(m), int32(i), list.Get(i).String()}) //nolint:gosec // the value is too small to overflow
 	}
 	return rows, nil
 }

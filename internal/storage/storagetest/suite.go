@@ -155,7 +155,7 @@ func (s *suite) everyKind() {
 	}
 	var changes []*rkcyv1.Change
 	for i, text := range awkwardStrings {
-		changes = append(changes, Put(full(fmt.Sprintf("full-%d", i), text), uint64(i+1))) //nolint:gosec // small
+		changes = append(changes, Put(full(fmt.Sprintf("full-%d", i), text), uint64(i+1))) //nolint:gosec // the value is too small to overflow
 		if text != "" && len(text) < 500 {
 			changes = append(changes, Put(s.k.Thing(text, nil), 1))
 		}
@@ -370,8 +370,8 @@ func (s *suite) twoWriters() {
 					changes = append(changes, Put(s.k.Thing(fmt.Sprint((k*7+w*3)%20), map[string]any{"user": fmt.Sprint(round, w)}), 1))
 				}
 				err := s.target.Apply(s.Context(), []storage.Batch{
-					{Partition: part(First, int32(w%2)), From: int64(round), Next: int64(round + 1), Changes: changes},         //nolint:gosec // small
-					{Partition: part(First, int32((w+1)%2)), From: int64(round), Next: int64(round + 1), Changes: changes[:1]}, //nolint:gosec // small
+					{Partition: part(First, int32(w%2)), From: int64(round), Next: int64(round + 1), Changes: changes},         //nolint:gosec // the value is too small to overflow
+					{Partition: part(First, int32((w+1)%2)), From: int64(round), Next: int64(round + 1), Changes: changes[:1]}, //nolint:gosec // the value is too small to overflow
 				})
 				won[w] = err == nil
 				if errors.Is(err, storage.ErrStale) {

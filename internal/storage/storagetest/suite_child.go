@@ -14,7 +14,7 @@ import (
 // withChildren returns an instance with the given words, parts and note. An empty note is left
 // unset.
 func (k Kind) withChildren(id string, words, parts []string, note string) proto.Message {
-	m := k.Thing(id, map[string]any{"order": int32(len(words))}) //nolint:gosec // small
+	m := k.Thing(id, map[string]any{"order": int32(len(words))}) //nolint:gosec // the value is too small to overflow
 	r := m.ProtoReflect()
 	for _, w := range words {
 		r.Mutable(k.field("words")).List().Append(protoreflect.ValueOfString(w))
@@ -33,7 +33,7 @@ func (k Kind) withChildren(id string, words, parts []string, note string) proto.
 
 // children checks that instances load with the right child rows after random sequences of changes.
 func (s *suite) children() {
-	random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // deterministic
+	random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // a fixed seed makes the run reproducible
 	texts := []string{"a", "b", "ä", "Z", "z", "", "it's", `"`, `\`, "{}", "NULL", "e\u0301"}
 	some := func(unique bool) []string {
 		var out []string

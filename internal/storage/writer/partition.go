@@ -160,7 +160,7 @@ func (s *backoff) fail(longest time.Duration, err error) (changed bool) {
 	}
 	s.reason = err.Error()
 	s.pause = min(max(2*s.pause, 50*time.Millisecond), longest)
-	s.until = time.Now().Add(s.pause/2 + rand.N(s.pause/2+1)) //nolint:gosec // jitter
+	s.until = time.Now().Add(s.pause/2 + rand.N(s.pause/2+1)) //nolint:gosec // jitter needs no secure randomness
 	same := digits.ReplaceAllString(s.reason, "#")
 	changed = same != s.logged
 	s.logged = same

@@ -63,7 +63,7 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 			r := newRig(t, 2)
 			target, mend := open(r)
 			rude := func(key string, version uint64) {
-				r.put(storagetest.Put(r.kind.Thing(key, map[string]any{"user": "rude", "big": int64(version)}), version)) //nolint:gosec // small
+				r.put(storagetest.Put(r.kind.Thing(key, map[string]any{"user": "rude", "big": int64(version)}), version)) //nolint:gosec // the value is too small to overflow
 			}
 			r.random(300)
 			rude("bad", 1)

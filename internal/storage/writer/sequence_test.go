@@ -26,7 +26,7 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 	r := newRig(t, 1)
 	const changes = 8
 	for n := range changes {
-		r.sent[0] = append(r.sent[0], storagetest.Put(r.kind.Thing(fmt.Sprint("key-", n%3), nil), uint64(n+1))) //nolint:gosec // small
+		r.sent[0] = append(r.sent[0], storagetest.Put(r.kind.Thing(fmt.Sprint("key-", n%3), nil), uint64(n+1))) //nolint:gosec // the value is too small to overflow
 	}
 	r.write(r.numbers(0,
 		1, 2, 3,

@@ -35,7 +35,7 @@ type tracedChange struct {
 
 func newInstruments(cfg Config) (*instruments, error) {
 	if cfg.TracerProvider == nil && cfg.MeterProvider == nil {
-		return nil, nil //nolint:nilnil // telemetry is off
+		return nil, nil //nolint:nilnil // nil means that telemetry is off
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	concern, target := attribute.String(telemetry.LabelConcern, cfg.Concern), attribute.String(telemetry.LabelTarget, cfg.TargetName)

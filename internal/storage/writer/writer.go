@@ -459,7 +459,7 @@ func (w *Writer) flushPartitions(ctx context.Context, parts []*partition) bool {
 	}
 	w.commitRetry, w.nextFlush = backoff{}, time.Now().Add(w.cfg.Linger*time.Duration(min(1+changes/1000, 4)))
 	w.flushes.Add(1)
-	w.changes.Add(uint64(changes)) //nolint:gosec // a length
+	w.changes.Add(uint64(changes)) //nolint:gosec // a length is never negative
 	w.endOutage()
 	return true
 }

@@ -114,7 +114,7 @@ func (r *rig) numbers(partition int32, numbers ...int) (records []record.Record)
 	r.Helper()
 	for _, n := range numbers {
 		record := r.record(partition, r.sent[partition][n-1])
-		record.Sequence = uint64(n) //nolint:gosec // positive
+		record.Sequence = uint64(n) //nolint:gosec // the value is never negative
 		records = append(records, record)
 	}
 	return records

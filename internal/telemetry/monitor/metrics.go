@@ -115,7 +115,7 @@ func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.
 
 	i.Observe("rkcy.transactions", func(s telemetry.Sample) {
 		for code, count := range current.Stats.Ended {
-			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code)))) //nolint:gosec // codes are small
+			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code)))) //nolint:gosec // error codes are small and never negative
 		}
 	})
 	i.Observe("rkcy.partitions.owned", func(s telemetry.Sample) {

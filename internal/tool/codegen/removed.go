@@ -214,7 +214,7 @@ func generatedWith(dir string) (*descriptorpb.FileDescriptorSet, error) {
 		if err != nil || !entry.Type().IsRegular() || !strings.HasSuffix(path, ".pb.go") {
 			return err
 		}
-		source, err := os.ReadFile(path) //nolint:gosec // the user's own directory
+		source, err := os.ReadFile(path) //nolint:gosec // the path is inside the user's own project
 		if err != nil {
 			return err
 		}

@@ -189,6 +189,6 @@ func checkout() string {
 
 // isCheckout reports whether dir contains the platform's source.
 func isCheckout(dir string) bool {
-	raw, err := os.ReadFile(filepath.Join(dir, "go.mod")) //nolint:gosec // the user's own directory
+	raw, err := os.ReadFile(filepath.Join(dir, "go.mod")) //nolint:gosec // the path is inside the user's own project
 	return err == nil && strings.HasPrefix(string(raw), "module "+modulePath+"\n")
 }

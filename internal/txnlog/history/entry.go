@@ -47,7 +47,7 @@ func term[S ~string | ~[]byte](kind string, words ...S) int64 {
 		}
 		sum = (sum ^ 0xff) * prime // separator; 0xff never occurs in UTF-8
 	}
-	return int64(sum) //nolint:gosec // a hash
+	return int64(sum) //nolint:gosec // a hash may wrap around
 }
 
 // maxWords is the number of words of an error that are indexed.
@@ -105,7 +105,7 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 			})
 		case responseEnded:
 			ms, _ := protowire.ConsumeVarint(field[protowire.SizeTag(number):])
-			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // written by blocks
+			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // blocks wrote the value from an int64
 		}
 		return err
 	})
@@ -221,7 +221,7 @@ func blocks(list []pendingEntry, write func(block) error) error {
 		for ; n < min(len(list), blockEntries) && len(responses) < blockBytes; n++ {
 			b.terms = append(b.terms, list[n].terms...)
 			one = protowire.AppendTag(append(one[:0], list[n].response...), responseEnded, protowire.VarintType)
-			one = protowire.AppendVarint(one, uint64(list[n].ended.UnixMilli())) //nolint:gosec // after 1970
+			one = protowire.AppendVarint(one, uint64(list[n].ended.UnixMilli())) //nolint:gosec // the time is after 1970, so it is not negative
 			responses = protowire.AppendBytes(protowire.AppendTag(responses, 1, protowire.BytesType), one)
 		}
 		slices.Sort(b.terms)

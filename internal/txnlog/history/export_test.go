@@ -37,10 +37,10 @@ func (t *Table) Plan(ctx context.Context, q Query) (string, error) {
 func IDAt(at time.Time, number int) txn.ID {
 	id := txn.NewID()
 	for i := range 6 {
-		id[i] = byte(at.UnixMilli() >> (40 - 8*i)) //nolint:gosec // a part of it
+		id[i] = byte(at.UnixMilli() >> (40 - 8*i)) //nolint:gosec // truncation to one byte is intended
 	}
 	for i := range 6 {
-		id[15-i] = byte(number >> (8 * i)) //nolint:gosec // a part of it
+		id[15-i] = byte(number >> (8 * i)) //nolint:gosec // truncation to one byte is intended
 	}
 	return id
 }

@@ -78,7 +78,7 @@ func (r *Recorder) Run(ctx context.Context) error {
 			break
 		}
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // canceled by the caller
+			return nil //nolint:nilerr // cancellation by the caller is not an error
 		}
 		if !logged {
 			r.cfg.Logger.Warn("the database is unavailable; the transaction history will catch up when it returns")

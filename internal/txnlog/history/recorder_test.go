@@ -53,7 +53,7 @@ func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 		for range n {
 			id := txn.NewID()
 			r := trade(t, id, "", "a", fmt.Sprint("b", len(sent)), nil)
-			r.Topic, r.Partition, r.Aggregatable = topic, int32(len(sent)%2), true //nolint:gosec // 0 or 1
+			r.Topic, r.Partition, r.Aggregatable = topic, int32(len(sent)%2), true //nolint:gosec // the value is 0 or 1
 			sent, batch = append(sent, id), append(batch, r)
 		}
 		if _, err := producer.Deliver(t.Context(), record.Aggregate(batch)).Wait(t.Context()); err != nil {

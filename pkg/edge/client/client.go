@@ -51,7 +51,7 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("edge client: %w", err)
 	}
-	c := &Client{cfg: cfg, conns: map[string]*grpc.ClientConn{}, at: rand.IntN(len(cfg.Addrs))} //nolint:gosec // to spread load
+	c := &Client{cfg: cfg, conns: map[string]*grpc.ClientConn{}, at: rand.IntN(len(cfg.Addrs))} //nolint:gosec // load balancing needs no secure randomness
 	c.life, c.end = context.WithCancel(context.Background())
 	return c, nil
 }
@@ -257,7 +257,7 @@ func hasKey(md metadata.MD) bool {
 // deadline that is too close.
 func (c *Client) pause(ctx context.Context, attempt int, least time.Duration) bool {
 	d := min(c.cfg.Backoff<<min(attempt-1, 16), c.cfg.MaxBackoff)
-	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // jitter
+	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // jitter needs no secure randomness
 	if at, ok := ctx.Deadline(); ok && time.Until(at) < d {
 		return false
 	}

@@ -454,7 +454,7 @@ func TestWatchResumes(t *testing.T) {
 		t.Errorf("unknown: %v", err)
 	}
 	enough := fmt.Errorf("enough")
-	if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(*edgev1.TransactionEvent) error { return enough }); err != enough { //nolint:errorlint // itself
+	if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(*edgev1.TransactionEvent) error { return enough }); err != enough { //nolint:errorlint // the test requires this exact error, not a wrapped one
 		t.Errorf("enough: %v", err)
 	}
 }

@@ -42,7 +42,7 @@ func TestGeneratedStubsStream(t *testing.T) {
 			t.Fatal(err)
 		}
 		for p := range want {
-			if e, err := s.Recv(); err != nil || e.GetPosition() != uint64(p)+1 { //nolint:gosec // few
+			if e, err := s.Recv(); err != nil || e.GetPosition() != uint64(p)+1 { //nolint:gosec // the value is too small to overflow
 				t.Fatalf("%v, %v", e, err)
 			}
 		}

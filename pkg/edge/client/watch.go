@@ -95,7 +95,7 @@ func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In,
 			}
 		}
 	})
-	if own, ok := err.(callbackError); ok { //nolint:errorlint // never wrapped
+	if own, ok := err.(callbackError); ok { //nolint:errorlint // a callbackError is never wrapped
 		return own.error
 	}
 	return err

@@ -94,7 +94,7 @@ func (c *Clients) HTTP() grpc.ClientConnInterface {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.http == nil {
-		transport := http.DefaultTransport.(*http.Transport).Clone() //nolint:forcetypeassert // as documented
+		transport := http.DefaultTransport.(*http.Transport).Clone() //nolint:forcetypeassert // DefaultTransport is an *http.Transport
 		c.http = &httpConn{url: c.URL(), key: c.key, client: &http.Client{Transport: transport}}
 		c.t.Cleanup(transport.CloseIdleConnections)
 	}

@@ -90,7 +90,7 @@ func (c socketConn) exchange(ctx context.Context, request []byte) ([]byte, error
 	}
 	transport := &http.Transport{}
 	defer transport.CloseIdleConnections()
-	ws, rejection, err := websocket.Dial(ctx, c.url, &websocket.DialOptions{ //nolint:bodyclose // Dial closes it
+	ws, rejection, err := websocket.Dial(ctx, c.url, &websocket.DialOptions{ //nolint:bodyclose // websocket.Dial closes the response body
 		HTTPClient: &http.Client{Transport: transport}, HTTPHeader: header, Subprotocols: []string{frame.SubprotocolProto},
 	})
 	if err != nil && rejection != nil && rejection.Body != nil {

@@ -188,7 +188,7 @@ func (p *Platform) Send(topic, key string, value []byte) {
 	}
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
-	partition := record.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // a small count
+	partition := record.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // the count is too small to overflow
 	if err := p.others.Send(ctx, topic, partition, []byte(key), value); err != nil {
 		p.t.Fatal(err)
 	}

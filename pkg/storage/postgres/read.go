@@ -83,7 +83,7 @@ func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Build
 		}
 		consistency = storage.Acknowledged
 		select {
-		case <-time.After(rand.N(time.Duration(min(attempt, 20)) * chooseStep)): //nolint:gosec // so that not all try again at once
+		case <-time.After(rand.N(time.Duration(min(attempt, 20)) * chooseStep)): //nolint:gosec // jitter needs no secure randomness
 		case <-ctx.Done():
 			return nil, err
 		}

@@ -129,7 +129,7 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 	go func() { cfg.enough(load, recorder, cl.disturbed); end() }()
 	for i := range cfg.Clients {
 		c := &client{
-			id: i, rng: rand.New(rand.NewPCG(cfg.Seed, uint64(i))), //nolint:gosec // to be repeatable
+			id: i, rng: rand.New(rand.NewPCG(cfg.Seed, uint64(i))), //nolint:gosec // a fixed seed makes the run reproducible
 			keys: keys, txns: txns, recorder: recorder,
 		}
 		g.Go(func() error {
@@ -139,7 +139,7 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 			return c.run(load, base)
 		})
 	}
-	g.Go(func() error { return cl.disturb(load, rand.New(rand.NewPCG(cfg.Seed, 1<<32)), recorder) }) //nolint:gosec // to be repeatable
+	g.Go(func() error { return cl.disturb(load, rand.New(rand.NewPCG(cfg.Seed, 1<<32)), recorder) }) //nolint:gosec // a fixed seed makes the run reproducible
 	if err := g.Wait(); err != nil {
 		return recorder.History(), stats, fmt.Errorf("workload: %w", err)
 	}

@@ -90,9 +90,9 @@ func Write(dir string, files []File) error {
 		if old, err := os.ReadFile(path); err == nil && string(old) == f.Content {
 			continue
 		}
-		err := os.MkdirAll(filepath.Dir(path), 0o755) //nolint:gosec // source directories
+		err := os.MkdirAll(filepath.Dir(path), 0o755) //nolint:gosec // source directories are meant to be world-readable
 		if err == nil {
-			err = os.WriteFile(path, []byte(f.Content), 0o644) //nolint:gosec // source files
+			err = os.WriteFile(path, []byte(f.Content), 0o644) //nolint:gosec // source files are meant to be world-readable
 		}
 		errs = append(errs, err)
 	}
