@@ -26,8 +26,8 @@ func FuzzDeadLetterLog(f *testing.F) {
 				f.Fatal(err)
 			}
 			f.Add(raw)
-			for fate := range rkcyv1.Disposition_name {
-				q, err := proto.Marshal(&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition(fate), Value: raw, Key: []byte("k"), Topic: "rkcy.game.test.alpha.process.0002"})
+			for disposition := range rkcyv1.Disposition_name {
+				q, err := proto.Marshal(&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition(disposition), Value: raw, Key: []byte("k"), Topic: "rkcy.game.test.alpha.process.0002"})
 				if err != nil {
 					f.Fatal(err)
 				}

@@ -158,8 +158,8 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 		}
 	}
 	r := newDeadLetter("alpha", 0, abortedLetter(transaction(0, "alpha/a")))
-	r.decision = &rkcyv1.Redrive{Author: "ann", Reason: "mended", Sent: true}
-	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition || !strings.Contains(err.Error(), "redriven by ann: mended") {
+	r.decision = &rkcyv1.Redrive{Author: "ann", Reason: "fixed", Sent: true}
+	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition || !strings.Contains(err.Error(), "redriven by ann: fixed") {
 		t.Error(err)
 	}
 	r.decision.Discarded = true

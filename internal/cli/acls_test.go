@@ -273,7 +273,7 @@ func TestACLs(t *testing.T) {
 		t.Error(err)
 	}
 	// Dead letters can be redriven and discarded through an edge and the portal.
-	redriven, err := operator.Redrive(t.Context(), &adminv1.RedriveRequest{Concern: "character", Reason: "mended, maybe", Wait: true})
+	redriven, err := operator.Redrive(t.Context(), &adminv1.RedriveRequest{Concern: "character", Reason: "fixed, maybe", Wait: true})
 	if err != nil || len(redriven.GetItems()) != 1 || redriven.GetItems()[0].GetOutcome() != admin.OutcomeRedriven {
 		t.Errorf("redrive: %v, %v", redriven, err)
 	}
@@ -282,7 +282,7 @@ func TestACLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = pages.Close() }()
-	discarded, err := adminv1.NewPlatformServiceClient(pages).Discard(t.Context(), &adminv1.RedriveRequest{Concern: "character", Reason: "not mended"})
+	discarded, err := adminv1.NewPlatformServiceClient(pages).Discard(t.Context(), &adminv1.RedriveRequest{Concern: "character", Reason: "not fixed"})
 	if err != nil || len(discarded.GetItems()) != 1 || discarded.GetItems()[0].GetOutcome() != admin.OutcomeDiscarded {
 		t.Errorf("discard: %v, %v", discarded, err)
 	}

@@ -54,7 +54,7 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	s.shows(t, "bad release", "status") // storage workers join after the node is ready
 	s.want(t, 0, []string{"Concern character", "bad release"}, "status")
 	s.want(t, 0, []string{"warning", "paused: Concern character"}, "doctor", "--data-dir", t.TempDir())
-	s.want(t, 0, []string{"partition 1 of Concern player"}, "resume", "character", "--reason", "mended")
+	s.want(t, 0, []string{"partition 1 of Concern player"}, "resume", "character", "--reason", "fixed")
 	s.want(t, 0, []string{"nothing is paused"}, "resume", "player", "1", "--reason", "cold")
 
 	// A published Concern cannot be removed, so one that the program lacks is rejected.

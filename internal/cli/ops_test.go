@@ -319,18 +319,18 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 3, nil, "dead-letters", "show", "player", "0")
 	s.want(t, 0, []string{"aborted"}, "dead-letters", "list")
 	s.want(t, 0, []string{"0", "redriven", "dry run: nothing was done"}, "dead-letters", "redrive", "--all", "--dry-run")
-	s.want(t, 3, []string{"no dead letter at offset 7"}, "dead-letters", "redrive", "character", "7", "--reason", "mended")
+	s.want(t, 3, []string{"no dead letter at offset 7"}, "dead-letters", "redrive", "character", "7", "--reason", "fixed")
 	s.want(t, 2, []string{"--reason"}, "dead-letters", "redrive", "character", "0")
-	s.want(t, 2, []string{"did you mean"}, "dead-letters", "redrive", "charactr", "0", "--reason", "mended")
-	s.want(t, 0, []string{"no dead letter matches"}, "dead-letters", "redrive", "--error", "fourteen", "--reason", "mended")
-	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive", "character", "--error", "THIRTEEN", "--wait", "--reason", "mended?")
+	s.want(t, 2, []string{"did you mean"}, "dead-letters", "redrive", "charactr", "0", "--reason", "fixed")
+	s.want(t, 0, []string{"no dead letter matches"}, "dead-letters", "redrive", "--error", "fourteen", "--reason", "fixed")
+	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive", "character", "--error", "THIRTEEN", "--wait", "--reason", "fixed?")
 	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "dead-letters", "redrive", "character", "0", "--reason", "again", "--json").out)
 	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" || !strings.Contains(fmt.Sprint(again.Items[0]["error"]), "already redriven by") {
 		t.Errorf("redriven again: %v", again)
 	}
 	s.want(t, 0, []string{"discarded", "done, audit entry"}, "dead-letters", "discard", "character", "--reason", "13 is no amount")
 	s.want(t, 0, []string{"redriven", "discarded", "thirteen"}, "dead-letters", "list")
-	s.want(t, 0, []string{"redrive", "mended?", "1 redriven", "discard", "13 is no amount"}, "audit")
+	s.want(t, 0, []string{"redrive", "fixed?", "1 redriven", "discard", "13 is no amount"}, "audit")
 
 	// Without a processor for characters, a transaction keeps its lock on the player that it
 	// visited first, and a second one waits for that lock.

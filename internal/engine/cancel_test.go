@@ -119,7 +119,7 @@ func TestCancel(t *testing.T) {
 		}, errcode.FailedPrecondition},
 		"saga retrying a compensation": {func(x *table) *simTxn {
 			once := true
-			x.unwilling = func(txn.ID) error {
+			x.rejectUndo = func(txn.ID) error {
 				if once {
 					once = false
 					return txn.Errorf(errcode.FailedPrecondition, "not now")

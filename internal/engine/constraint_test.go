@@ -69,7 +69,7 @@ func TestUniqueValues(t *testing.T) {
 		{"longest", steps{name("pa", strings.Repeat("n", txnplan.MaxKeyBytes))}, 0, "bert=p8 carl=p1 " + strings.Repeat("n", txnplan.MaxKeyBytes) + "=pa"},
 		{"too long", steps{name("pb", strings.Repeat("n", txnplan.MaxKeyBytes+1))}, errcode.InvalidArgument, "bert=p8 carl=p1 " + strings.Repeat("n", txnplan.MaxKeyBytes) + "=pa"},
 	}
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		for _, c := range cases {
 			a := k.run(c.code, c.steps...)
 			if c.code == 0 && len(a.GetResults()) != len(c.steps) {
@@ -86,7 +86,7 @@ func TestUniqueValues(t *testing.T) {
 // The error for a duplicate value names the constraint, and the rejected instance leaves no trace
 // in memory, in the database or in the index.
 func TestUniqueValueIsTaken(t *testing.T) {
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		k.run(0, create("parent", "p1", "anna", ""))
 		a := k.run(errcode.AlreadyExists, create("parent", "p2", "anna", ""))
 		for detail, want := range map[string]string{
@@ -116,14 +116,14 @@ func TestUniqueValueIsTaken(t *testing.T) {
 // Exactly one of several concurrent transactions gets a unique value, in every interleaving.
 func TestConcurrentUniqueValueHasOneWinner(t *testing.T) {
 	for turn := range 27 {
-		inBothLayouts(t, func(k *kin) {
+		inBothLayouts(t, func(k *relationRig) {
 			k.run(0, create("parent", "p9", "zoe", ""))
 			ids := []txn.ID{k.submitSteps(create("parent", "p1", "anna", ""))}
-			k.work(kinConcerns[turn%3], false)
+			k.work(relationConcerns[turn%3], false)
 			ids = append(ids, k.submitSteps(create("parent", "p2", "anna", "")))
-			k.work(kinConcerns[turn/3%3], false)
+			k.work(relationConcerns[turn/3%3], false)
 			ids = append(ids, k.submitSteps(rename("parent", "p9", "anna")))
-			k.work(kinConcerns[turn/9%3], false)
+			k.work(relationConcerns[turn/9%3], false)
 			k.rest()
 			won := -1
 			for i, id := range ids {
@@ -161,7 +161,7 @@ func TestConcurrentUniqueValueHasOneWinner(t *testing.T) {
 // A transaction that wait-die aborts restarts without its constraint steps, because the next
 // attempt may see a different value.
 func TestAddedStepsDoNotOutliveTheirAttempt(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	k.run(0, create("parent", "p2", "bert", ""))
 	// The older transaction locks the index entry of its old name. Its visit to the new name is
@@ -232,7 +232,7 @@ func TestExtend(t *testing.T) {
 
 // A saga cannot change unique values, and constraint steps cannot take a transaction over MaxSteps.
 func TestUniqueValuesHaveBounds(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	id := k.submitTo(txn.Saga(), func(b *txn.Builder) {
 		txn.Add(b, rename("parent", "p1", "bert").WithoutCompensation())

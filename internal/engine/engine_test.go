@@ -36,7 +36,7 @@ const tableEdge = 1
 func newTable(t *testing.T) *table {
 	t.Helper()
 	x := &table{sim: newSim(t, 1), engines: map[string]*simWorker{}}
-	x.partitions, x.table, x.unwilling = 1, true, nil
+	x.partitions, x.table, x.rejectUndo = 1, true, nil
 	x.cluster.workers = nil
 	for _, c := range simConcerns {
 		for _, key := range []string{"k0", "k1"} {

@@ -97,7 +97,7 @@ func (v version) definition(name string) concern.Definition {
 }
 
 // rollOut replaces the program of every processor while transactions may be in flight.
-func (k *kin) rollOut(v version) {
+func (k *relationRig) rollOut(v version) {
 	k.t.Helper()
 	for _, name := range []string{"parent", "child"} {
 		set, err := NewCommandSet(v.definition(name))
@@ -106,7 +106,7 @@ func (k *kin) rollOut(v version) {
 		s.Commands = set
 		k.served["process."+name] = &s
 	}
-	k.takeOver(kinConcerns...)
+	k.takeOver(relationConcerns...)
 }
 
 func (v version) step(concern, key, command string, payload proto.Message) txn.TypedStep[*dynamicpb.Message] {
@@ -114,7 +114,7 @@ func (v version) step(concern, key, command string, payload proto.Message) txn.T
 }
 
 // submitHeroes submits steps, which run in order of (Concern, key).
-func (k *kin) submitHeroes(steps ...txn.TypedStep[*dynamicpb.Message]) txn.ID {
+func (k *relationRig) submitHeroes(steps ...txn.TypedStep[*dynamicpb.Message]) txn.ID {
 	return k.submit(func(b *txn.Builder) {
 		for _, s := range steps {
 			txn.Add(b, s)
@@ -127,7 +127,7 @@ func (k *kin) submitHeroes(steps ...txn.TypedStep[*dynamicpb.Message]) txn.ID {
 func TestFieldsAreAdded(t *testing.T) {
 	before := newVersion(t, "string id = 1; string name = 2; string boss = 3;")
 	after := newVersion(t, "string id = 1; string name = 2; string boss = 3; string rank = 4; repeated string medals = 5;")
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		is := func(v version, concern, key string, fields ...string) {
 			k.t.Helper()
 			id := k.submitHeroes(v.step(concern, key, txn.CommandRead, v.message()))

@@ -13,7 +13,7 @@ import (
 // Another program owns the name column of a child. Its writes reach cached instances, even ones
 // with unflushed changes, and transactions do not overwrite them.
 func TestColumnsOfOtherPrograms(t *testing.T) {
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		k.served["process.child"].Commands.Definition.Keep = func(after, before proto.Message) error {
 			if after == nil || before == nil || nameOf(after) == nameOf(before) {
 				return nil

@@ -120,7 +120,7 @@ func TestRetryOfSagaWithKeptEffectsDoesNotRun(t *testing.T) {
 // resumes it, they get the final response.
 func TestRepeatsOfAStuckSaga(t *testing.T) {
 	x := newTable(t)
-	x.unwilling = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
+	x.rejectUndo = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
 	r := keyed
 	r.saga = true
 	steps := []string{"alpha/k0 Append", "beta/k0 Refuse <0"}
@@ -130,7 +130,7 @@ func TestRepeatsOfAStuckSaga(t *testing.T) {
 	repeat := x.submitAs(r, steps...)
 	x.restAll()
 	wantRepeat(t, repeat, first)
-	x.unwilling = nil
+	x.rejectUndo = nil
 	x.takeOver("alpha")
 	x.retry(first)
 	x.restAll()

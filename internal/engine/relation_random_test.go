@@ -15,7 +15,7 @@ func TestRelationsAtRandom(t *testing.T) {
 	}
 	for seed := range seeds {
 		for _, together := range []bool{false, true} {
-			k := newKin(t, together)
+			k := newRelationRig(t, together)
 			rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a fixed seed makes the run reproducible
 			parents := []string{"p1", "p2", "p3"}
 			for _, p := range parents {
@@ -41,13 +41,13 @@ func TestRelationsAtRandom(t *testing.T) {
 				case 8:
 					k.persist()
 				case 9:
-					k.takeOver(kinConcerns[rng.IntN(len(kinConcerns))])
+					k.takeOver(relationConcerns[rng.IntN(len(relationConcerns))])
 				case 10:
-					k.work(kinConcerns[rng.IntN(len(kinConcerns))], true)
+					k.work(relationConcerns[rng.IntN(len(relationConcerns))], true)
 				case 11:
 					k.unavailable = !k.unavailable
 				default:
-					k.work(kinConcerns[rng.IntN(len(kinConcerns))], false)
+					k.work(relationConcerns[rng.IntN(len(relationConcerns))], false)
 				}
 			}
 			k.unavailable = false

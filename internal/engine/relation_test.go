@@ -17,7 +17,7 @@ import (
 )
 
 func TestParentKnowsChildren(t *testing.T) {
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		k.run(0, create("parent", "p1", "anna", ""))
 		k.run(0, create("parent", "p2", "bert", ""))
 		updates := func() int {
@@ -70,7 +70,7 @@ func TestParentKnowsChildren(t *testing.T) {
 // The bytes written for a change of one child do not grow with the number of children. The parent
 // still sees the change: in memory, after an eviction, and after a takeover.
 func TestOneOfManyChildrenChanges(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	know := map[string]string{}
 	for i := range 200 {
@@ -124,7 +124,7 @@ func TestParentIsLockedWhileChildrenChange(t *testing.T) {
 		"abort, taken over":  {"c1", errcode.AlreadyExists, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := newKin(t, false)
+			k := newRelationRig(t, false)
 			k.run(0, create("parent", "p1", "anna", ""))
 			k.run(0, create("parent", "p2", "bert", ""))
 			k.run(0, create("child", "c1", "x", "p1"))
@@ -172,7 +172,7 @@ func TestParentAndChildInOneTransaction(t *testing.T) {
 		"and again":   {parent, child, remove("child", "c1"), create("child", "c1", "x", "p1")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBothLayouts(t, func(k *kin) {
+			inBothLayouts(t, func(k *relationRig) {
 				k.run(0, steps...)
 				k.knows("p1", "c1:x")
 				k.consistent()
@@ -185,7 +185,7 @@ func TestParentAndChildInOneTransaction(t *testing.T) {
 // A parent whose creation is not yet committed receives updates from children, even if the creating
 // transaction visits it again.
 func TestChildOfUncommittedParent(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	maker := k.submitSteps(create("parent", "p1", "anna", ""), create("child", "c9", "x", ""), rename("parent", "p1", "bert"))
 	k.work("parent", false)
 	process := tpOfTopic("process.child")
@@ -203,13 +203,13 @@ func TestChildOfUncommittedParent(t *testing.T) {
 // Concurrent transactions cannot create more children than the parent allows, in any interleaving.
 func TestLimitOfChildren(t *testing.T) {
 	for turn := range 8 {
-		inBothLayouts(t, func(k *kin) {
+		inBothLayouts(t, func(k *relationRig) {
 			k.run(0, create("parent", "p1", "anna", ""))
 			var ids []txn.ID
 			for i := range 5 {
 				ids = append(ids, k.submit(addTo("p1", fmt.Sprint("c", i), "x")))
 				if turn>>(i%3)&1 == 1 {
-					k.work(kinConcerns[(turn+i)%3], false)
+					k.work(relationConcerns[(turn+i)%3], false)
 				}
 			}
 			k.rest()
@@ -236,7 +236,7 @@ func TestLimitOfChildren(t *testing.T) {
 // rejected.
 func TestParentDeletedWhileChildIsMade(t *testing.T) {
 	for turn := range 16 {
-		inBothLayouts(t, func(k *kin) {
+		inBothLayouts(t, func(k *relationRig) {
 			k.run(0, create("parent", "p1", "anna", ""))
 			var add txn.ID
 			if turn%2 == 0 {
@@ -248,7 +248,7 @@ func TestParentDeletedWhileChildIsMade(t *testing.T) {
 			}
 			for i := range 3 {
 				if turn>>(i+1)&1 == 1 {
-					k.work(kinConcerns[(turn+i)%3], false)
+					k.work(relationConcerns[(turn+i)%3], false)
 				}
 			}
 			k.rest()
@@ -268,7 +268,7 @@ func TestParentDeletedWhileChildIsMade(t *testing.T) {
 // Updates for a parent are not lost while the database is unavailable.
 func TestParentUpdatesSurviveDatabaseOutage(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
-		k := newKin(t, false)
+		k := newRelationRig(t, false)
 		k.run(0, create("parent", "p1", "anna", ""))
 		k.run(0, create("parent", "p2", "bert", ""))
 		k.persist()
@@ -306,7 +306,7 @@ func TestParentUpdatesSurviveDatabaseOutage(t *testing.T) {
 // An update that would make a parent too large is dead-lettered. The parent keeps accepting updates
 // that fit.
 func TestTooManyChildren(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	name := strings.Repeat("x", 900_000)
 	for i := range 6 {
@@ -330,20 +330,20 @@ func TestTooManyChildren(t *testing.T) {
 // The result is the same after a crash or a takeover at any batch.
 func TestRelationsSurviveFaults(t *testing.T) {
 	scenarios := map[string]struct {
-		run  func(k *kin) []txn.ID
+		run  func(k *relationRig) []txn.ID
 		want string // children of p1 and p2, separated by "|"
 		name string // contents of the unique index
 	}{
-		"add a child": {func(k *kin) []txn.ID { return []txn.ID{k.submit(addTo("p1", "c2", "new"))} }, "c1:x c2:new|", "anna=p1 bert=p2"},
-		"move a child": {func(k *kin) []txn.ID {
+		"add a child": {func(k *relationRig) []txn.ID { return []txn.ID{k.submit(addTo("p1", "c2", "new"))} }, "c1:x c2:new|", "anna=p1 bert=p2"},
+		"move a child": {func(k *relationRig) []txn.ID {
 			return []txn.ID{k.submitSteps(do("parent", "p2", "Add", &person{}), do("child", "c1", "Move", &person{Concern: "p2"}))}
 		}, "|c1:x", "anna=p1 bert=p2"},
-		"delete a child":  {func(k *kin) []txn.ID { return []txn.ID{k.submitSteps(remove("child", "c1"))} }, "|", "anna=p1 bert=p2"},
-		"rename a parent": {func(k *kin) []txn.ID { return []txn.ID{k.submitSteps(rename("parent", "p1", "carl"))} }, "c1:x|", "bert=p2 carl=p1"},
-		"rename and add": {func(k *kin) []txn.ID {
+		"delete a child":  {func(k *relationRig) []txn.ID { return []txn.ID{k.submitSteps(remove("child", "c1"))} }, "|", "anna=p1 bert=p2"},
+		"rename a parent": {func(k *relationRig) []txn.ID { return []txn.ID{k.submitSteps(rename("parent", "p1", "carl"))} }, "c1:x|", "bert=p2 carl=p1"},
+		"rename and add": {func(k *relationRig) []txn.ID {
 			return []txn.ID{k.submitSteps(rename("parent", "p1", "carl"), create("child", "c2", "y", "p1"), rename("child", "c1", "z"))}
 		}, "c1:z c2:y|", "bert=p2 carl=p1"},
-		"names change hands": {func(k *kin) []txn.ID {
+		"names change hands": {func(k *relationRig) []txn.ID {
 			a := k.submitSteps(rename("parent", "p1", "carl"))
 			k.rest()
 			return []txn.ID{a, k.submitSteps(rename("parent", "p2", "anna"))}
@@ -351,17 +351,17 @@ func TestRelationsSurviveFaults(t *testing.T) {
 	}
 	for name, s := range scenarios {
 		t.Run(name, func(t *testing.T) {
-			inBothLayouts(t, func(outer *kin) {
+			inBothLayouts(t, func(outer *relationRig) {
 				for _, mode := range []string{"crash", "take over"} {
 					for at := 0; ; at++ {
-						k := newKin(outer.t, outer.together)
+						k := newRelationRig(outer.t, outer.together)
 						k.run(0, create("parent", "p1", "anna", ""), create("parent", "p2", "bert", ""))
 						k.run(0, create("child", "c1", "x", "p1"))
 						ids := s.run(k)
 						batches, hit := 0, false
 						for busy := true; busy; {
 							busy = false
-							for _, c := range kinConcerns {
+							for _, c := range relationConcerns {
 								crash := mode == "crash" && batches == at
 								if k.work(c, crash) {
 									busy = true
@@ -401,7 +401,7 @@ func TestRelationsSurviveFaults(t *testing.T) {
 
 // An invalid update for a parent is dead-lettered.
 func TestInvalidParentUpdateIsDeadLettered(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	for _, r := range []*rkcyv1.Related{{Concern: "child", Parent: "p1"}, {Concern: "parent"}, {}} {
 		raw, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}})
 		k.must(err)
@@ -426,7 +426,7 @@ func TestParentIsUpdatedInOrder(t *testing.T) {
 		"moved":         {do("child", "c1", "Move", &person{Concern: "p2"}), ""},
 	} {
 		t.Run(what, func(t *testing.T) {
-			inBothLayouts(t, func(k *kin) {
+			inBothLayouts(t, func(k *relationRig) {
 				k.run(0, create("parent", "p1", "anna", ""))
 				k.run(0, create("child", "c1", "x", "p1"))
 				k.persist()
@@ -445,15 +445,15 @@ func TestParentIsUpdatedInOrder(t *testing.T) {
 // An instance may refer to another of the same Concern, in the same partition. The transaction's
 // last write survives a takeover before the marker is read.
 func TestRelationWithinAConcern(t *testing.T) {
-	inBothLayouts(t, func(k *kin) {
-		child := kinDefinitions()[1]
+	inBothLayouts(t, func(k *relationRig) {
+		child := relationDefinitions()[1]
 		child.Relations = append(child.Relations, concern.Relation{
 			Field: "compensation", Parent: "child", ParentKey: func(m proto.Message) string { return m.(*person).GetCompensation() }, Copy: child.Relations[0].Copy,
 		})
 		set, err := NewCommandSet(child)
 		k.must(err)
 		k.served["process.child"].Commands = set
-		k.takeOver(kinConcerns...)
+		k.takeOver(relationConcerns...)
 		k.run(0, create("parent", "p1", "anna", ""))
 		k.run(0, create("child", "c1", "x", ""))
 		id := k.submitSteps(
@@ -482,7 +482,7 @@ func TestRelationWithinAConcern(t *testing.T) {
 // A saga that visits a parent sees its own earlier changes of the children, whatever it visited in
 // between.
 func TestSagaSeesItsChildrenInParent(t *testing.T) {
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		k.run(0, create("parent", "p1", "anna", ""))
 		k.run(0, create("child", "c2", "y", ""))
 		var show *txn.Handle[*person]

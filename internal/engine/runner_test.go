@@ -175,9 +175,9 @@ func TestSkippedTransactionRespondsOnce(t *testing.T) {
 // A client cannot introduce an unknown field into an instance. An unknown field that is already
 // stored was written by a newer program, and is preserved.
 func TestUnknownFieldsOfClients(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	unknown := protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), 1)
-	child := kinDefinitions()[1]
+	child := relationDefinitions()[1]
 	child.Commands = append(child.Commands, concern.Command{Name: "Unpack", NewPayload: newPerson, NewResult: newPerson,
 		Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			instance.ProtoReflect().SetUnknown(unknown)
@@ -203,7 +203,7 @@ func TestUnknownFieldsOfClients(t *testing.T) {
 // including across a hop, a delay or a takeover. Other keys and unique values need a lookup, so
 // they are rejected with an error that explains this.
 func TestCreateWhileDatabaseIsUnavailable(t *testing.T) {
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		k.run(0, create("child", "taken", "", ""))
 		k.persist()
 		k.unavailable = true
@@ -220,7 +220,7 @@ func TestCreateWhileDatabaseIsUnavailable(t *testing.T) {
 			}))
 		}
 		k.rest()
-		k.takeOver(kinConcerns...)
+		k.takeOver(relationConcerns...)
 		k.now = k.now.Add(time.Hour / 2)
 		k.rest()
 		for _, id := range ids {

@@ -104,7 +104,7 @@ func TestSagaIsUndone(t *testing.T) {
 func TestUndoIsInReverse(t *testing.T) {
 	x := newTable(t)
 	var order []string
-	x.unwilling = func(txn.ID) error { return nil }
+	x.rejectUndo = func(txn.ID) error { return nil }
 	x.submitAs(request{saga: true}, sagaThatFails...)
 	x.restAll()
 	for _, c := range simConcerns {
@@ -245,7 +245,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 func TestOutageDoesNotUseCompensationTries(t *testing.T) {
 	x := newTable(t)
 	unavailable := 3 * compensationTries
-	x.unwilling = func(txn.ID) error {
+	x.rejectUndo = func(txn.ID) error {
 		if unavailable--; unavailable >= 0 {
 			return txn.Errorf(errcode.Unavailable, "unavailable")
 		}
@@ -312,7 +312,7 @@ func TestSagaCannotChangeAUniqueField(t *testing.T) {
 func TestSagaIsStuck(t *testing.T) {
 	x := newTable(t)
 	willing := false
-	x.unwilling = func(txn.ID) error {
+	x.rejectUndo = func(txn.ID) error {
 		if willing {
 			return nil
 		}
@@ -388,11 +388,11 @@ func TestSagaIsStuck(t *testing.T) {
 // compensation runs.
 func TestRetrySurvivesATakeover(t *testing.T) {
 	x := newTable(t)
-	x.unwilling = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
+	x.rejectUndo = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Refuse <0")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
-	x.unwilling = nil
+	x.rejectUndo = nil
 	x.database.persist(true)
 	x.takeOver("alpha")
 	if x.part("alpha").instances.Len() > 0 {
@@ -461,7 +461,7 @@ func TestSagaStatusSurvivesManyErrorDetails(t *testing.T) {
 	x.served[processTopic("beta")].Commands = set
 	for _, want := range []string{errdetail.SagaCompensated, errdetail.SagaStuck} {
 		if want == errdetail.SagaStuck {
-			x.unwilling = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
+			x.rejectUndo = func(txn.ID) error { return txn.Errorf(errcode.FailedPrecondition, "not now") }
 		}
 		s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Refuse <0")
 		x.restAll()

@@ -62,7 +62,7 @@ func TestUnflushedChangesAreBounded(t *testing.T) {
 
 // Repeated changes of one instance use bounded memory, however long the database is unavailable.
 func TestHotInstancesWhileDatabaseIsUnavailable(t *testing.T) {
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	for range 1500 {
 		k.run(0, do("parent", "p1", "Touch", &person{Payload: []byte("!")}))

@@ -37,12 +37,12 @@ func (s *sim) makeLethal(counted bool) {
 			return nil, nil, s.kill(ctx.TxnID())
 		}
 	}
-	unwilling := s.unwilling
-	s.unwilling = func(id txn.ID) error {
+	rejectUndo := s.rejectUndo
+	s.rejectUndo = func(id txn.ID) error {
 		if s.edge.reluctant[id] == errcode.FailedPrecondition {
 			return s.kill(id)
 		}
-		return unwilling(id)
+		return rejectUndo(id)
 	}
 }
 

@@ -42,15 +42,15 @@ var (
 // The instances are lists. Transactions append their id to some lists, and read, create and delete
 // others, so every state of an instance is unique.
 
-// unappend returns the compensation of Append. sim.unwilling can make it fail.
+// unappend returns the compensation of Append. sim.rejectUndo can make it fail.
 func (s *sim) unappend() concern.Command {
 	return concern.Command{
 		Name: "Unappend", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(ctx concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			l, id := instance.(*list), ctx.TxnID()
 			s.undos = append(s.undos, id)
-			if s.unwilling != nil {
-				if err := s.unwilling(id); err != nil {
+			if s.rejectUndo != nil {
+				if err := s.rejectUndo(id); err != nil {
 					return nil, err
 				}
 			}
@@ -89,8 +89,8 @@ type sim struct {
 	coordinator int
 	// noRoute is a Concern that the router does not know.
 	noRoute string
-	// unwilling, if not nil, can reject a compensation.
-	unwilling func(txn.ID) error
+	// rejectUndo, if not nil, can reject a compensation.
+	rejectUndo func(txn.ID) error
 	// undos lists the transactions whose compensation has run.
 	undos []txn.ID
 
@@ -346,7 +346,7 @@ func newSim(t *testing.T, seed uint64) *sim {
 		}
 	}
 	s.edge.sagas = s.rng.IntN(2) == 0
-	s.unwilling = func(id txn.ID) error {
+	s.rejectUndo = func(id txn.ID) error {
 		if code, is := s.edge.reluctant[id]; is {
 			return txn.Errorf(code, "not now")
 		}

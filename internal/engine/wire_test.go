@@ -154,7 +154,7 @@ const recordedLog = wireDir + "/log.json"
 
 func recordLog(t *testing.T) {
 	t.Helper()
-	k := newKin(t, false)
+	k := newRelationRig(t, false)
 	k.run(0, create("parent", "p1", "anna", ""))
 	k.run(0, create("parent", "p2", "bert", ""))
 	k.run(0, create("child", "c1", "x", "p1"))
@@ -164,7 +164,7 @@ func recordLog(t *testing.T) {
 	k.work("parent", false)
 	k.submit(addTo("p2", "c2", "z"))
 	var lines []logLine
-	for _, c := range kinConcerns {
+	for _, c := range relationConcerns {
 		for _, topic := range []string{"process.", "state.", "storage."} {
 			for _, r := range k.log[tpOfTopic(topic+c)] {
 				lines = append(lines, logLine{topic + c, r.Key, r.Value, r.Sequence})
@@ -196,7 +196,7 @@ func TestRecordedLog(t *testing.T) {
 	if err := json.Unmarshal(raw, &lines); err != nil {
 		t.Fatal(err)
 	}
-	inBothLayouts(t, func(k *kin) {
+	inBothLayouts(t, func(k *relationRig) {
 		held := 0
 		for _, l := range lines {
 			if l.Topic == "committed" {
@@ -215,7 +215,7 @@ func TestRecordedLog(t *testing.T) {
 		if held < 2 {
 			t.Fatalf("the log has %d state records; the test needs at least 2", held)
 		}
-		k.takeOver(kinConcerns...)
+		k.takeOver(relationConcerns...)
 		k.rest()
 		for n, code := range map[byte]errcode.Code{4: 0, 5: 0, 6: 0} {
 			k.ended(txn.ID{15: n}, code)

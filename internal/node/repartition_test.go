@@ -100,7 +100,7 @@ func (b *bank) id(i int) string { return fmt.Sprint("c", i) }
 // run generates load until ctx is done. It waits for the outcome of each request.
 func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 	for n := range clients {
-		rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // the input comes from the test itself
+		rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // a fixed seed makes the run reproducible
 		b.wg.Go(func() {
 			for ctx.Err() == nil {
 				x, y := rng.IntN(b.characters), rng.IntN(b.characters)

@@ -1,4 +1,4 @@
-// Package chaos is the fault suite. It tests the behavior that docs/faults.md describes.
+// Package faults is the fault suite. It tests the behavior that docs/faults.md describes.
 //
 // Each scenario runs a small application in separate processes (processor, storage worker, edge) on
 // three Apache Kafka brokers and PostgreSQL, drives it over gRPC, and injects faults. The
@@ -17,4 +17,4 @@
 //
 // "make chaos" runs all scenarios. A plain "go test" runs only the tests that do not need Apache
 // Kafka, such as those of the proxies.
-package chaos
+package faults

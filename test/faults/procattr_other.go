@@ -1,6 +1,6 @@
 //go:build !linux
 
-package chaos
+package faults
 
 import "syscall"
 

@@ -116,7 +116,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 	if !refused(p) || len(done) > 0 {
 		t.Fatal("a request has not waited")
 	}
-	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "mended"}); err != nil {
+	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "fixed"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-done; err != nil {
@@ -134,7 +134,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 	for _, e := range audit.GetEntries() {
 		actions = append(actions, e.GetAction()+" "+e.GetSubject()+": "+e.GetReason())
 	}
-	want := []string{"resume Concern character: mended", "pause Concern character: bad release", "update version 1: "}
+	want := []string{"resume Concern character: fixed", "pause Concern character: bad release", "update version 1: "}
 	if !slices.Equal(actions, want) {
 		t.Errorf("audit %q", actions)
 	}
@@ -455,7 +455,7 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 	if _, err := p.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); err != nil {
 		t.Errorf("another Concern: %v", err)
 	}
-	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "mended"}); err != nil {
+	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "fixed"}); err != nil {
 		t.Fatal(err)
 	}
 	for range waiting {
@@ -483,7 +483,7 @@ func TestPurgeDeletesDeadLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	var list *adminv1.ListDeadLettersResponse
-	eventually(t, "quarantined", func() bool {
+	eventually(t, "the record is dead-lettered", func() bool {
 		var err error
 		list, err = o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{Concern: "player"})
 		return err == nil && len(list.GetDeadLetters()) == 1

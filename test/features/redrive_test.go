@@ -95,14 +95,14 @@ func TestRedrive(t *testing.T) {
 		}
 	}
 	want(do(&adminv1.RedriveRequest{DryRun: true}), "%d redriven, %d redriven", offsets[0], offsets[1])
-	out := do(&adminv1.RedriveRequest{Concern: "character", Offsets: offsets[1:], Reason: "mended"})
+	out := do(&adminv1.RedriveRequest{Concern: "character", Offsets: offsets[1:], Reason: "fixed"})
 	want(out, "%d postponed", offsets[1])
 	if why := out.GetItems()[0].GetError(); !strings.Contains(why, fmt.Sprintf("older dead letter character %d also", offsets[0])) {
 		t.Error(why)
 	}
 	// The handler is still broken, so the first trade is dead-lettered again, and the second is
 	// postponed.
-	out = do(&adminv1.RedriveRequest{All: true, Reason: "mended?", Wait: true, Rate: 1000})
+	out = do(&adminv1.RedriveRequest{All: true, Reason: "fixed?", Wait: true, Rate: 1000})
 	want(out, "%d redriven aborted, %d postponed", offsets[0], offsets[1])
 	again := out.GetItems()[0].GetTxnId()
 	w.wantGold(p, 100, 100)
@@ -117,7 +117,7 @@ func TestRedrive(t *testing.T) {
 	first := list.GetDeadLetters()[at].GetOffset()
 
 	w.broken.Store(false)
-	out = do(&adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true, Rate: 1000})
+	out = do(&adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
 	want(out, "%d redriven committed, %d redriven committed", first, offsets[1])
 	w.wantGold(p, 200, 0)
 	want(do(&adminv1.RedriveRequest{All: true, Reason: "again"}), "")
@@ -142,7 +142,7 @@ func TestRedrive(t *testing.T) {
 		}
 	}
 	slices.Reverse(told)
-	if wanted := []string{"mended: 1 postponed", "mended?: 1 redriven, 1 postponed", "mended: 2 redriven", "again: 1 rejected"}; !slices.Equal(told, wanted) {
+	if wanted := []string{"fixed: 1 postponed", "fixed?: 1 redriven, 1 postponed", "fixed: 2 redriven", "again: 1 rejected"}; !slices.Equal(told, wanted) {
 		t.Errorf("the audit log has %q, want %q", told, wanted)
 	}
 }
@@ -164,7 +164,7 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 	if err := producer.Send(ctx, w.cfg.Names().ProcessTopic("character"), at, []byte("c1"), []byte("\xff\xffrubbish")); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the rubbish is quarantined", func() bool { // poll, because a later transaction may overtake the bad record
+	eventually(t, "the invalid record is dead-lettered", func() bool { // poll, because a later transaction may overtake the bad record
 		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
 		return err == nil && len(list.GetDeadLetters()) == 1
 	})
@@ -193,7 +193,7 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 	if code, body := p.ask(t, http.MethodPost, "/v1/platform/dead-letters:redrive"); code != http.StatusBadRequest || !strings.Contains(fmt.Sprint(body), "reason") {
 		t.Errorf("%d %v", code, body)
 	}
-	out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended"})
+	out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed"})
 	if err != nil || len(out.GetItems()) != 2 || out.GetItems()[0].GetOutcome() != "postponed" && out.GetItems()[1].GetOutcome() != "postponed" {
 		t.Fatal(out, err)
 	}
@@ -207,7 +207,7 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 	if err != nil || redriven(out) != fmt.Sprintf("%d discarded", rubbish) {
 		t.Fatal(out, err)
 	}
-	out, err = o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true})
+	out, err = o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true})
 	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
 		t.Fatal(out, err)
 	}
@@ -238,7 +238,7 @@ func TestConcurrentRedrivesRunOnce(t *testing.T) {
 	for n := range done {
 		wg.Go(func() {
 			for try := 0; try < 20; try++ {
-				out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true, Rate: 1000})
+				out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
 				if err == nil {
 					done[n] = out
 					return
@@ -264,7 +264,7 @@ func TestConcurrentRedrivesRunOnce(t *testing.T) {
 			}
 		}
 		if n < records {
-			_, _ = o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true, Rate: 1000})
+			_, _ = o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
 		}
 		return n == records && len(list.GetDeadLetters()) == records
 	})
@@ -294,12 +294,12 @@ func TestRedriveInterrupted(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			out, err := victim.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended"})
+			out, err := victim.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed"})
 			t.Errorf("%s: was not interrupted: %v, %v", at, out, err)
 		}()
 		<-ended
 		for try := range 2 { // the second redrive must find nothing to do
-			out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true, Rate: 1000})
+			out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
 			if err != nil || len(out.GetItems()) != 1-try || try == 0 && out.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
 				t.Fatalf("%s: %v, %v", at, out, err)
 			}
@@ -381,7 +381,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	started, quarantined := false, false
+	started, deadLettered := false, false
 	var checkpoint *rkcyv1.Checkpoint
 	if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
 		if s := (&rkcyv1.StateRecord{}); proto.Unmarshal(r.Value, s) == nil && s.GetCheckpoint() != nil {
@@ -391,7 +391,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "quarantined", func() bool {
+	eventually(t, "the record is dead-lettered", func() bool {
 		records, err := group.Poll(ctx, 100, 50*time.Millisecond)
 		if err != nil {
 			t.Fatal(err)
@@ -427,9 +427,9 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 			if err := producer.Send(ctx, at.Topic, at.Partition, []byte(engine.CheckpointKey), value); err != nil {
 				t.Fatal(err)
 			}
-			quarantined = true
+			deadLettered = true
 		}
-		return quarantined
+		return deadLettered
 	})
 	producer.Close()
 	if err := group.Close(); err != nil {

@@ -95,7 +95,7 @@ func anyValue(rng *rand.Rand, fd protoreflect.FieldDescriptor, depth int) protor
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(rng.IntN(2) == 0)
 	case protoreflect.EnumKind:
-		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(rng.IntN(6) - 1)) //nolint:gosec // the value is too small to overflow
+		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(rng.IntN(6) - 1)) //nolint:gosec // the value is between -1 and 4
 	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind:
 		return protoreflect.ValueOfInt32(int32(number)) //nolint:gosec // any value is acceptable here
 	case protoreflect.Uint32Kind, protoreflect.Fixed32Kind:

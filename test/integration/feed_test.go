@@ -143,8 +143,8 @@ func (s *system) topicsOf(kind topology.Kind) (out []string) {
 	return out
 }
 
-// quarantined returns a Concern's dead letters.
-func quarantined(s *system, concern string) []*rkcyv1.DeadLetter {
+// deadLettersOf returns a Concern's dead letters.
+func deadLettersOf(s *system, concern string) []*rkcyv1.DeadLetter {
 	s.t.Helper()
 	var out []*rkcyv1.DeadLetter
 	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().DeadLetterTopic(concern), 1, func(r record.Record) error {

@@ -49,18 +49,18 @@ func TestServersUndecodableRecord(t *testing.T) {
 	create(t, p.client(), key) // this goes to the same partition, and may overtake the bad records
 	await := func(want int) {
 		t.Helper()
-		eventually(t, "records are quarantined", func() error {
-			if found := quarantined(s, "player"); len(found) != want {
+		eventually(t, "records are dead-lettered", func() error {
+			if found := deadLettersOf(s, "player"); len(found) != want {
 				return fmt.Errorf("%d records in the dead-letter topic, want %d: %v", len(found), want, found)
 			}
 			return nil
 		})
 	}
 	await(len(bad))
-	for i, q := range quarantined(s, "player") {
+	for i, q := range deadLettersOf(s, "player") {
 		if q.GetReason() == "" || q.GetTopic() != s.names().ProcessTopic("player") || q.GetPartition() != at || q.GetOffset() != int64(i) ||
 			string(q.GetKey()) != key || string(q.GetValue()) != string(bad[i]) {
-			t.Errorf("record %d is quarantined as %v", i, q)
+			t.Errorf("record %d is dead-lettered as %v", i, q)
 		}
 	}
 	put([]byte{0xff})

@@ -136,7 +136,7 @@ func TestPages(t *testing.T) {
 	p.button("main", "Redrive")
 	p.await("the dialog previews the outcome", "document.querySelector('dialog .outcomes')")
 	p.picture("dead-letters-redrive")
-	p.press("the purse is mended")
+	p.press("the purse is fixed")
 	p.press(kb.Enter)
 	p.await("it is redriven", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('redriven')")
 	p.key("j")
@@ -170,7 +170,7 @@ func TestPages(t *testing.T) {
 	p.accessible("history of the platform")
 	p.picture("platform-history")
 	p.visit("#/platform/audit")
-	p.shows("redrive", "the purse is mended", "two days are enough")
+	p.shows("redrive", "the purse is fixed", "two days are enough")
 	p.accessible("audit log")
 	p.picture("platform-audit")
 

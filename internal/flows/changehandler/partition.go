@@ -28,7 +28,7 @@ type partition struct {
 	startErr  string // why the partition cannot be started
 	committed kafka.Position
 
-	loopCtx, callCtx       context.Context //nolint:containedctx // this context lasts as long as the partition is owned
+	loopCtx, callCtx       context.Context //nolint:containedctx // both contexts last as long as the partition is owned
 	stopLoops, cancelCalls context.CancelFunc
 	running                sync.WaitGroup
 

@@ -104,7 +104,7 @@ func transaction(at time.Time, n int, keys ...string) *rkcyv1.Transaction {
 	return t
 }
 
-func parked(t *rkcyv1.Transaction, change func(*rkcyv1.SuspendedVisit)) *rkcyv1.StateRecord {
+func suspendedRecord(t *rkcyv1.Transaction, change func(*rkcyv1.SuspendedVisit)) *rkcyv1.StateRecord {
 	p := &rkcyv1.SuspendedVisit{Visit: &rkcyv1.Visit{Txn: t, Attempt: 2}, Key: t.GetSteps()[0].GetKey()}
 	if change != nil {
 		change(p)
@@ -136,8 +136,8 @@ func TestStatesInAnyOrder(t *testing.T) {
 	stuck := &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL, Message: "undo failed", Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}}
 	made := map[string]*rkcyv1.Transaction{}
 	want := map[string]string{
-		"committed": txnlog.StateCommitted, "refused": txnlog.StateAborted, "running": txnlog.StateRunning, "parked": txnlog.StateWaiting, "timed": txnlog.StateDelayed, "calling": txnlog.StateCalling,
-		"stuck": txnlog.StateStuck, "was-stuck": txnlog.StateAborted, "was-parked": txnlog.StateCommitted, "holds": txnlog.StateRunning,
+		"committed": txnlog.StateCommitted, "refused": txnlog.StateAborted, "running": txnlog.StateRunning, "waiting": txnlog.StateWaiting, "timed": txnlog.StateDelayed, "calling": txnlog.StateCalling,
+		"stuck": txnlog.StateStuck, "was-stuck": txnlog.StateAborted, "was-waiting": txnlog.StateCommitted, "holds": txnlog.StateRunning,
 	}
 	n := 0
 	for key := range want {
@@ -147,18 +147,18 @@ func TestStatesInAnyOrder(t *testing.T) {
 	}
 	l.answer(made["committed"], nil)
 	l.answer(made["refused"], refused)
-	l.state(0, "p-parked", parked(made["parked"], nil))
-	l.state(0, "p-timed", parked(made["timed"], func(p *rkcyv1.SuspendedVisit) { p.DueMs = 1 }))
-	l.state(0, "p-calling", parked(made["calling"], func(p *rkcyv1.SuspendedVisit) { p.DueMs, p.Call = 1, &rkcyv1.CallState{SinceMs: 1} }))
-	l.state(1, "p-stuck", parked(made["stuck"], func(p *rkcyv1.SuspendedVisit) { p.Stuck = true }))
+	l.state(0, "p-waiting", suspendedRecord(made["waiting"], nil))
+	l.state(0, "p-timed", suspendedRecord(made["timed"], func(p *rkcyv1.SuspendedVisit) { p.DueMs = 1 }))
+	l.state(0, "p-calling", suspendedRecord(made["calling"], func(p *rkcyv1.SuspendedVisit) { p.DueMs, p.Call = 1, &rkcyv1.CallState{SinceMs: 1} }))
+	l.state(1, "p-stuck", suspendedRecord(made["stuck"], func(p *rkcyv1.SuspendedVisit) { p.Stuck = true }))
 	l.answer(made["stuck"], stuck)
-	l.state(1, "p-was-stuck", parked(made["was-stuck"], func(p *rkcyv1.SuspendedVisit) { p.Stuck = true }))
+	l.state(1, "p-was-stuck", suspendedRecord(made["was-stuck"], func(p *rkcyv1.SuspendedVisit) { p.Stuck = true }))
 	l.answer(made["was-stuck"], stuck)
 	l.state(1, "p-was-stuck", nil)
 	l.answer(made["was-stuck"], &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL, Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated}})
-	l.state(0, "p-was-parked", parked(made["was-parked"], nil))
-	l.state(0, "p-was-parked", nil)
-	l.answer(made["was-parked"], nil)
+	l.state(0, "p-was-waiting", suspendedRecord(made["was-waiting"], nil))
+	l.state(0, "p-was-waiting", nil)
+	l.answer(made["was-waiting"], nil)
 	l.state(0, "h-holds", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: made["holds"].GetId(), Key: "holds"}}})
 
 	for seed := range uint64(50) {
@@ -231,10 +231,10 @@ func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
 func TestSnapshotEndsWaits(t *testing.T) {
 	l := newLogbook()
 	a, b := transaction(start, 1, "a"), transaction(start, 2, "b")
-	l.state(0, "pa", parked(a, nil))
-	l.state(0, "pb", parked(b, nil))
+	l.state(0, "pa", suspendedRecord(a, nil))
+	l.state(0, "pb", suspendedRecord(b, nil))
 	l.state(0, order.SnapshotKey, nil)
-	l.state(0, "pb", parked(b, nil))
+	l.state(0, "pb", suspendedRecord(b, nil))
 	m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
 	for _, r := range l.records {
 		m.take(r)
@@ -248,9 +248,9 @@ func TestSnapshotEndsWaits(t *testing.T) {
 func TestLateStateRecordIsIgnored(t *testing.T) {
 	l := newLogbook()
 	a := transaction(start, 1, "a")
-	l.state(0, "pa", parked(a, nil))
+	l.state(0, "pa", suspendedRecord(a, nil))
 	l.state(0, "pa", nil)
-	l.state(0, "pa", parked(a, nil))
+	l.state(0, "pa", suspendedRecord(a, nil))
 	for i, stamp := range []uint64{5, 7, 5} {
 		l.records[i].Sequence = stamp
 	}
@@ -277,7 +277,7 @@ func TestSkippedResponsesAreNotListedAsRunning(t *testing.T) {
 	l := newLogbook()
 	old, waiting, young := transaction(start, 1, "old"), transaction(start, 2, "waiting"), transaction(start.Add(time.Minute), 3, "young")
 	l.visit(old, 0, 1) // its response was skipped
-	l.state(0, "p", parked(waiting, nil))
+	l.state(0, "p", suspendedRecord(waiting, nil))
 	l.now = start.Add(time.Minute)
 	l.answer(young, nil)
 	l.visit(young, 0, 1)
@@ -305,7 +305,7 @@ func TestEvictionPrefersSkippedResponses(t *testing.T) {
 		l.visit(transaction(l.now, n, fmt.Sprint("old", n)), 0, 1)
 	}
 	waits := transaction(start, 20*most, "waits")
-	l.state(0, "p", parked(waits, nil))
+	l.state(0, "p", suspendedRecord(waits, nil))
 	for n := range most {
 		own := transaction(l.now, 10*most+n, fmt.Sprint("new", n))
 		l.answer(own, nil)
@@ -327,7 +327,7 @@ func TestEvictionPrefersSkippedResponses(t *testing.T) {
 func TestResumedTransactionCountsAsRunning(t *testing.T) {
 	l := newLogbook()
 	waits := transaction(start.Add(-2*time.Hour), 1, "waits")
-	l.state(0, "p", parked(waits, nil))
+	l.state(0, "p", suspendedRecord(waits, nil))
 	l.state(0, "p", nil)
 	m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
 	for _, r := range l.records {

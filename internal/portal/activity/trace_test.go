@@ -95,7 +95,7 @@ func TestTraceWithoutResponse(t *testing.T) {
 	}
 	// The summary describes a pending external call.
 	calls := transaction(time.Now(), 20, "calls")
-	waits := parked(calls, func(p *rkcyv1.SuspendedVisit) {
+	waits := suspendedRecord(calls, func(p *rkcyv1.SuspendedVisit) {
 		p.DueMs, p.Call = 1, &rkcyv1.CallState{SinceMs: 1, Failed: 2, Error: "busy"}
 	})
 	send(router.Names().StateTopic("account"), []byte("t-calls"), marshal(waits))

@@ -54,7 +54,7 @@ func TestWatch(t *testing.T) {
 
 	waits := transaction(l.now, 2, "waits")
 	l.visit(waits, 0, 1)
-	l.state(0, "w", parked(waits, nil))
+	l.state(0, "w", suspendedRecord(waits, nil))
 	var want []string
 	for n := range 5 * most {
 		own := transaction(l.now, 3+n, fmt.Sprint("k", n))

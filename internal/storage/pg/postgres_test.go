@@ -169,7 +169,7 @@ func TestRowsThatReferToEachOther(t *testing.T) {
 	park(storagetest.First, "lost", "nobody") // an unrelated failure must not block them
 	left, err := target.RetryRejected(t.Context())
 	if err != nil || len(left) != 1 || left[0].Key != "lost" || !strings.Contains(left[0].Reason, "there") {
-		t.Errorf("parked still: %v, %v", left, err)
+		t.Errorf("rows still rejected after the retry: %v, %v", left, err)
 	}
 	var n int
 	if err := target.pool.QueryRow(t.Context(), `SELECT count(*) FROM first JOIN "user" u ON first."user" = u.id AND u."user" = first.id`).Scan(&n); err != nil || n != 1 {

@@ -35,8 +35,8 @@ const (
 )
 
 type (
-	positions  = map[storage.Partition]*rkcyv1.Response // responses to AskPosition
-	watermarks = map[storage.Partition]storage.AppliedOffset
+	positions      = map[storage.Partition]*rkcyv1.Response // responses to AskPosition
+	appliedOffsets = map[storage.Partition]storage.AppliedOffset
 )
 
 // Database makes reads wait until the database has applied acknowledged transactions. It is safe
@@ -72,8 +72,8 @@ type Target interface {
 
 // concernState is the state shared by all reads of a Concern.
 type concernState struct {
-	positions  shared[positions]
-	watermarks shared[watermarks]
+	positions      shared[positions]
+	appliedOffsets shared[appliedOffsets]
 
 	mu sync.Mutex
 	// known holds the IDs of transactions that the database is known to have applied, so reads need
@@ -126,7 +126,7 @@ func (f *Database) reach(ctx context.Context, name string, want positions) error
 		ask = append(ask, p)
 	}
 	for {
-		have, err := c.watermarks.do(ctx, func(ctx context.Context) (watermarks, error) { return f.Target.AppliedOffsets(ctx, ask) })
+		have, err := c.appliedOffsets.do(ctx, func(ctx context.Context) (appliedOffsets, error) { return f.Target.AppliedOffsets(ctx, ask) })
 		missing := uint64(0)
 		for p, position := range want {
 			if at, number := have[p].Number, position.GetChanges(); at < number {

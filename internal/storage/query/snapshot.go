@@ -104,7 +104,7 @@ func ErrNoDatabase() error {
 // tail starts a new read epoch, and returns the changes from earlier read epochs that the database
 // has not applied. The database's snapshot was taken before the new read epoch started, so it
 // contains no change from that epoch or a later one.
-func (f *Database) tail(ctx context.Context, router *topology.Router, partitions []storage.Partition, marks watermarks) (map[string][]*rkcyv1.Change, error) {
+func (f *Database) tail(ctx context.Context, router *topology.Router, partitions []storage.Partition, marks appliedOffsets) (map[string][]*rkcyv1.Change, error) {
 	if failpoint.Off(failpoint.SnapshotTail) {
 		return nil, nil
 	}

@@ -23,7 +23,7 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 	for name, open := range map[string]func(r *rig) (target storagetest.Target, mend func()){
 		"memory": func(r *rig) (storagetest.Target, func()) {
 			target := memory(r)
-			var mended atomic.Bool
+			var repaired atomic.Bool
 			target.Before = func(batches []storage.Batch) error {
 				for _, b := range batches {
 					for _, c := range b.Changes {
@@ -32,14 +32,14 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 						if err := proto.Unmarshal(c.GetAfter().GetValue(), m); err != nil {
 							return err
 						}
-						if !mended.Load() && !rejected && strings.Contains(fmt.Sprint(m), "rude") {
+						if !repaired.Load() && !rejected && strings.Contains(fmt.Sprint(m), "rude") {
 							return fmt.Errorf("%w: decent", storage.ErrRejected)
 						}
 					}
 				}
 				return nil
 			}
-			return target, func() { mended.Store(true) }
+			return target, func() { repaired.Store(true) }
 		},
 		"postgres": func(r *rig) (storagetest.Target, func()) {
 			dsn := devpostgres.Test(r).NewDatabase(r)

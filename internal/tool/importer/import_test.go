@@ -238,7 +238,7 @@ func TestImport(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := cfg.Eject(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows were rejected") || tables() < 4 {
-		t.Errorf("eject with a parked row: %v, %d tables are left", err, tables())
+		t.Errorf("eject with a rejected row: %v, %d tables are left", err, tables())
 	}
 	if _, err := conn.Exec(t.Context(), "DELETE FROM rkcy_rejected"); err != nil {
 		t.Fatal(err)

@@ -107,7 +107,7 @@ func TestSharedTables(t *testing.T) {
 
 	// The platform writes only its columns, even if its copy of the price is stale or the row is
 	// rejected.
-	holder := func(name string, parked map[string]string, from int64) {
+	holder := func(name string, rejectedRows map[string]string, from int64) {
 		t.Helper()
 		have, err := target.Load(t.Context(), "seat", []string{seat})
 		if err != nil || have[seat] == nil {
@@ -124,7 +124,7 @@ func TestSharedTables(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := target.Apply(t.Context(), []storage.Batch{{Partition: storage.Partition{Concern: "seat", Generation: 1}, From: from, Next: from + 1, Rejected: parked,
+		if err := target.Apply(t.Context(), []storage.Batch{{Partition: storage.Partition{Concern: "seat", Generation: 1}, From: from, Next: from + 1, Rejected: rejectedRows,
 			Changes: []*rkcyv1.Change{{Key: seat, After: &rkcyv1.Instance{Value: value, Version: 2}}}}}); err != nil {
 			t.Fatal(err)
 		}

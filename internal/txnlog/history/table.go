@@ -30,9 +30,9 @@ func TableIn(target any) *Table {
 	return nil
 }
 
-// watermarks is the pseudo-Concern under which rkcy_applied_offset stores the applied offsets of the
+// responseConcern is the pseudo-Concern under which rkcy_applied_offset stores the applied offsets of the
 // response topic. It is not a valid Concern name.
-const watermarks = ":response"
+const responseConcern = ":response"
 
 // span is the range of offsets read from a partition since the last write.
 type span struct{ from, next int64 }
@@ -42,7 +42,7 @@ var errStale = errors.New("another process is recording the same partition")
 
 // next returns the offset at which to resume each partition.
 func (t *Table) next(ctx context.Context, partitions []int32) (map[int32]int64, error) {
-	rows, err := t.pool.Query(ctx, "SELECT partition, next_offset FROM rkcy_applied_offset WHERE concern = $1 AND partition = ANY($2)", watermarks, partitions)
+	rows, err := t.pool.Query(ctx, "SELECT partition, next_offset FROM rkcy_applied_offset WHERE concern = $1 AND partition = ANY($2)", responseConcern, partitions)
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +66,7 @@ func (t *Table) write(ctx context.Context, list []pendingEntry, read map[int32]s
 	return pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
 		for partition, s := range read {
 			tag, err := tx.Exec(ctx, `INSERT INTO rkcy_applied_offset AS w (concern, generation, partition, next_offset, last_number) VALUES ($1, 1, $2, $3, 0)
-ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDED.next_offset, updated = now() WHERE w.next_offset = $4`, watermarks, partition, s.next, s.from)
+ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDED.next_offset, updated = now() WHERE w.next_offset = $4`, responseConcern, partition, s.next, s.from)
 			if err == nil && tag.RowsAffected() != 1 {
 				err = errStale
 			}

@@ -19,9 +19,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// kin is a test rig for parents and children, in which engines are driven by hand. Every Concern
+// relationRig is a test rig for parents and children, in which engines are driven by hand. Every Concern
 // has one partition.
-type kin struct {
+type relationRig struct {
 	t         *testing.T
 	served    map[string]*Concern
 	log       map[record.TopicPartition][]record.Record
@@ -52,9 +52,9 @@ func parentOf(m proto.Message) string { return m.(*person).GetConcern() }
 
 const mostChildren = 2
 
-var kinConcerns = []string{"child", "parent", "parent_name"}
+var relationConcerns = []string{"child", "parent", "parent_name"}
 
-func kinDefinitions() []concern.Definition {
+func relationDefinitions() []concern.Definition {
 	key := func(m proto.Message) string { return m.(*person).GetKey() }
 	own := func(name string, readOnly bool, run func(ctx concern.Context, p, in *person) (*person, error)) concern.Command {
 		return concern.Command{Name: name, ReadOnly: readOnly, NewPayload: newPerson, NewResult: newPerson,
@@ -108,24 +108,24 @@ func kinDefinitions() []concern.Definition {
 
 // inBothLayouts runs a test twice: with an engine for each Concern, so that visits go through the
 // log, and with one engine for all.
-func inBothLayouts(t *testing.T, test func(k *kin)) {
+func inBothLayouts(t *testing.T, test func(k *relationRig)) {
 	for _, together := range []bool{false, true} {
 		name := "apart"
 		if together {
 			name = "together"
 		}
-		t.Run(name, func(t *testing.T) { test(newKin(t, together)) })
+		t.Run(name, func(t *testing.T) { test(newRelationRig(t, together)) })
 	}
 }
 
-func newKin(t *testing.T, together bool) *kin {
-	k := &kin{
+func newRelationRig(t *testing.T, together bool) *relationRig {
+	k := &relationRig{
 		t: t, served: map[string]*Concern{}, log: map[record.TopicPartition][]record.Record{},
 		committed: map[record.TopicPartition]int64{}, database: map[string]*rkcyv1.Instance{},
 		applied: map[record.TopicPartition]int64{}, engines: map[string]*Engine{},
 		responses: map[txn.ID][]*rkcyv1.Response{}, now: time.UnixMilli(1_000_000), together: together,
 	}
-	for _, d := range kinDefinitions() {
+	for _, d := range relationDefinitions() {
 		set, err := NewCommandSet(d)
 		if err != nil {
 			t.Fatal(err)
@@ -134,12 +134,12 @@ func newKin(t *testing.T, together bool) *kin {
 			Process: "process." + d.Name, State: "state." + d.Name, Storage: "storage." + d.Name, DeadLetter: "error." + d.Name,
 		}}
 	}
-	k.takeOver(kinConcerns...)
+	k.takeOver(relationConcerns...)
 	return k
 }
 
 // Route implements txnplan.Router.
-func (k *kin) Route(concern, _ string) (string, int32, error) {
+func (k *relationRig) Route(concern, _ string) (string, int32, error) {
 	if k.served["process."+concern] == nil {
 		return "", 0, txn.Errorf(errcode.Unimplemented, "there is no Concern %s", concern)
 	}
@@ -147,15 +147,15 @@ func (k *kin) Route(concern, _ string) (string, int32, error) {
 }
 
 // IdempotencyCoordinator implements txnplan.Router.
-func (k *kin) IdempotencyCoordinator() string { return kinConcerns[0] }
+func (k *relationRig) IdempotencyCoordinator() string { return relationConcerns[0] }
 
 func tpOfTopic(topic string) record.TopicPartition { return record.TopicPartition{Topic: topic} }
 
 // takeOver discards the engines of the Concerns and restores new ones from the log.
-func (k *kin) takeOver(concerns ...string) {
+func (k *relationRig) takeOver(concerns ...string) {
 	k.t.Helper()
 	if k.together {
-		concerns = kinConcerns
+		concerns = relationConcerns
 	}
 	fresh := map[string]*Engine{}
 	for _, c := range concerns {
@@ -188,20 +188,20 @@ func (k *kin) takeOver(concerns ...string) {
 	}
 }
 
-func (k *kin) must(err error) {
+func (k *relationRig) must(err error) {
 	k.t.Helper()
 	if err != nil {
 		k.t.Fatal(err)
 	}
 }
 
-func (k *kin) part(concern string) *partition {
+func (k *relationRig) part(concern string) *partition {
 	return k.engines[concern].env.partitions[tpOfTopic("process."+concern)]
 }
 
 // work makes the engine of a Concern process one batch, and reports whether there was anything to
 // do. If crash is set, the engine crashes before the commit.
-func (k *kin) work(concern string, crash bool) bool {
+func (k *relationRig) work(concern string, crash bool) bool {
 	k.t.Helper()
 	e := k.engines[concern]
 	var inputs []*message
@@ -259,7 +259,7 @@ func (k *kin) work(concern string, crash bool) bool {
 	return true
 }
 
-func (k *kin) append(r record.Record) {
+func (k *relationRig) append(r record.Record) {
 	k.t.Helper()
 	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	r.Offset = int64(len(k.log[tp]))
@@ -272,11 +272,11 @@ func (k *kin) append(r record.Record) {
 }
 
 // rest runs the engines until they are idle.
-func (k *kin) rest() {
+func (k *relationRig) rest() {
 	k.t.Helper()
 	for busy, n := true, 0; busy; n++ {
 		busy = false
-		for _, c := range kinConcerns {
+		for _, c := range relationConcerns {
 			busy = k.work(c, false) || busy
 		}
 		if n > 1000 {
@@ -286,7 +286,7 @@ func (k *kin) rest() {
 }
 
 // persist applies all changes to the database, and evicts every instance that is not locked.
-func (k *kin) persist() {
+func (k *relationRig) persist() {
 	k.t.Helper()
 	for topic, s := range k.served {
 		storage := tpOfTopic(s.Topics.Storage)
@@ -349,12 +349,12 @@ func tied(steps ...txn.TypedStep[*person]) func(b *txn.Builder) {
 }
 
 // submit appends a transaction to the log. Later transactions are younger.
-func (k *kin) submit(fill func(b *txn.Builder)) txn.ID {
+func (k *relationRig) submit(fill func(b *txn.Builder)) txn.ID {
 	k.t.Helper()
 	return k.submitTo(txn.New(), fill)
 }
 
-func (k *kin) submitTo(b *txn.Builder, fill func(b *txn.Builder)) txn.ID {
+func (k *relationRig) submitTo(b *txn.Builder, fill func(b *txn.Builder)) txn.ID {
 	k.t.Helper()
 	fill(b)
 	k.clock++
@@ -369,13 +369,13 @@ func (k *kin) submitTo(b *txn.Builder, fill func(b *txn.Builder)) txn.ID {
 	return id
 }
 
-func (k *kin) submitSteps(steps ...txn.TypedStep[*person]) txn.ID {
+func (k *relationRig) submitSteps(steps ...txn.TypedStep[*person]) txn.ID {
 	k.t.Helper()
 	return k.submit(tied(steps...))
 }
 
 // response returns the response to a transaction, and fails unless there is exactly one.
-func (k *kin) response(id txn.ID) *rkcyv1.Response {
+func (k *relationRig) response(id txn.ID) *rkcyv1.Response {
 	k.t.Helper()
 	if n := len(k.responses[id]); n != 1 {
 		k.t.Fatalf("transaction %v has %d responses, want 1", id, n)
@@ -384,14 +384,14 @@ func (k *kin) response(id txn.ID) *rkcyv1.Response {
 }
 
 // run runs steps as one transaction and checks its error code. 0 means success.
-func (k *kin) run(code errcode.Code, steps ...txn.TypedStep[*person]) *rkcyv1.Response {
+func (k *relationRig) run(code errcode.Code, steps ...txn.TypedStep[*person]) *rkcyv1.Response {
 	k.t.Helper()
 	id := k.submitSteps(steps...)
 	k.rest()
 	return k.ended(id, code)
 }
 
-func (k *kin) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
+func (k *relationRig) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 	k.t.Helper()
 	a := k.response(id)
 	if a.GetError().GetCode() != code {
@@ -401,7 +401,7 @@ func (k *kin) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 }
 
 // knows checks the copies of its children that a parent stores.
-func (k *kin) knows(parent, want string) {
+func (k *relationRig) knows(parent, want string) {
 	k.t.Helper()
 	a := k.run(0, do("parent", parent, "Show", &person{}))
 	got := &person{}
@@ -412,7 +412,7 @@ func (k *kin) knows(parent, want string) {
 }
 
 // taken checks the contents of the unique index, given as "anna=p1 bert=p2".
-func (k *kin) taken(want string) {
+func (k *relationRig) taken(want string) {
 	k.t.Helper()
 	k.rest()
 	k.persist()
@@ -434,9 +434,9 @@ func (k *kin) taken(want string) {
 }
 
 // free checks that no locks, waiters or undelivered updates remain.
-func (k *kin) free() {
+func (k *relationRig) free() {
 	k.t.Helper()
-	for _, c := range kinConcerns {
+	for _, c := range relationConcerns {
 		p, unwritten := k.part(c), 0
 		for _, key := range p.state.Keys() {
 			// Count the state record only if the relations table still has unwritten updates for
@@ -456,11 +456,11 @@ func (k *kin) free() {
 
 // consistent checks that every parent in the database has copies of exactly the children that refer
 // to it.
-func (k *kin) consistent() {
+func (k *relationRig) consistent() {
 	k.t.Helper()
 	k.rest()
 	k.persist()
-	def := kinDefinitions()[1]
+	def := relationDefinitions()[1]
 	want := map[string][]*rkcyv1.RelatedInstance{}
 	for _, at := range slices.Sorted(maps.Keys(k.database)) {
 		key, ok := strings.CutPrefix(at, "child/")
