@@ -104,7 +104,7 @@ func (r *deadLetter) decode() {
 		_, r.decodeErr = protocol.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_Outcome, *rkcyv1.ProcessRecord_Related:
 	default:
-		r.decodeErr = txn.Errorf(errcode.InvalidArgument, "unknown kind of record")
+		r.decodeErr = txn.Errorf(errcode.InvalidArgument, "unknown kind of record; a newer program may have written it")
 	}
 	if r.decodeErr == nil {
 		r.other = pr

@@ -23,7 +23,7 @@ import (
 )
 
 // errEnough stops a read early, once enough records have been found.
-var errEnough = errors.New("enough")
+var errEnough = errors.New("enough records have been read")
 
 // ReadRecords implements adminv1.PlatformServiceServer.
 func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsRequest) (*adminv1.ReadRecordsResponse, error) {

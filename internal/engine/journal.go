@@ -23,7 +23,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 		if i < 0 {
 			i, topics = len(topics), append(topics, topic)
 		}
-		return uint64(i) //nolint:gosec // protobuf encodes signed integers this way
+		return uint64(i) //nolint:gosec // an index is never negative
 	}
 	for _, p := range b.parts {
 		start := w.Begin(1)

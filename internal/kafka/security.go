@@ -55,7 +55,7 @@ func (s Security) Validate() error {
 	case !s.encrypts():
 		errorf("SASL requires TLS, or credentials and data would be sent in the clear; set the CA file to the brokers' CA or to %q", systemCA)
 	case s.Password == "" && s.PasswordFile == "":
-		errorf("user %q has no password", s.Username)
+		errorf("user %q has no password; set a password or a password file", s.Username)
 	}
 	if s.Mechanism != "" && !slices.Contains(mechanisms(), s.Mechanism) {
 		errorf("unknown SASL mechanism %q; use one of %s", s.Mechanism, strings.Join(mechanisms(), ", "))

@@ -101,13 +101,13 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("session timeout %v is out of range; it must be positive and at most 1h (the default is %v)", c.SessionTimeout, defaults.SessionTimeout))
 	}
 	if c.Roles == (Roles{}) {
-		errs = append(errs, errors.New("no role to run"))
+		errs = append(errs, errors.New("no role to run; enable at least one in Roles"))
 	}
 	if c.Roles.Edge && c.Application.Services == nil {
-		errs = append(errs, errors.New("the application has no edge services"))
+		errs = append(errs, errors.New("the application has no edge services; set Application.Services or disable the edge role"))
 	}
 	if c.Platform.Primary() == nil {
-		errs = append(errs, errors.New("there is no primary storage target"))
+		errs = append(errs, errors.New("there is no primary storage target; set role: primary on one target"))
 	}
 	return errors.Join(errs...)
 }

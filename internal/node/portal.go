@@ -54,7 +54,7 @@ func (c PortalConfig) validate() error {
 		}
 	}
 	if c.MaxTransactions < 0 {
-		errs = append(errs, errors.New("portal: MaxTransactions is negative"))
+		errs = append(errs, errors.New("portal: MaxTransactions must not be negative"))
 	}
 	return errors.Join(errs...)
 }

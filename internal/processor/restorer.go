@@ -131,7 +131,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 		}
 	}
 	if r.Checkpoint().Epoch != c.Epoch {
-		return nil, c, fmt.Errorf("another worker has begun epoch %d", r.Checkpoint().Epoch)
+		return nil, c, fmt.Errorf("another worker has taken over the partition and begun epoch %d", r.Checkpoint().Epoch)
 	}
 	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err == nil {

@@ -61,7 +61,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return fmt.Errorf("transaction has %d steps; 1 to %d are allowed", n, txnplan.MaxSteps)
 	}
 	if n := len(t.GetVisits()); n > len(t.GetSteps()) || PlanIndex(v) < 0 || PlanIndex(v) >= n {
-		return fmt.Errorf("visit %d of %d does not exist", v.GetVisit(), n)
+		return fmt.Errorf("visit %d does not exist in a plan of %d visits", v.GetVisit(), n)
 	}
 	if Undoing(v) && (!txnplan.IsSaga(t) || len(v.GetResults()) != len(t.GetSteps())) {
 		return fmt.Errorf("an undo visit requires a saga with results")
@@ -70,7 +70,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return fmt.Errorf("an idempotency check requires a key and must be the first visit")
 	}
 	if v.GetAttempt() == 0 {
-		return fmt.Errorf("attempt is 0")
+		return fmt.Errorf("the visit's attempt is 0; attempts are numbered from 1")
 	}
 	if n := len(v.GetResults()); n != len(t.GetSteps()) && (n != 0 || v.GetVisit() > 0) {
 		return fmt.Errorf("the visit carries %d results for %d steps; it must carry one per step", n, len(t.GetSteps()))
@@ -80,7 +80,8 @@ func CheckVisit(v *rkcyv1.Visit) error {
 	}
 	for _, p := range v.GetParticipants() {
 		if p.GetTopic() == "" || p.GetPartition() < 0 {
-			return fmt.Errorf("invalid participant %q[%d]", p.GetTopic(), p.GetPartition())
+			return fmt.Errorf("invalid participant %q[%d]: the topic must be set and the partition must not be negative",
+				p.GetTopic(), p.GetPartition())
 		}
 	}
 	if t.GetMode() != rkcyv1.Mode_MODE_ISOLATED && !txnplan.IsSaga(t) {

@@ -80,7 +80,7 @@ func (d Definition) Validate() error {
 		errs = append(errs, fmt.Errorf("name %q does not match %s", d.Name, validName))
 	}
 	if d.New == nil || d.KeyOf == nil {
-		errs = append(errs, errors.New("constructor or key function is missing"))
+		errs = append(errs, errors.New("constructor or key function is missing; set both New and KeyOf"))
 	}
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,

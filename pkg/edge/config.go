@@ -224,7 +224,7 @@ func (c Config) Validate() error {
 		{"WebSocket.IdleTimeout", int64(c.WebSocket.IdleTimeout)}, {"WebSocket.WriteTimeout", int64(c.WebSocket.WriteTimeout)},
 	} {
 		if n.value < 0 {
-			errs = append(errs, fmt.Errorf("%s is negative", n.name))
+			errs = append(errs, fmt.Errorf("%s is negative; it must be 0 or greater", n.name))
 		}
 	}
 	errs = append(errs, c.TLS.Validate(), gateway.CheckProxies(c.TrustedProxies), gateway.CheckAccessLog(c.AccessLog), c.Keepalive.validate())

@@ -57,7 +57,7 @@ func (c KeepaliveConfig) validate() error {
 		{"MinPing", c.MinPing}, {"MaxAge", c.MaxAge}, {"MaxAgeGrace", c.MaxAgeGrace},
 	} {
 		if d.value < 0 {
-			errs = append(errs, errors.New("Keepalive."+d.name+" is negative"))
+			errs = append(errs, errors.New("Keepalive."+d.name+" is negative; it must be 0 or greater"))
 		}
 	}
 	return errors.Join(errs...)

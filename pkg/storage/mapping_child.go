@@ -133,7 +133,7 @@ func (c ChildTable) rows(key string, instance proto.Message) ([][]any, error) {
 	slices.SortStableFunc(rows, func(a, b []any) int { return compareRowKeys(a[rowKeyAt], b[rowKeyAt]) })
 	for i := 1; i < len(rows); i++ {
 		if compareRowKeys(rows[i-1][rowKeyAt], rows[i][rowKeyAt]) == 0 {
-			return nil, fmt.Errorf("two rows have the %s %v", c.RowKey, rows[i][rowKeyAt])
+			return nil, fmt.Errorf("two rows have the %s %v, but row keys must be unique", c.RowKey, rows[i][rowKeyAt])
 		}
 	}
 	return rows, nil

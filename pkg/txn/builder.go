@@ -145,7 +145,7 @@ func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath st
 		return errors.New("a step can only use the results of earlier steps")
 	}
 	if b.steps[to].Payload == nil {
-		return fmt.Errorf("step %d has no payload", to)
+		return fmt.Errorf("step %d has no payload to bind a result to", to)
 	}
 	dst := b.steps[to].Payload.ProtoReflect().Descriptor()
 	sf, err := txnplan.FieldAt(src, fromPath)

@@ -63,7 +63,7 @@ func newFloor(ctx context.Context, bootstrap string, partitions int) (*floor, er
 	case <-started:
 		return f, nil
 	case <-ended:
-		return nil, errors.Join(errors.New("cannot read the floor's responses"), f.fault)
+		return nil, errors.Join(errors.New("cannot read the responses of the bare commit baseline"), f.fault)
 	}
 }
 

@@ -216,7 +216,7 @@ func (b *baseline) readMany(characters, keys int) operation {
 		}
 		got, err := pgx.ForEachRow(rows, []any{&id, &player, &fullname, &active, &money[0], &money[1], &money[2], &money[3]}, func() error { return nil })
 		if err == nil && got.RowsAffected() != int64(len(distinct)) {
-			err = fmt.Errorf("%d characters of %d were read", got.RowsAffected(), len(distinct))
+			err = fmt.Errorf("the query returned %d characters, want %d", got.RowsAffected(), len(distinct))
 		}
 		return err
 	}
@@ -230,7 +230,7 @@ func (b *baseline) checkSums(ctx context.Context, n int) error {
 		return err
 	}
 	if gold != int64(n)*startGold || faction != int64(n)*startFaction {
-		return fmt.Errorf("baseline: money was not conserved: %d, %d", gold, faction)
+		return fmt.Errorf("baseline: money was not conserved: the totals are %d gold and %d faction_0", gold, faction)
 	}
 	return nil
 }

@@ -125,7 +125,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	edge.Services(c)[0].Register(catcher)
 	var ok bool
 	if c.game, ok = catcher.service.(rpgv1.RpgServiceServer); !ok {
-		return nil, fmt.Errorf("the example registers a %T", catcher.service)
+		return nil, fmt.Errorf("the example's first service has type %T, want an rpgv1.RpgServiceServer", catcher.service)
 	}
 	follow, stop := context.WithCancel(ctx)
 	c.stop = stop

@@ -71,7 +71,7 @@ func compareResults(recorded, run *result, tolerance float64, out io.Writer) err
 		return err
 	}
 	if worse > 0 {
-		return fmt.Errorf("%d ratios are worse than recorded by more than %.0f %%", worse, 100*tolerance)
+		return fmt.Errorf("%d performance ratios are more than %.0f%% worse than in the recorded run", worse, 100*tolerance)
 	}
 	return nil
 }

@@ -37,7 +37,8 @@ func directOp(conn *grpc.ClientConn, characters, keys int) operation {
 			var c rpgv1.Character
 			switch {
 			case a.GetError() != nil || a.GetThroughLog():
-				return fmt.Errorf("direct read of %s: %v, through the log: %t", a.GetKey(), a.GetError(), a.GetThroughLog())
+				return fmt.Errorf("direct read of %s failed or fell back to the log (error: %v, used the log: %t)",
+					a.GetKey(), a.GetError(), a.GetThroughLog())
 			case a.GetInstance().UnmarshalTo(&c) != nil || c.GetId() != in.GetKeys()[i] || c.GetCurrency() == nil:
 				return fmt.Errorf("direct read of %s returned the wrong instance: %v", in.GetKeys()[i], &c)
 			}

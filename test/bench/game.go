@@ -113,7 +113,7 @@ func readOp(g game, characters int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		c, err := g.read(ctx, &rpgv1.ReadCharacterRequest{Id: characterID(rnd.IntN(characters))})
 		if err == nil && c.GetCurrency() == nil {
-			err = fmt.Errorf("character %q was read without its money", c.GetId())
+			err = fmt.Errorf("character %q was returned without its currency field", c.GetId())
 		}
 		return err
 	}
@@ -156,7 +156,7 @@ func checkSums(ctx context.Context, c *client, n int) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("check of sums: %w", err)
+		return fmt.Errorf("read the characters to check their total money: %w", err)
 	}
 	var gold, faction int64
 	for _, one := range got {
@@ -164,7 +164,7 @@ func checkSums(ctx context.Context, c *client, n int) error {
 		faction += one.GetCurrency().GetFaction_0()
 	}
 	if gold != int64(n)*startGold || faction != int64(n)*startFaction {
-		return fmt.Errorf("money was not conserved: %d gold too many, %d faction_0 too many",
+		return fmt.Errorf("money was not conserved: the totals are off by %+d gold and %+d faction_0",
 			gold-int64(n)*startGold, faction-int64(n)*startFaction)
 	}
 	return nil

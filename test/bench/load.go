@@ -27,7 +27,7 @@ type measured struct {
 }
 
 // errNothingDone reports that no operation completed during the measurement.
-var errNothingDone = errors.New("no operation completed")
+var errNothingDone = errors.New("no operation completed during the measurement")
 
 // load starts inFlight goroutines that each call op repeatedly, one call at a time. It ignores the
 // calls during the warm-up period, and then measures for the duration d. The optional callback

@@ -110,7 +110,7 @@ func parseOptions(args []string) (options, error) {
 	f.DurationVar(&o.Warm, "warm", 0, "warm-up before each measurement (default 2s, quick 0.5s)")
 	f.DurationVar(&o.BrokerWarm, "broker-warm", 0, "warm-up of Apache Kafka before the first measurement (default 1m, quick 8s)")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
-	f.IntVar(&o.Characters, "characters", 1000, "number of characters")
+	f.IntVar(&o.Characters, "characters", 1000, "number of game characters to create")
 	f.IntVar(&o.Partitions, "partitions", 4, "partitions per topic")
 	f.IntVar(&o.Workers, "workers", 1, "workers per processor")
 	f.BoolVar(&o.LogOnly, "log-only", false, "send each transaction's first visit through Kafka instead of directly to its processor")
@@ -126,7 +126,7 @@ func parseOptions(args []string) (options, error) {
 	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the database workload (default 8s, quick 3s)")
 	f.StringVar(&o.paths.plot, "plot", "", "file for the plot of response times while the database fails (default: database.svg next to the result)")
 	f.StringVar(&settings, "kafka-settings", "", "librdkafka settings for the node and the load generator, as name=value,… (not applied to the bare commit baseline)")
-	f.StringVar(&o.paths.out, "out", "build/bench", "directory for the result")
+	f.StringVar(&o.paths.out, "out", "build/bench", "directory in which to write the results")
 	f.StringVar(&o.paths.dataDir, "data-dir", "", "directory for brokers and databases (default: a temporary one)")
 	f.StringVar(&o.paths.cpuProfile, "cpuprofile", "", "directory for CPU profiles of the node and the load generator")
 	f.StringVar(&o.paths.memProfile, "memprofile", "", "directory for the node's allocation profiles, before and after each measurement (go tool pprof -base)")
@@ -191,17 +191,18 @@ func parseOptions(args []string) (options, error) {
 		}
 	}
 	if slices.Max(o.Steps)*stepsInFlight > o.Characters {
-		faults = append(faults, fmt.Errorf("%d characters are too few for %d transactions of %d steps at a time", o.Characters, stepsInFlight, slices.Max(o.Steps)))
+		faults = append(faults, fmt.Errorf("-characters %d is too low for %d concurrent transactions of %d steps; raise it or lower -steps",
+			o.Characters, stepsInFlight, slices.Max(o.Steps)))
 	}
 	if !slices.IsSorted(o.Instances) || slices.Min(o.Instances) < hotInstances {
-		faults = append(faults, fmt.Errorf("-instances must be in ascending order and at least %d", hotInstances))
+		faults = append(faults, fmt.Errorf("-instances must list sizes in ascending order, each at least %d", hotInstances))
 	}
 	for text := range strings.SplitSeq(settings, ",") {
 		name, value, ok := strings.Cut(text, "=")
 		switch {
 		case text == "":
 		case !ok:
-			faults = append(faults, fmt.Errorf("kafka setting %q is not name=value", text))
+			faults = append(faults, fmt.Errorf("-kafka-settings: %q must have the form name=value", text))
 		case o.Kafka == nil:
 			o.Kafka = map[string]string{name: value}
 		default:
@@ -209,10 +210,12 @@ func parseOptions(args []string) (options, error) {
 		}
 	}
 	if o.Characters < hotCharacters || o.Partitions < 2 || o.Workers < 1 || o.Conns < 1 || o.Changes < 2 || o.Takeover < 1 {
-		faults = append(faults, fmt.Errorf("at least %d characters, 2 partitions and 1 of everything else are needed", hotCharacters))
+		faults = append(faults, fmt.Errorf("-characters must be at least %d, -partitions and -changes at least 2, "+
+			"and -workers, -pgx-connections and -takeover at least 1", hotCharacters))
 	}
 	if o.Workers > o.Partitions {
-		faults = append(faults, fmt.Errorf("%d workers cannot share %d partitions", o.Workers, o.Partitions))
+		faults = append(faults, fmt.Errorf("-workers %d exceeds -partitions %d; each worker needs at least one partition",
+			o.Workers, o.Partitions))
 	}
 	for _, dir := range []string{o.paths.cpuProfile, o.paths.memProfile, o.paths.out} {
 		if dir != "" {

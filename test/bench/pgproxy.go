@@ -107,7 +107,7 @@ func (p *pgProxy) serve(client net.Conn) {
 	<-answers
 }
 
-var errOversized = errors.New("message exceeds 1 GiB")
+var errOversized = errors.New("PostgreSQL protocol message exceeds the proxy's limit of 1 GiB")
 
 // forward copies the client's messages to the server one at a time.
 func (p *pgProxy) forward(server io.Writer, client io.Reader) error {

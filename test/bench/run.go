@@ -259,11 +259,11 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	defer func() { err = errors.Join(err, r.at.stop()) }()
 	if r.o.has(wlFloor) || kind == brokerKafka {
 		if r.bare, err = newFloor(ctx, bootstrap, r.o.Partitions); err != nil {
-			return fmt.Errorf("floor: %w", err)
+			return fmt.Errorf("bare commit baseline: %w", err)
 		}
 		defer func() { err = errors.Join(err, r.bare.close()) }()
 		if err := r.floor(ctx, kind); err != nil {
-			return fmt.Errorf("floor: %w", err)
+			return fmt.Errorf("bare commit baseline: %w", err)
 		}
 	}
 	parts := []struct {

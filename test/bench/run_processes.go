@@ -148,7 +148,7 @@ func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][
 		}
 		sleep(ctx, 50*time.Millisecond)
 		if ctx.Err() != nil {
-			return nil, fmt.Errorf("%d processes share the partitions, not %d: %w", len(shares), processes, ctx.Err())
+			return nil, fmt.Errorf("the partitions are assigned to %d processes, want %d: %w", len(shares), processes, ctx.Err())
 		}
 	}
 }

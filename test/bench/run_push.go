@@ -84,10 +84,10 @@ func (r *runner) push(ctx context.Context, kind, bootstrap string) (err error) {
 		}
 		cell := pushCell{Broker: kind, Sockets: choose(r.o.Quick, 500, 5000), Subscribers: choose(r.o.Quick, 100, 1000)}
 		if err := cell.idle(ctx, at, ready.HTTP); err != nil {
-			return fmt.Errorf("idle: %w", err)
+			return fmt.Errorf("measure idle connections: %w", err)
 		}
 		if err := g.subscribed(ctx, &cell, ready.HTTP); err != nil {
-			return fmt.Errorf("subscribers: %w", err)
+			return fmt.Errorf("measure subscribers: %w", err)
 		}
 		r.result.Push = append(r.result.Push, cell)
 		cell.print(os.Stderr)
@@ -192,7 +192,7 @@ func (s *sockets) subscribe(ctx context.Context, key string) error {
 			return err
 		}
 		if f, err := frame.Proto.Server(first); err != nil || f.GetPart() == nil {
-			return fmt.Errorf("a subscription begins with %v, %w", f, err)
+			return fmt.Errorf("the first frame of a subscription is %v, want a stream part (decoding error: %w)", f, err)
 		}
 		s.readers.Go(func() {
 			for {

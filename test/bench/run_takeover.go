@@ -60,7 +60,7 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 		return err
 	}
 	if u.Processor.Instances < r.o.Takeover {
-		return fmt.Errorf("%d instances were restored, not %d", u.Processor.Instances, r.o.Takeover)
+		return fmt.Errorf("the processor restored %d instances, want at least %d", u.Processor.Instances, r.o.Takeover)
 	}
 	r.result.Takeovers = append(r.result.Takeovers, takeoverCell{
 		Broker: kind, Instances: r.o.Takeover, Seconds: ready.Settled.Seconds(), SinceFirst: ready.SinceFirst.Seconds(), Restores: ready.Restores,
@@ -102,7 +102,7 @@ func startOthers(ctx context.Context, c *client) *others {
 	}()
 	go func() {
 		<-o.stop
-		t := time.AfterFunc(10*time.Second, func() { cancel(errors.New("reads of players did not finish")) })
+		t := time.AfterFunc(10*time.Second, func() { cancel(errors.New("player reads were still running 10s after they were told to stop")) })
 		<-o.done
 		t.Stop()
 		cancel(nil)

@@ -56,6 +56,6 @@ func startBroker(ctx context.Context, kind, dir string, logger *slog.Logger) (*b
 		}
 		return &broker{bootstrap: ready.Bootstrap, pid: c.cmd.Process.Pid, stop: c.stop}, nil
 	default:
-		return nil, errors.New("unknown broker " + kind)
+		return nil, errors.New("unknown broker " + kind + "; use kafka or embedded")
 	}
 }

@@ -246,7 +246,7 @@ func mapping(name string) storage.Mapping {
 			id, _ := v[0].(string)
 			text, ok := v[1].(string)
 			if !ok {
-				return nil, fmt.Errorf("entries are a %T", v[1])
+				return nil, fmt.Errorf("the entries column has type %T, want string", v[1])
 			}
 			return &instance{Value: []byte(id), Paths: strings.Fields(text)}, nil
 		},

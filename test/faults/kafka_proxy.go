@@ -160,7 +160,7 @@ func deliver(r *request) (int16, error) {
 	}
 	a, ok := answer.(*kmsg.ProduceResponse)
 	if !ok {
-		return 0, fmt.Errorf("cannot deliver a %s request late", r.key.Name())
+		return 0, fmt.Errorf("cannot deliver a %s request late; only produce requests are supported", r.key.Name())
 	}
 	for _, t := range a.Topics {
 		for _, q := range t.Partitions {
@@ -280,7 +280,7 @@ func notLeaderResponse(r *request) []byte {
 // decodeRequest decodes a request's header, and the body of a produce request.
 func decodeRequest(frame []byte) (*request, error) {
 	if len(frame) < 10 {
-		return nil, errors.New("a request is too short")
+		return nil, fmt.Errorf("the request has %d bytes, but its header alone needs 10", len(frame))
 	}
 	r := &request{
 		key:     kmsg.Key(binary.BigEndian.Uint16(frame)),                //nolint:gosec // the conversion only reinterprets the bits
@@ -295,12 +295,12 @@ func decodeRequest(frame []byte) (*request, error) {
 	n := int(int16(binary.BigEndian.Uint16(rest))) //nolint:gosec // the conversion only reinterprets the bits
 	rest = rest[2:]
 	if n > len(rest) {
-		return nil, errors.New("a client id is too long")
+		return nil, fmt.Errorf("the request declares a client ID of %d bytes, but only %d bytes remain", n, len(rest))
 	}
 	rest = rest[max(n, 0):]
 	if body.IsFlexible() {
 		if len(rest) == 0 || rest[0] != 0 {
-			return nil, errors.New("a request has tags in its header")
+			return nil, errors.New("the request header is truncated or has tagged fields, which the proxy does not support")
 		}
 		rest = rest[1:]
 	}
@@ -321,7 +321,7 @@ func decodeAnswer(r *request, frame []byte) (kmsg.Response, int, error) {
 	header := 4
 	if answer.IsFlexible() {
 		if len(frame) < 5 || frame[4] != 0 {
-			return nil, 0, errors.New("a response has tags in its header")
+			return nil, 0, errors.New("the response header is truncated or has tagged fields, which the proxy does not support")
 		}
 		header = 5
 	}
@@ -399,7 +399,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 	}
 	n := binary.BigEndian.Uint32(size[:])
 	if n > 200<<20 {
-		return nil, fmt.Errorf("frame of %d bytes is too large", n)
+		return nil, fmt.Errorf("frame of %d bytes exceeds the proxy's limit of 200 MiB", n)
 	}
 	frame := make([]byte, n)
 	_, err := io.ReadFull(r, frame)

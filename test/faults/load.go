@@ -326,7 +326,7 @@ func (l *load) succeed(n int) time.Duration {
 			first = time.Since(began)
 		}
 		if got < int64(n) {
-			return fmt.Errorf("only %d succeeded", got)
+			return fmt.Errorf("only %d of %d operations have succeeded", got, n)
 		}
 		return nil
 	})

@@ -157,13 +157,13 @@ func settle(a *arena) {
 	eventually(a.t, "all locks are released", func() error {
 		for _, c := range concerns {
 			if n, err := audit.Lag(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c), partitions); err != nil || n > 0 {
-				return fmt.Errorf("%d offsets of %s are left (%w)", n, c, err)
+				return fmt.Errorf("the processors of Concern %s still lag by %d offsets (error: %w)", c, n, err)
 			}
 		}
 		for _, c := range concerns {
 			locks, err := audit.OpenLocks(a.t.Context(), a.stream(), names.StateTopic(c), partitions)
 			if err != nil || len(locks) > 0 {
-				return fmt.Errorf("locks or waiters of %s are left: %v (%w)", c, locks, err)
+				return fmt.Errorf("the Concern %s still has locks or waiters: %v (error: %w)", c, locks, err)
 			}
 		}
 		return nil
@@ -274,7 +274,8 @@ func (a *arena) compareRows(f *feed) error {
 			found++
 			want := f.last[isolation.Object{Concern: c, Key: id}]
 			if got := (row{text, uint64(version)}); got != want { //nolint:gosec // the value is never negative
-				return fmt.Errorf("%s/%s has version %d, %q; the feed has %d, %q", c, id, got.version, tail(got.entries), want.version, tail(want.entries))
+				return fmt.Errorf("row %s/%s has version %d and entries %q, but the change feed has version %d and entries %q",
+					c, id, got.version, tail(got.entries), want.version, tail(want.entries))
 			}
 			return nil
 		}); err != nil {
@@ -282,7 +283,7 @@ func (a *arena) compareRows(f *feed) error {
 		}
 	}
 	if found != len(f.last) {
-		return fmt.Errorf("%d rows, %d instances", found, len(f.last))
+		return fmt.Errorf("the database has %d rows, but the change feed has %d instances", found, len(f.last))
 	}
 	return nil
 }

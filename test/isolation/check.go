@@ -100,12 +100,13 @@ func (c *checker) collect() error {
 			}
 			o := &c.objects[at]
 			if o.list != list {
-				faults = append(faults, fmt.Errorf("operation %d: %v is a list and a register", i, s.Object))
+				faults = append(faults, fmt.Errorf("operation %d: %v is used both as a list and as a register", i, s.Object))
 				continue
 			}
 			if !s.Verb.reads() {
 				if _, ok := o.writes[s.Value]; ok {
-					faults = append(faults, fmt.Errorf("operation %d: %d is written to %v twice", i, s.Value, s.Object))
+					faults = append(faults, fmt.Errorf("operation %d: value %d is written to %v twice; written values must be unique",
+						i, s.Value, s.Object))
 					continue
 				}
 				if n := len(wrote[at]); n > 0 {

@@ -55,7 +55,7 @@ func start(logger *slog.Logger) *cobra.Command {
 	f.IntVar(&cfg.Brokers, "brokers", 1, "number of brokers")
 	f.IntVar(&cfg.HeapMB, "heap", 512, "heap size of each broker in MiB")
 	f.BoolVar(&foreground, "foreground", false, "run in the foreground until interrupted")
-	f.DurationVar(&within, "within", 2*time.Minute, "time limit for the start")
+	f.DurationVar(&within, "within", 2*time.Minute, "maximum time to wait for the brokers to start")
 	return cmd
 }
 

@@ -65,7 +65,9 @@ func layOut(source fs.FS, taken time.Time, folder string) (int, error) {
 			return 0, fmt.Errorf("%s: %w", file, err)
 		}
 		if e.ID+".json" != path.Base(file) || len(e.Affected) == 0 {
-			return 0, fmt.Errorf("%s: it has the ID %q and %d modules", file, e.ID, len(e.Affected))
+			return 0, fmt.Errorf("%s: the entry has ID %q and %d affected modules; "+
+				"the ID must match the file name, and at least one module is required",
+				file, e.ID, len(e.Affected))
 		}
 		if e.Modified.Before(time.Unix(0, 0)) {
 			e.Modified = taken // the source records the time only in its git history

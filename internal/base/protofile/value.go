@@ -220,7 +220,7 @@ func (f *File) value(n ast.Node, fd protoreflect.FieldDescriptor) (any, error) {
 // plain converts a node to a value that encoding/json can marshal.
 func (f *File) plain(n ast.Node, depth int) (any, error) {
 	if depth > maxNesting {
-		return nil, errors.New("nested too deeply")
+		return nil, fmt.Errorf("the value is nested too deeply; at most %d levels are allowed", maxNesting)
 	}
 	switch node := f.resolve(n, "").(type) {
 	case nil:

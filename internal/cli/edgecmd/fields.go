@@ -224,7 +224,7 @@ func (v *fieldValue) into(s *setter, text string) error {
 	case err != nil:
 		return fmt.Errorf("%q is not a duration like 10m", text)
 	case d < 0:
-		return fmt.Errorf("%q is negative", text)
+		return fmt.Errorf("%q is negative; use a duration such as 10m", text)
 	default:
 		value = fmt.Sprint(d.Milliseconds())
 	}

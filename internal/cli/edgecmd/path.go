@@ -192,7 +192,7 @@ func resolve1(md protoreflect.MessageDescriptor, name string) (fieldPath, error)
 	first, rest, _ := strings.Cut(name, ".")
 	found := search(md, first)
 	if len(found) != 1 {
-		return path, fmt.Errorf("%d fields", len(found))
+		return path, fmt.Errorf("%q matches %d fields; it must match exactly one", first, len(found))
 	}
 	path.fields = found[0]
 	for rest != "" {
@@ -203,7 +203,7 @@ func resolve1(md protoreflect.MessageDescriptor, name string) (fieldPath, error)
 		}
 		fd := byName(path.last().Message(), part)
 		if fd == nil {
-			return path, fmt.Errorf("no %s", part)
+			return path, fmt.Errorf("%s has no field %q", path, part)
 		}
 		path.fields = append(path.fields, fd)
 	}

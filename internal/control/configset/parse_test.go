@@ -131,7 +131,7 @@ func TestParseReportsEveryError(t *testing.T) {
 		"yaml in json": {"l.json", "- id: a", []string{"not valid JSON"}},
 		"alias":        {"l.yaml", "- id: *nothing\n", []string{"no anchor"}},
 		"circle":       {"l.yaml", "- &a\n  id: x\n  gold: *a\n", []string{"l.yaml:2: ", "l.yaml:3: "}},
-		"circle again": {"l.yaml", "- {id: x, since: &a [*a, *a]}\n", []string{"[0].since: nested too deeply"}},
+		"circle again": {"l.yaml", "- {id: x, since: &a [*a, *a]}\n", []string{"[0].since: the value is nested too deeply"}},
 		"laughs":       {"l.yaml", laughs(8), []string{"too large", "[0].since: "}},
 		"not UTF-8":    {"l.yaml", "- id: \"\xff\"\n", []string{"UTF-8"}},
 		"long key":     {"l.yaml", "- id: " + strings.Repeat("k", txnplan.MaxKeyBytes+1), []string{"l.yaml:1: [0]: the key has"}},

@@ -75,7 +75,7 @@ func (c KafkaConfig) Validate() error {
 		errs = append(errs, err)
 	}
 	if c.Brokers < 1 {
-		errs = append(errs, fmt.Errorf("%d brokers; at least 1 is required", c.Brokers))
+		errs = append(errs, fmt.Errorf("the number of brokers is %d; at least 1 is required", c.Brokers))
 	}
 	if c.HeapMB < 128 {
 		errs = append(errs, fmt.Errorf("a heap of %d MiB is too small; a broker needs at least 128", c.HeapMB))

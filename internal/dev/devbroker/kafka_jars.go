@@ -75,7 +75,7 @@ func (s sums) verify(dir string) error {
 	}
 	for name := range s {
 		if !seen[name] {
-			errs = append(errs, fmt.Errorf("%s is missing", name))
+			errs = append(errs, fmt.Errorf("the expected jar %s is missing", name))
 		}
 	}
 	return errors.Join(errs...)
@@ -190,7 +190,7 @@ var javaVersion = regexp.MustCompile(`version "(?:1\.)?(\d+)`)
 func javaMajor(out string) (int, error) {
 	m := javaVersion.FindStringSubmatch(out)
 	if m == nil {
-		return 0, fmt.Errorf("no version in %q", tail([]byte(out), 2))
+		return 0, fmt.Errorf("cannot find the Java version in the output %q", tail([]byte(out), 2))
 	}
 	return strconv.Atoi(m[1])
 }

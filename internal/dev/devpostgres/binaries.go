@@ -2,7 +2,6 @@ package devpostgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -238,7 +237,7 @@ func freePort() (uint32, error) {
 	defer func() { _ = l.Close() }()
 	at, ok := l.Addr().(*net.TCPAddr)
 	if !ok {
-		return 0, errors.New("no port")
+		return 0, fmt.Errorf("cannot pick a free port: %v is not a TCP address", l.Addr())
 	}
 	return uint32(at.Port), nil //nolint:gosec // the value fits in 16 bits
 }

@@ -108,7 +108,7 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 			return nil, startError(logPath, p.err)
 		case <-ctx.Done():
 			tick.Stop()
-			return nil, errors.Join(ctx.Err(), p.shutdown(5*time.Second), startError(logPath, errors.New("not ready in time")))
+			return nil, errors.Join(ctx.Err(), p.shutdown(5*time.Second), startError(logPath, errors.New("the server was not ready in time")))
 		case <-tick.C:
 		}
 	}

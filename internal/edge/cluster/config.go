@@ -156,7 +156,7 @@ func splitAddr(addr string) (host string, port int, err error) {
 	}
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil {
-		return "", 0, fmt.Errorf("%q has no valid port", addr)
+		return "", 0, fmt.Errorf("%q has no valid port; use a number up to 65535", addr)
 	}
 	return host, int(n), nil
 }

@@ -46,7 +46,7 @@ func ParseKeys(file []byte) ([][]byte, error) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "key file: %w", err)
 	}
 	if len(keys) == 0 {
-		return nil, txn.Errorf(errcode.InvalidArgument, "key file: no key found")
+		return nil, txn.Errorf(errcode.InvalidArgument, "key file: no key found; the file must contain at least one key")
 	}
 	return keys, nil
 }

@@ -24,7 +24,7 @@ func find(m protoreflect.Message, path string) (protoreflect.Message, protorefle
 		case i == len(names)-1:
 			return m, fd, nil
 		case fd.Message() == nil:
-			return nil, nil, fmt.Errorf("%s of %s is not a message", name, path)
+			return nil, nil, fmt.Errorf("field %s in path %s is not a message, so it has no subfields", name, path)
 		}
 		m = m.Mutable(fd).Message()
 	}

@@ -20,7 +20,7 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 		return err
 	}
 	if edgev1.SubscribeRequest_Content_name[int32(in.GetContent())] == "" {
-		return txn.Errorf(errcode.InvalidArgument, "unknown content value %d", in.GetContent())
+		return txn.Errorf(errcode.InvalidArgument, "unknown content value %d; use STATE or VERSION", in.GetContent())
 	}
 	at := address{key: in.GetKey()}
 	if at.TopicPartition, err = s.partition(h, in); err != nil {

@@ -98,7 +98,7 @@ func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error
 	case len(in.GetKeys()) == 0 || len(in.GetKeys()) > s.cfg.MaxKeys:
 		return read, txn.Errorf(errcode.InvalidArgument, "the read has %d keys; it must have 1 to %d", len(in.GetKeys()), s.cfg.MaxKeys)
 	case edgev1.Consistency_name[int32(in.GetConsistency())] == "":
-		return read, txn.Errorf(errcode.InvalidArgument, "unknown consistency %d", in.GetConsistency())
+		return read, txn.Errorf(errcode.InvalidArgument, "unknown consistency %d; use a value of the Consistency enum", in.GetConsistency())
 	case len(after) > 0 && !session:
 		return read, txn.Errorf(errcode.InvalidArgument, "the field after requires consistency SESSION")
 	case in.GetRedirect() && !session && in.GetConsistency() != edgev1.Consistency_CONSISTENCY_EVENTUAL:

@@ -48,7 +48,7 @@ func (c Config) WithDefaults() Config {
 func (c Config) Validate() error {
 	var errs []error
 	if c.Dir == "" {
-		errs = append(errs, errors.New("a directory is required"))
+		errs = append(errs, errors.New("a directory is required; set Dir"))
 	}
 	if c.MaxBytes < MinBytes {
 		errs = append(errs, fmt.Errorf("size limit of %d bytes is below the minimum of %d", c.MaxBytes, MinBytes))

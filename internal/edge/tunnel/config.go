@@ -65,7 +65,7 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("the certificate, key and CA files must be set together"))
 	}
 	if c.Name == "" {
-		errs = append(errs, errors.New("a name is required"))
+		errs = append(errs, errors.New("a name is required; set Name"))
 	}
 	if c.MaxInFlight < 0 || c.MaxAnswerBytes < 0 || c.Drain < 0 {
 		errs = append(errs, errors.New("MaxInFlight, MaxAnswerBytes and Drain must not be negative"))

@@ -74,7 +74,7 @@ var (
 // New returns a rehearsal without instances.
 func New(cfg Config) (*Rehearsal, error) {
 	if len(cfg.Concerns) == 0 {
-		return nil, errors.New("rehearsal: no Concern")
+		return nil, errors.New("rehearsal: no Concern is configured; set Config.Concerns")
 	}
 	r := &Rehearsal{
 		concerns: map[string]*engine.Concern{}, processes: map[string]string{}, coordinator: cfg.Concerns[0].Name,

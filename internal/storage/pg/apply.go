@@ -308,7 +308,7 @@ func (t *table) encode(l batchChange) (row, error) {
 			number, in.FullName()))
 	}
 	if l.change.GetAfter().GetVersion() > math.MaxInt64 {
-		return row{}, l.reject(fmt.Errorf("version %d is too large", l.change.GetAfter().GetVersion()))
+		return row{}, l.reject(fmt.Errorf("version %d is too large for a bigint column", l.change.GetAfter().GetVersion()))
 	}
 	rows, err := t.mapping.Rows(l.change.GetKey(), m)
 	if err != nil {

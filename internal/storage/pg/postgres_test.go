@@ -422,7 +422,7 @@ func TestBadConfig(t *testing.T) {
 		"at signs":     {Config{DSN: "postgres://u:p@" + secret + "@localhost:x/db"}, []string{"DSN"}},
 		"limits":       {Config{DSN: good, MaxConns: -1}, []string{"negative"}},
 		"twice": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", "t"), k.Mapping("a", "t")}},
-			[]string{"two mappings of a", "share the table t"}},
+			[]string{"Concern a has two mappings", "share the table t"}},
 		"reserved": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", appliedOffsetTable)}}, []string{appliedOffsetTable}},
 		"type":     {Config{DSN: good, Mappings: []storage.Mapping{odd, {}}}, []string{"odd", "user", "varchar(9)", "Encode and Decode are required"}},
 	} {

@@ -122,7 +122,7 @@ func (c Config) Validate() error {
 			continue
 		}
 		if concerns[m.Concern] {
-			errs = append(errs, fmt.Errorf("two mappings of %s", m.Concern))
+			errs = append(errs, fmt.Errorf("the Concern %s has two mappings; remove one", m.Concern))
 		}
 		concerns[m.Concern] = true
 		check := func(table string, columns []storage.Column) { // table is quoted

@@ -275,11 +275,11 @@ func TestDecodeRejectsInvalidValues(t *testing.T) {
 		"int for a string":    {everything, 15, int32(1), "column a_string of golden.kinds.Everything: cannot convert int32 to string"},
 		"too large":           {everything, 3, int64(1) << 40, "column an_int32 of golden.kinds.Everything: 1099511627776 is not between -2147483648 and 2147483647"},
 		"negative unsigned":   {everything, 6, int64(-1), "column a_uint32 of golden.kinds.Everything: -1 is not between 0 and 4294967295"},
-		"text for an integer": {everything, 8, "8", "column an_int64 of golden.kinds.Everything: a string is not an integer"},
+		"text for an integer": {everything, 8, "8", "column an_int64 of golden.kinds.Everything: a value of type string is not an integer"},
 		"no number":           {everything, 11, "x", `column a_uint64 of golden.kinds.Everything: strconv.ParseUint: parsing "x": invalid syntax`},
 		"no JSON":             {tree, 2, []byte(`{"name":`), "column leaf of golden.nested.Tree: the value is not JSON"},
 		"JSON that ends":      {tree, 2, []byte(`{}, "id": "x"`), "column leaf of golden.nested.Tree: the value is not JSON"},
-		"no text":             {tree, 2, 5, "column leaf of golden.nested.Tree: a int is not JSON text"},
+		"no text":             {tree, 2, 5, "column leaf of golden.nested.Tree: a value of type int is not JSON text"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, err := pgtype.NewCodec(c.newMessage, numbersOf(c.newMessage())[0], protowire.Number(c.number)).Decode([]any{nil, c.value})

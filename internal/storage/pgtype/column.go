@@ -162,7 +162,7 @@ func asInt(value any, low, high int64) (int64, error) {
 	case int64:
 		n = v
 	default:
-		return 0, fmt.Errorf("a %T is not an integer", value)
+		return 0, fmt.Errorf("a value of type %T is not an integer", value)
 	}
 	if n < low || n > high {
 		return 0, fmt.Errorf("%d is not between %d and %d", n, low, high)

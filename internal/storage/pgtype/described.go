@@ -137,7 +137,7 @@ func (d *described) decode(r protoreflect.Message, row []any) error {
 	for i, v := range row {
 		var ok bool
 		if texts[i], ok = v.(string); !ok {
-			return fmt.Errorf("a %T is not text", v)
+			return fmt.Errorf("a value of type %T is not text", v)
 		}
 	}
 	if !d.isTime {

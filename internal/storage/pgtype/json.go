@@ -171,7 +171,7 @@ func decodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, value a
 	case string:
 		text = []byte(v)
 	default:
-		return fmt.Errorf("a %T is not JSON text", value)
+		return fmt.Errorf("a value of type %T is not JSON text", value)
 	}
 	alone := r.New()
 	if wire := wireForm(text); wire != nil {

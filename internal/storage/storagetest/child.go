@@ -90,7 +90,7 @@ func (k Kind) decodeWords(m proto.Message, rows [][]any) error {
 	for _, r := range rows {
 		word, ok := r[2].(string)
 		if !ok {
-			return fmt.Errorf("a word is a %T", r[2])
+			return fmt.Errorf("the word column has type %T, want string", r[2])
 		}
 		list.Append(protoreflect.ValueOfString(word))
 	}
@@ -113,7 +113,7 @@ func (k Kind) decodeParts(m proto.Message, rows [][]any) error {
 		name, ok := r[1].(string)
 		raw, fine := r[0].([]byte)
 		if !ok || !fine {
-			return fmt.Errorf("a part is a %T, its name a %T", r[0], r[1])
+			return fmt.Errorf("the part and name columns have types %T and %T, want []byte and string", r[0], r[1])
 		}
 		if i > 0 && rows[i-1][1].(string) >= name { //nolint:forcetypeassert // checked in the previous iteration
 			return fmt.Errorf("%q is out of order after %q", name, rows[i-1][1])
@@ -137,7 +137,7 @@ func (k Kind) encodeNote(m proto.Message) ([][]any, error) {
 func (k Kind) decodeNote(m proto.Message, rows [][]any) error {
 	note, ok := rows[0][1].(string)
 	if !ok {
-		return fmt.Errorf("a note is a %T", rows[0][1])
+		return fmt.Errorf("the note column has type %T, want string", rows[0][1])
 	}
 	m.ProtoReflect().Set(k.field("maybe_text"), protoreflect.ValueOfString(note))
 	return nil

@@ -220,10 +220,10 @@ func (s *suite) appliedOffsets() {
 	none := storage.AppliedOffset{}
 	if err != nil || len(got) != len(ask) || got[ask[0]] != (storage.AppliedOffset{Next: 25, Number: 7}) || got[ask[1]] != (storage.AppliedOffset{Next: 9, Number: 3}) ||
 		got[ask[2]] != none || got[ask[3]] != none {
-		s.Errorf("got %v, %v", got, err)
+		s.Errorf("unexpected result from AppliedOffsets: %v, error %v", got, err)
 	}
 	if got, err := s.target.AppliedOffsets(s.Context(), nil); err != nil || len(got) != 0 {
-		s.Errorf("got %v, %v", got, err)
+		s.Errorf("unexpected result from AppliedOffsets: %v, error %v", got, err)
 	}
 	if err := s.target.Apply(s.Context(), nil); err != nil {
 		s.Error(err)
@@ -243,7 +243,7 @@ func (s *suite) appliedOffsets() {
 	} {
 		b.Changes = []*rkcyv1.Change{s.k.number("x", 1)}
 		if err := s.target.Apply(s.Context(), []storage.Batch{b}); !errors.Is(err, storage.ErrStale) || errors.Is(err, storage.ErrPermanent) {
-			s.Errorf("%+v gave %v", b, err)
+			s.Errorf("Apply(%+v) returned %v, want an ErrStale that is not permanent", b, err)
 		}
 	}
 	s.want(First, "x", nil)
@@ -256,12 +256,12 @@ func (s *suite) replay() {
 	}
 	s.apply(First, 2, 4, s.k.number("a", 2), Delete("b"))
 	if err := s.target.Apply(s.Context(), batch); !errors.Is(err, storage.ErrStale) {
-		s.Errorf("a batch that was applied before gave %v", err)
+		s.Errorf("a batch that was applied before returned %v, want ErrStale", err)
 	}
 	s.want(First, "a", s.k.number("a", 2))
 	s.want(First, "b", nil)
 	if got := s.appliedOffset(part(First, 0)); got != 4 {
-		s.Errorf("applied offset %d", got)
+		s.Errorf("the applied offset is %d, want 4", got)
 	}
 }
 
@@ -272,13 +272,13 @@ func (s *suite) allOrNothing() {
 		{Partition: part(Second, 0), From: 4, Next: 6, Changes: []*rkcyv1.Change{s.k.number("b", 1), Delete("old")}},
 	})
 	if !errors.Is(err, storage.ErrStale) {
-		s.Errorf("got %v", err)
+		s.Errorf("Apply returned %v, want ErrStale", err)
 	}
 	s.want(First, "a", nil)
 	s.want(Second, "b", nil)
 	s.want(Second, "old", s.k.number("old", 1))
 	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 0)); a != 0 || b != 5 {
-		s.Errorf("applied offsets %d, %d", a, b)
+		s.Errorf("a failed Apply changed the applied offsets to %d and %d", a, b)
 	}
 	// The target is still usable.
 	s.apply(First, 0, 1, s.k.number("a", 1))
@@ -305,7 +305,7 @@ func (s *suite) invalidChanges() {
 		s.Errorf("an unknown Concern: got %v", err)
 	}
 	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 7)); a != 0 || b != 0 {
-		s.Errorf("applied offsets %d, %d", a, b)
+		s.Errorf("a failed Apply changed the applied offsets to %d and %d", a, b)
 	}
 }
 
@@ -420,7 +420,7 @@ func (s *suite) manyRows() {
 		keys[i] = c.GetKey()
 	}
 	if got, err := s.target.Load(s.Context(), First, keys[:3000]); err != nil || len(got) != 3000 {
-		s.Errorf("%d rows, %v", len(got), err)
+		s.Errorf("Load returned an error or the wrong number of rows: %d rows, error %v", len(got), err)
 	}
 	var gone []*rkcyv1.Change
 	for _, k := range keys {
@@ -428,6 +428,6 @@ func (s *suite) manyRows() {
 	}
 	s.apply(First, int64(len(changes)), int64(2*len(changes)), gone...)
 	if got, err := s.target.Load(s.Context(), First, keys); err != nil || len(got) != 0 {
-		s.Errorf("%d rows, %v", len(got), err)
+		s.Errorf("Load returned an error or the wrong number of rows: %d rows, error %v", len(got), err)
 	}
 }

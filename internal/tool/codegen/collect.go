@@ -150,7 +150,7 @@ func (c *collector) lists(concern *concernModel, lists []string) {
 		order, err := pgtype.OrderOf(concern.message.Desc, text, key)
 		for _, o := range order {
 			if err == nil && !kept[o.In] {
-				err = fmt.Errorf("%s has no column", o.Name)
+				err = fmt.Errorf("%s has no column, so a list cannot be ordered by it", o.Name)
 			}
 		}
 		if err != nil {

@@ -79,7 +79,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 			"message Cart {\n  option (rkcy.v1.concern) = {list: \"price\" list: \"x desc\"};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field).transient = true];\n}",
 			[]string{
 				"shop.proto:2: message Cart: option (rkcy.v1.concern).list: Cart has no field \"price\"; available fields: id, x",
-				"shop.proto:2: message Cart: option (rkcy.v1.concern).list: x has no column",
+				"shop.proto:2: message Cart: option (rkcy.v1.concern).list: x has no column, so a list cannot be ordered by it",
 			},
 		},
 		"index on nothing": {

@@ -130,7 +130,7 @@ func newTokens(ctx context.Context, cfg JWT, now func() time.Time, logger *slog.
 		Timeout: 10 * time.Second, Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, MaxIdleConns: 1, IdleConnTimeout: time.Minute},
 		CheckRedirect: func(r *http.Request, via []*http.Request) error {
 			if len(via) > 5 {
-				return errors.New("too many redirects")
+				return errors.New("too many redirects while fetching the JWK set; at most 5 are followed")
 			}
 			return checkURL(r.URL.String())
 		},

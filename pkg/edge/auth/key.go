@@ -29,7 +29,7 @@ func NewKey(name string, role Role) (key, line string, err error) {
 		return "", "", err
 	}
 	if role == None {
-		return "", "", errors.New("a key needs a role")
+		return "", "", errors.New("a key needs a role other than None")
 	}
 	var secret [32]byte
 	_, _ = rand.Read(secret[:]) // never fails, as documented

@@ -50,7 +50,7 @@ func (c *cluster) stopInside(i int) error {
 	c.inside = append(c.inside[:i:i], c.inside[i+1:]...)
 	r.cancel()
 	if err := <-r.done; err != nil {
-		return fmt.Errorf("a processor ended: %w", err)
+		return fmt.Errorf("stop a processor: %w", err)
 	}
 	s := r.p.Status()
 	c.stats.Engine = c.stats.Engine.Add(s.Stats)
