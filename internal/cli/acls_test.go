@@ -95,7 +95,7 @@ func newGuardedKafka(t *testing.T) *guardedKafka {
 	return g
 }
 
-// as makes in-process commands authenticate as user.
+// as makes in-process commands authenticate as the given Kafka user.
 func (g *guardedKafka) as(user string) {
 	name := "guarded-" + user
 	if user == "root" {
@@ -105,7 +105,8 @@ func (g *guardedKafka) as(user string) {
 	g.t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret[user])
 }
 
-// node returns a node that runs roles as user, and the buffer that receives its log.
+// node returns a node that runs the given roles as the given Kafka user, and the buffer that
+// receives its log.
 func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedBuffer) {
 	g.t.Helper()
 	g.as(user)
@@ -127,8 +128,8 @@ func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedB
 	return n, log
 }
 
-// try runs roles as user until the test ends. It returns once the node is ready or has failed to
-// start.
+// try runs the given roles as the given Kafka user until the test ends. It returns once the node is
+// ready or has failed to start.
 func (g *guardedKafka) try(user string, roles node.Roles) (*node.Node, error) {
 	g.t.Helper()
 	n, _ := g.node(user, roles)
@@ -165,7 +166,7 @@ func (g *guardedKafka) refused(user string, roles node.Roles) {
 	eventually(g.t, user+" is told", func() error {
 		select {
 		case <-n.Ready():
-			if roles.Processor { // its workers keep retrying
+			if roles.Processor { // a processor becomes ready despite the denials, because its workers keep retrying
 				break
 			}
 			return errors.New("it is ready")
@@ -182,7 +183,7 @@ func (g *guardedKafka) refused(user string, roles node.Roles) {
 	<-done
 }
 
-// denied returns the denials that the broker has logged after byte offset since, and the log's
+// denied returns the denials that the broker has logged after the given byte offset, and the log's
 // current size.
 func (g *guardedKafka) denied(since int) (lines []string, now int) {
 	g.t.Helper()
@@ -249,7 +250,7 @@ func TestACLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.FundCharacter(t.Context(), &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 13}}); err == nil {
-		t.Error("the handler did not panic") // writes a dead letter
+		t.Error("the handler did not panic") // the test needs the panic to produce a dead letter
 	}
 	operator := adminv1.NewPlatformServiceClient(conn)
 	eventually(t, "the database has everything", func() error {

@@ -51,13 +51,14 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 
 	s.want(t, 0, []string{"Concern character", "bad release"}, "pause", "character", "--reason", "bad release")
 	s.want(t, 0, []string{"partition 1 of Concern player"}, "pause", "player", "1", "--reason", "hot")
-	s.shows(t, "bad release", "status") // storage workers join after the node is ready
+	s.shows(t, "bad release", "status") // poll, because storage workers join only after the node is ready
 	s.want(t, 0, []string{"Concern character", "bad release"}, "status")
 	s.want(t, 0, []string{"warning", "paused: Concern character"}, "doctor", "--data-dir", t.TempDir())
 	s.want(t, 0, []string{"partition 1 of Concern player"}, "resume", "character", "--reason", "fixed")
 	s.want(t, 0, []string{"nothing is paused"}, "resume", "player", "1", "--reason", "cold")
 
-	// A published Concern cannot be removed, so one that the program lacks is rejected.
+	// A published Concern can never be removed, so an update that adds a Concern unknown to the
+	// program is rejected.
 	other := s.rewrite(t, "name: character", "name: charakter")
 	for _, args := range [][]string{{"platform", "update"}, {"platform", "update", "--dry-run"}, {"platform", "replace", "--yes"}} {
 		other.want(t, 2, []string{`platform.yaml:3: concerns[1].name: game has no Concern "charakter" (did you mean "character"?); available Concerns:`, "character is missing; game defines that Concern"}, args...)

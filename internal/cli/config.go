@@ -161,7 +161,8 @@ func (f *configFlags) add(cmd *cobra.Command, app node.Application) {
 	cmd.Flags().DurationVar(&f.timeout, "timeout", 30*time.Second, "time limit for the command")
 }
 
-// with calls do with the broker configuration and a context that has the command's timeout.
+// with loads the broker configuration and passes it to the callback, along with a context that
+// applies the command's timeout.
 func (f *configFlags) with(cmd *cobra.Command, app node.Application, do func(context.Context, kafka.Config, topology.Names) error) error {
 	cfg, brokers, err := brokersOf(cmd, app, &f.platform, &f.logs)
 	if err != nil {

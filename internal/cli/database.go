@@ -146,9 +146,9 @@ func primaryOf(cfg platformfile.Config) (*platformv1.Target, error) {
 	return primary, nil
 }
 
-// withDatabase calls do with a configuration that has at least one storage target. If no servers
-// are specified and the working directory has the data of a stopped embedded run, it runs that
-// database for the duration of the call.
+// withDatabase passes the callback a configuration that has at least one storage target. If no
+// servers are specified and the working directory contains the data of a stopped embedded run, it
+// starts that run's database for the duration of the call.
 func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app node.Application, do func(context.Context, platformfile.Config) error) (err error) {
 	cfg, err := f.load(app)
 	if err != nil {
@@ -169,7 +169,7 @@ func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app no
 	return do(ctx, cfg)
 }
 
-// targetSession is an open storage target, as passed to the function of a targetCommand.
+// targetSession is an open storage target. targetCommand passes one to its callback.
 type targetSession struct {
 	*pg.Target
 	name, dsn string
@@ -182,8 +182,8 @@ func (t targetSession) printf(format string, args ...any) {
 	_, _ = terminal.Fprintf(t.out, "%s: "+format+"\n", append([]any{t.name}, args...)...)
 }
 
-// targetCommand returns a command that calls do for each storage target. It stops at the first
-// failure unless every is set.
+// targetCommand returns a command that runs the callback once for each storage target. If the every
+// parameter is true, it continues after a failure; otherwise it stops at the first one.
 func targetCommand(app node.Application, use, short string, every bool, do func(context.Context, targetSession) error) *cobra.Command {
 	var file fileFlags
 	var logs logFlags

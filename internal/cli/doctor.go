@@ -45,7 +45,8 @@ type finding struct {
 	Remedy string `json:"remedy,omitempty"`
 }
 
-// doctor runs the checks and collects their findings. A failed check skips those that depend on it.
+// doctor runs the checks and collects their findings. If a check fails, the checks that depend on
+// it are skipped.
 type doctor struct {
 	app      node.Application
 	cfg      platformfile.Config
@@ -82,7 +83,7 @@ The exit code is 0 if there are no problems or only warnings, and %d otherwise.`
 			d := &doctor{app: app, dataDir: dataDir}
 			cfg, err := f.file.load(app)
 			if e, ok := errors.AsType[*edgecmd.ExitError](err); ok {
-				return e // there is no file to check
+				return e // the platform file could not be loaded, so no check can run
 			}
 			if err != nil {
 				d.add("platform file", checkFailed, "fix the file", "%v", err)
@@ -195,7 +196,7 @@ func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersi
 			d.add("topics", checkFailed, update, "topic %s does not exist", a.Topic.Name)
 		case rollout.ActionPublish:
 			d.add(check, checkWarning, update, "the file has changes that are not published: %s", strings.Join(a.Changes, "; "))
-		case rollout.ActionAlterTopic: // implied by the ActionPublish
+		case rollout.ActionAlterTopic: // the ActionPublish case already reports this change
 		}
 	}
 	if same {
@@ -296,7 +297,7 @@ func (d *doctor) checkProcesses(ctx context.Context, version *rkcyv1.PlatformVer
 	own := 0
 	for _, p := range s.GetProblems() {
 		if strings.HasPrefix(p, "topic ") {
-			continue // already reported
+			continue // the topic checks have already reported this problem
 		}
 		own++
 		cause, remedy := admin.SplitProblem(p)

@@ -11,7 +11,8 @@ import (
 	"syscall"
 )
 
-// leftovers checks for a database that outlived a killed embedded run.
+// leftovers checks whether a database is still running although the embedded run that started it
+// was killed.
 func (d *doctor) leftovers() {
 	const check = "embedded data"
 	dir, err := filepath.Abs(d.dataDir)

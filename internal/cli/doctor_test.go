@@ -37,7 +37,8 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A topic's retention would delete records before the databases have them.
+	// Give a storage topic a retention limit, which could delete changes before the databases have
+	// applied them.
 	admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: s.kafka})
 	if err != nil {
 		t.Fatal(err)

@@ -63,7 +63,7 @@ func (g *game) tells(ids []string) {
 	}
 }
 
-// has checks that the edge reads the wanted gold for c1.
+// has checks that reading c1 through the edge returns the expected amount of gold.
 func (g *game) has(want int64, consistency edgev1.Consistency, after ...string) {
 	g.t.Helper()
 	ctx, cancel := context.WithTimeout(g.t.Context(), patience)
@@ -113,7 +113,8 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	}
 	const session, eventual = edgev1.Consistency_CONSISTENCY_SESSION, edgev1.Consistency_CONSISTENCY_EVENTUAL
 
-	// Kill an edge with transactions in flight, and then one with a result store.
+	// Kill an edge with transactions in flight. Both the other edge and the restarted one must
+	// report their outcomes.
 	ids := submit(one)
 	_ = one.cmd.Process.Kill()
 	two.tells(ids)
@@ -130,12 +131,12 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	one.signal(syscall.SIGCONT)
 	one.tells(ids)
 
-	// An edge without gossip.
+	// An edge without gossip also reports every outcome.
 	alone := edge("--no-gossip")
 	alone.tells(every)
 	alone.has(gold, session, ids...)
 
-	// A damaged result store.
+	// Damage an edge's result store. The edge must still report the outcomes.
 	submit(one)
 	one.stop()
 	files, err := filepath.Glob(filepath.Join(kept, "data-1", "*"))
@@ -195,7 +196,7 @@ func (g *game) signal(s syscall.Signal) {
 		g.t.Error(err)
 	}
 	if s == syscall.SIGSTOP {
-		// A frozen process must not outlive a failed test.
+		// Resume the process at the end of the test, so that a failure does not leave it frozen.
 		g.t.Cleanup(func() { _ = g.cmd.Process.Signal(syscall.SIGCONT) })
 	}
 }

@@ -112,7 +112,7 @@ func watchTransaction(ctx context.Context, c edgev1.PushServiceClient, in *edgev
 // outputError marks a failure to write the output, as opposed to an error from the edge.
 type outputError struct{ error }
 
-// receive opens a stream and calls take for each message until the stream ends.
+// receive opens a stream and passes each message to the take callback until the stream ends.
 func receive[E any](ctx context.Context, open func(context.Context) (grpc.ServerStreamingClient[E], error), take func(*E) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

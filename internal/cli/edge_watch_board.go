@@ -42,7 +42,7 @@ func (b *board) show(e *edgev1.TransactionEvent) error {
 	return b.draw(e)
 }
 
-// update updates the steps from an event.
+// update applies an event to the displayed state of the steps.
 func (b *board) update(e *edgev1.TransactionEvent) {
 	if b.start.IsZero() {
 		b.start = e.GetTime().AsTime()

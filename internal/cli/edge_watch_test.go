@@ -51,7 +51,7 @@ func TestEdgeWatch(t *testing.T) {
 	if out, errOut, code = run(id, "--after", last.Position); code != 0 || out != "" {
 		t.Errorf("after the last: exit %d %s %s", code, errOut, out)
 	}
-	// Reuse the name, so that the transaction aborts.
+	// Create another player with the same username, so that the transaction aborts.
 	if _, err := g.client().CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "anna"}}); err == nil {
 		t.Fatal("created")
 	} else if out, errOut, code = run(detail(err, errdetail.TxnID)); code != edgecmd.ExitRefused || !strings.Contains(out, "aborted") || !strings.HasPrefix(errOut, "ALREADY_EXISTS") && !strings.Contains(errOut, "ALREADY_EXISTS: ") {

@@ -87,8 +87,8 @@ func openDataDir(app node.Application, name string) (e *embedded, dir string, er
 	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // the contents have restrictive permissions
 		return nil, "", usagef("--data-dir: %w", err)
 	}
-	// An existing directory may not allow that. Opening it is safe, because its contents have
-	// restrictive permissions.
+	// A directory that already exists may not be traversable by that user. Relaxing its permissions
+	// is safe, because its contents have restrictive permissions of their own.
 	if info, err := os.Stat(dir); err == nil && os.Geteuid() == 0 && info.Mode().Perm()&0o001 == 0 {
 		if err := os.Chmod(dir, info.Mode().Perm()|0o001); err != nil {
 			return nil, "", usagef("--data-dir: %w", err)

@@ -66,9 +66,10 @@ func (f *fileFlags) loadExplicit(app node.Application) (platformfile.Config, err
 	return app.Complete(cfg), cfg.Validate()
 }
 
-// checkConcerns checks, before a file is published, that its Concerns, schedules and sources match
-// the program. read is the error from loading the file; its entries are reported first. The rkcy
-// tool has no Concerns and accepts any.
+// checkConcerns verifies that the Concerns, schedules and sources in a platform file match the
+// program, before the file is published. The read parameter is the error, if any, from loading the
+// file; those problems are reported first. The rkcy tool defines no Concerns, so it skips the
+// comparison.
 func checkConcerns(app node.Application, cfg platformfile.Config, read error) error {
 	errs, ok := errors.AsType[protofile.Faults](read)
 	if len(app.Concerns) == 0 || read != nil && (!ok || len(cfg.GetConcerns()) == 0) {

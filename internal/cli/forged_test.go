@@ -75,7 +75,7 @@ func TestOutputCannotBeForged(t *testing.T) {
 			e.Kind = edgev1.TransactionEvent_ACCEPTED
 			var b strings.Builder
 			_ = (&board{out: &b, width: 1000}).show(e)
-			_, _ = io.WriteString(w, strings.ReplaceAll(b.String(), "\r\x1b[2K", "")) // its own
+			_, _ = io.WriteString(w, strings.ReplaceAll(b.String(), "\r\x1b[2K", "")) // strip the board's own escape sequence
 		},
 		"config show": func(w io.Writer, s string) { _ = printSets(w, filled[[]configSet](s)) },
 	}

@@ -47,7 +47,7 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(run, "servers.json"), []byte(`{"kafka":"`+own+`","postgres":"postgres://rkcy@127.0.0.1:5/rkcy"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	want("127.0.0.1:3", fileFlags{}) // it was killed
+	want("127.0.0.1:3", fileFlags{}) // the lock is not held, so the run counts as killed and its servers are ignored
 	if err := os.Mkdir(filepath.Join(run, databaseDir), 0o700); err != nil {
 		t.Fatal(err)
 	}

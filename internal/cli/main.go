@@ -29,7 +29,7 @@ import (
 func Main(app node.Application) int { return execute(app.Name, New(app)) }
 
 // Tool runs the command line of rkcy, which is not tied to an application, and returns its exit
-// code. It adds commands to the built-in ones.
+// code. The given commands are added to the built-in ones.
 func Tool(commands ...*cobra.Command) int { return execute("rkcy", NewTool(commands...)) }
 
 // NewTool returns the command line of rkcy.

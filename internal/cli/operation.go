@@ -36,7 +36,7 @@ type operation struct {
 	examples []string
 	// timeout is the default of --timeout. If it is 0, the command has no time limit.
 	timeout time.Duration
-	// reveals adds --reveal, for output that can contain sensitive fields.
+	// reveals is true if the output can contain sensitive fields. It adds the --reveal flag.
 	reveals bool
 	// databases adds --postgres, and connects to the storage targets.
 	databases bool
@@ -50,7 +50,7 @@ type operation struct {
 	prepare func(app node.Application, f *opsFlags, in proto.Message) error
 	// table defines the columns for the list in the response.
 	table []column
-	// empty is printed instead of the table if the list is empty.
+	// empty is the message that is printed instead of the table if the list has no elements.
 	empty string
 	// text, if not nil, prints the response instead of table. Streaming methods must set it.
 	text func(w io.Writer, out proto.Message)
@@ -229,8 +229,9 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 	}
 }
 
-// callAllPages calls a method and merges its pages until it has the number of results that the
-// request's page_size specifies. more reports whether further results exist.
+// callAllPages calls a method repeatedly and merges the pages, until it has collected the number of
+// results that the request's page_size specifies. The second result reports whether more are
+// available.
 func callAllPages(ctx context.Context, c caller, m protoreflect.MethodDescriptor, in proto.Message) (out proto.Message, more bool, err error) {
 	size, token := m.Input().Fields().ByName("page_size"), m.Input().Fields().ByName("page_token")
 	next := m.Output().Fields().ByName("next_page_token")

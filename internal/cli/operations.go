@@ -95,8 +95,8 @@ func clusterOperations() []operation {
 	}
 }
 
-// addOperations adds each operation to root, or to the command group named by the first word of its
-// use. An existing command with the same name takes precedence.
+// addOperations adds each operation to root, or to the command group named by the first word of
+// operation.use. An existing command with the same name takes precedence.
 func addOperations(root *cobra.Command, app node.Application, list []operation) {
 	comments := edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ActivityOpenAPI, adminv1.ClusterOpenAPI)
 	for _, o := range list {
@@ -241,7 +241,7 @@ func statusFailure(out proto.Message) error {
 	return problems(len(s.GetProblems()))
 }
 
-// problems returns the error of a check that found n problems, or nil if n is 0.
+// problems returns an error saying that a check found n problems, or nil if n is 0.
 func problems(n int) error {
 	switch n {
 	case 0:
@@ -472,7 +472,7 @@ func printActivity(w io.Writer, t *adminv1.Activity) {
 }
 
 func printNodes(w io.Writer, out *adminv1.ListNodesResponse) {
-	if len(out.GetNodes()) == 0 { // an unfiltered list always includes the responding edge
+	if len(out.GetNodes()) == 0 { // an unfiltered list always includes the responding edge, so the filter matched nothing
 		_, _ = terminal.Fprintf(w, "no node is in that replica set; omit --replica-set and add --json to see the sets of all nodes\n")
 		return
 	}

@@ -87,7 +87,8 @@ type platformAccess struct {
 // timeout.
 const publishedTimeout = 15 * time.Second
 
-// withPlatform reads the published version and calls do with access to the platform.
+// withPlatform reads the published version, and runs the callback with direct access to the
+// platform.
 func (f *opsFlags) withPlatform(cmd *cobra.Command, app node.Application, do func(context.Context, *platformAccess) error) error {
 	cfg, log, err := brokersOf(cmd, app, &f.file, &f.logs)
 	if f.publishes {
@@ -117,8 +118,8 @@ func (f *opsFlags) withPlatform(cmd *cobra.Command, app node.Application, do fun
 	return do(ctx, l)
 }
 
-// withLiveRouter calls do, and keeps the router up to date with newly published versions until do
-// returns.
+// withLiveRouter runs the callback, and meanwhile updates the router whenever a new version is
+// published.
 func (l *platformAccess) withLiveRouter(ctx context.Context, do func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var following sync.WaitGroup
@@ -183,12 +184,12 @@ func (l *platformAccess) repartition(ctx context.Context, u *rollout.Update, aut
 	return made.Version, out, err
 }
 
-// caller invokes a method and passes every response to each. For a streaming method, it calls began
-// once the stream is established.
+// A caller is a function that invokes method m and passes every response to the each callback. For
+// a streaming method, it calls the began callback once the stream is established.
 type caller func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error
 
-// call passes do a caller for the admin services: an edge's if --edge is set, otherwise in-process
-// ones.
+// call runs the callback with a caller for the admin services. If --edge is set, the caller sends
+// requests to that edge; otherwise it invokes the services in this process.
 func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect.MethodDescriptor, do func(context.Context, caller) error) error {
 	if f.edge != "" {
 		return f.atEdge(cmd, app, do)
@@ -210,7 +211,7 @@ func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect
 	})
 }
 
-// atEdge passes do a caller that sends requests to an edge.
+// atEdge runs the callback with a caller that sends requests to an edge.
 func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(context.Context, caller) error) error {
 	return edgecmd.Ask(cmd, edgeConfig(app), func(ctx context.Context, conn grpc.ClientConnInterface, asked edgecmd.Asked) error {
 		f.json = asked.JSON
@@ -232,8 +233,8 @@ func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(cont
 	})
 }
 
-// activities passes do a caller for an in-process ActivityService, which reads the log until do
-// returns.
+// activities runs the callback with a caller for an in-process ActivityService. The service reads
+// the log until the callback returns.
 func (l *platformAccess) activities(ctx context.Context, do func(context.Context, caller) error) error {
 	journal, err := activity.NewJournal(activity.Config{Log: l.log, Router: l.router})
 	if err != nil {
@@ -330,7 +331,7 @@ func (s *localStream) SendMsg(m any) error {
 	return s.each(m.(proto.Message)) //nolint:forcetypeassert // generated services use only messages
 }
 
-// remote invokes a method over conn, with the semantics of a caller.
+// remote invokes a method over conn. It handles responses as described for the caller type.
 func remote(ctx context.Context, conn grpc.ClientConnInterface, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
 	name := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name())
 	if !m.IsStreamingServer() {
@@ -366,8 +367,8 @@ func remote(ctx context.Context, conn grpc.ClientConnInterface, m protoreflect.M
 	}
 }
 
-// write prints v as JSON if asJSON is set. Otherwise it calls text with a writer that aligns
-// tab-separated columns.
+// write prints v as JSON if asJSON is set. Otherwise it passes the text callback a writer that
+// aligns tab-separated columns.
 func write(out io.Writer, asJSON bool, v any, text func(io.Writer)) error {
 	if asJSON {
 		return terminal.WriteJSON(out, v)

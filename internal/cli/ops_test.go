@@ -70,7 +70,7 @@ func (s servers) game(ctx context.Context, args ...string) result {
 	return r
 }
 
-// want checks the exit code, and that the output has every word.
+// want runs a command, and checks its exit code and that its output contains all the given words.
 func (s servers) want(t *testing.T, code int, words []string, args ...string) result {
 	t.Helper()
 	r := s.game(t.Context(), append(args, "-f", s.file)...)
@@ -125,7 +125,7 @@ func (s servers) node(t *testing.T, roles node.Roles, concerns ...string) (n *no
 	return n, stop
 }
 
-// submit appends a transaction without waiting for its end.
+// submit writes a transaction to the log without waiting for its outcome.
 func (s servers) submit(t *testing.T, wait time.Duration, add func(*txn.Builder)) string {
 	t.Helper()
 	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
@@ -312,7 +312,7 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 2, []string{"did you mean"}, "decode", "charactr.storage", "0", "0")
 	s.want(t, 2, []string{`"nothing" is not a topic`}, "decode", "nothing", "0", "0")
 
-	// Dead letters.
+	// The dead-letter commands show the transaction whose handler panicked.
 	s.want(t, 0, []string{"thirteen", "c1", ".character.process."}, "dead-letters", "list")
 	s.want(t, 0, []string{"no dead letters"}, "dead-letters", "list", "--concern", "player")
 	s.want(t, 0, []string{`"command": "Fund"`, `"gold": "13"`, "handler panicked"}, "dead-letters", "show", "character", "0")
@@ -385,7 +385,8 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 3, []string{`player "nobody" does not exist`}, "instance", "show", "player", "nobody")
 	s.want(t, 2, []string{"did you mean"}, "instance", "show", "playr", "p1")
 
-	// Changes that the database lacks.
+	// With the storage worker stopped, the commands report changes that the database has not
+	// applied.
 	stopStorage()
 	made := s.submit(t, 5*time.Minute, func(b *txn.Builder) { txn.Add(b, rpgv1.PlayerCreate(&rpgv1.Player{Id: "p3", Username: "carl"})) })
 	s.shows(t, "of the change feed", "instance", "show", "player", "p3")
@@ -417,7 +418,8 @@ func TestWatchLive(t *testing.T) {
 	root.SetOut(out)
 	done := make(chan error, 1)
 	go func() { done <- root.ExecuteContext(ctx) }()
-	// The test cannot observe when the watch has started.
+	// The test cannot observe when the watch has started, so it submits transactions until one is
+	// shown.
 	var sent []string
 	eventually(t, "a record is shown", func() error {
 		sent = append(sent, s.submit(t, time.Minute, func(b *txn.Builder) { txn.Add(b, rpgv1.PlayerRead("p")) }))
@@ -449,7 +451,7 @@ func TestDoctorWithoutServers(t *testing.T) {
 	}
 }
 
-// shows repeats a command until it succeeds and prints a text.
+// shows repeats a command until it succeeds and its output contains the given text.
 func (s servers) shows(t *testing.T, text string, args ...string) {
 	t.Helper()
 	eventually(t, strings.Join(args, " "), func() error {

@@ -46,7 +46,7 @@ pass --yes. --json requires --yes.`,
 				return err
 			}
 			if err := cfg.CheckServers(); err != nil {
-				return err // every database has to be emptied
+				return err // replace empties every database, so it needs all their addresses
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 			defer cancel()

@@ -22,8 +22,9 @@ type portalFlags struct {
 	hosts      []string
 }
 
-// add registers the flags. If optional is set, the address flags are named after prefix and can
-// disable the portal; otherwise they are --http and --grpc.
+// add registers the portal's flags. If optional is true, the address flags are --PREFIX and
+// --PREFIX-grpc, and the first accepts "off" to disable the portal. Otherwise they are --http and
+// --grpc.
 func (f *portalFlags) add(cmd *cobra.Command, prefix string, optional bool) {
 	flags := cmd.Flags()
 	off, grpc := "", "grpc"

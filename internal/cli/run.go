@@ -279,7 +279,9 @@ func serve(ctx context.Context, s serveConfig) error {
 		return err
 	}
 	defer func() { _ = t.Close(ctx) }()
-	// An embedded broker shares the heap and its data is unbounded, so the cache size is no guide.
+	// Tune the garbage collector for the size of the instance cache, except with an embedded
+	// broker: it keeps an unbounded amount of data in the same heap, so the cache size does not
+	// predict the heap size.
 	keep := int64(0)
 	if s.node.Roles.Processor && !s.flags.embedded {
 		keep = quantity.Size(s.node.Platform.GetProcessor().GetCacheBytes())

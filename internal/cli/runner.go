@@ -262,8 +262,9 @@ func (c *child) end(ctx context.Context, p *os.Process, gone <-chan struct{}) {
 	}
 }
 
-// watchForReady watches the output for the ready line. It pins the addresses in the first one, so
-// that a restarted process listens on the same ports.
+// watchForReady checks whether a line of the child's output is its ready line. It adds the
+// addresses from the first ready line to the child's arguments, so that a restarted process listens
+// on the same ports.
 func (c *child) watchForReady(line string) {
 	words := strings.Fields(line)
 	if len(words) == 0 || words[0] != "ready" {
@@ -306,7 +307,7 @@ func hasColor(w io.Writer) bool {
 	return ok && os.Getenv("NO_COLOR") == "" && term.IsTerminal(int(f.Fd())) //nolint:gosec // a file descriptor fits in an int
 }
 
-// output is one child's share of outputs.
+// output forwards the output of one child to the shared outputs.
 type output struct {
 	all   *outputs
 	role  string
@@ -325,7 +326,8 @@ func (o *output) prefix(color bool) string {
 	return name
 }
 
-// copy forwards lines until from ends. If notice is not nil, it is called with each line first.
+// copy forwards lines from the reader until EOF. If the notice callback is not nil, it is called
+// with each line first.
 func (o *output) copy(from io.Reader, toErr bool, notice func(string)) {
 	to, color := o.all.out, o.all.colorOut
 	if toErr {

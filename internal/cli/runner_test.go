@@ -47,7 +47,7 @@ func newServers(t *testing.T) servers {
 	return s
 }
 
-// game is a process of the program.
+// game is a running process of the test application.
 type game struct {
 	t     *testing.T
 	cmd   *exec.Cmd
@@ -130,7 +130,7 @@ func (g *game) awaitReady() *game {
 	return g
 }
 
-// exit returns the exit code, -1 after a signal.
+// exit waits for the process and returns its exit code, or -1 if a signal killed it.
 func (g *game) exit() int {
 	g.t.Helper()
 	select {
@@ -239,14 +239,15 @@ func TestRunnerProcess(t *testing.T) {
 			}
 			return nil
 		})
-		// The restarted edge has the same address, and the earlier data.
+		// The restarted edge listens on the same address, and data written before the kill is still
+		// readable.
 		tries := 0
 		eventually(t, role+" serves again", func() error { tries++; return g.create(fmt.Sprintf("%s%d", role, tries)) })
 		if _, err := g.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "before"}); err != nil {
 			t.Error(err)
 		}
 	}
-	// This role also keeps its address.
+	// The portal also keeps its address after a restart.
 	eventually(t, "the portal serves again", func() error {
 		res, err := http.Get("http://" + g.at.Portal + "/v1/portal")
 		if err != nil {
@@ -286,7 +287,7 @@ func TestRunnerProcess(t *testing.T) {
 	}
 }
 
-// No child outlives its parent, however that ends.
+// No child outlives its parent, even if the parent is killed.
 func TestChildrenExitWithKilledRunner(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)

@@ -90,7 +90,7 @@ func (f *securityFlags) protects(l listener) bool {
 func (f *securityFlags) missingProtection() string {
 	switch {
 	case f.encrypted && f.authenticated:
-		return "there is neither TLS nor authentication" // the listener supports neither
+		return "there is neither TLS nor authentication" // both are configured, but this listener supports neither
 	case f.encrypted:
 		return "callers are not authenticated; see --auth-keys and --jwt-jwks"
 	case f.authenticated:
@@ -145,7 +145,7 @@ can revoke a key by removing its line.`,
 			}
 			err = errors.Join(err, closing())
 			if err != nil && out != "" {
-				_ = os.Remove(out) // the key was not issued completely
+				_ = os.Remove(out) // remove the key file, because issuing the key failed partway
 			}
 			return err
 		},
@@ -190,8 +190,8 @@ func (f *runFlags) addInsecure(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false, "allow non-loopback addresses without TLS or authentication")
 }
 
-// listener is an address that a command is about to listen on. from names its purpose in error
-// messages.
+// listener is an address that a command is about to listen on. Its from field describes the
+// address's purpose in error messages.
 type listener struct{ from, addr string }
 
 // The listeners that support TLS and authentication.

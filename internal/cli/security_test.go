@@ -87,7 +87,7 @@ func TestKeyCommand(t *testing.T) {
 	if strings.Contains(string(raw), strings.TrimSpace(one.out)) {
 		t.Error("the file has a key")
 	}
-	// Without --auth-keys, the line is printed along with the key.
+	// Without --auth-keys, the command prints the line to add to the keys file along with the key.
 	if r := s.game(t.Context(), "platform", "key", "three", "--role", "operator"); !strings.HasPrefix(r.out, "rkcy_") || strings.Count(r.out, "\n") != 1 || !strings.Contains(r.err, "three operator sha256:") {
 		t.Errorf("%+v", r)
 	}
@@ -212,7 +212,7 @@ func TestSecuredEdge(t *testing.T) {
 	t.Setenv("GAME_API_KEY_FILE", key["viewer"])
 	ask(0, []string{"anna"}, "edge", "read", "player", "id=p1")
 	// Through an edge, commands give the same results and exit codes as through the brokers.
-	s.shows(t, "no transaction holds", "txn", "list") // the list can be a checkpoint behind
+	s.shows(t, "no transaction holds", "txn", "list") // poll, because the list can lag by one checkpoint
 	ask(0, []string{"no transaction holds"}, "txn", "list")
 	for _, command := range [][]string{{"txn", "status"}, {"txn", "wait", "--timeout", "30s"}} {
 		ask(3, []string{"NOT_FOUND", "not found (it may have expired)"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)

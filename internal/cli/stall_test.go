@@ -20,7 +20,8 @@ import (
 // blockedCharacters maps the id of a character to a channel that its Fund handler waits for.
 var blockedCharacters sync.Map
 
-// healthyPlatform starts a platform with one node and the player p1, and waits until status is green.
+// healthyPlatform starts a platform with one node and the player p1, and waits until the status
+// command reports no problems.
 func healthyPlatform(t *testing.T) (servers, rpgv1.RpgServiceClient, topology.Names) {
 	t.Helper()
 	s := newServers(t)
@@ -36,8 +37,8 @@ func healthyPlatform(t *testing.T) (servers, rpgv1.RpgServiceClient, topology.Na
 	return s, c, cfg.Names()
 }
 
-// awaitStatus waits until status has the exit code and prints all words, and then requires the same
-// of doctor.
+// awaitStatus waits until the status command exits with the given code and prints all the given
+// words. It then requires the same of the doctor command.
 func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("status exits with %d and prints %q", code, words), func() error {
@@ -47,7 +48,7 @@ func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
 			ok = ok && strings.Contains(r.out, w)
 		}
 		if !ok {
-			time.Sleep(time.Second) // each call opens several connections
+			time.Sleep(time.Second) // poll slowly, because each call opens several connections
 			return fmt.Errorf("exit code %d:\n%s%s", r.code, r.out, r.err)
 		}
 		return nil

@@ -15,14 +15,16 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// column is a table column. A cell joins the values of the fields that are set.
+// column is a table column. Each cell shows the values of the column's fields, omitting those that
+// are not set.
 type column struct {
 	heading string
 	fields  []string
 }
 
-// columns parses a layout such as "HEADING: field field, HEADING: field". "a|b" shows a if it is
-// set and b otherwise; "a?" hides a if it is 0.
+// columns parses a table layout such as "HEADING: field field, HEADING: field". A field written as
+// "a|b" shows field a if it is set, and field b otherwise. A field written as "a?" is hidden if it
+// is 0.
 func columns(text string) (out []column) {
 	for part := range strings.SplitSeq(text, ", ") {
 		heading, fields, _ := strings.Cut(part, ": ")
@@ -31,8 +33,8 @@ func columns(text string) (out []column) {
 	return out
 }
 
-// writeTable prints the first repeated message field of m as a table, or empty if it has no
-// elements.
+// writeTable prints the first repeated message field of m as a table. If that field has no
+// elements, it prints the text in the empty parameter instead.
 func writeTable(w io.Writer, m proto.Message, table []column, empty string) {
 	list := listOf(m.ProtoReflect())
 	if list == nil || list.Len() == 0 {
@@ -154,12 +156,12 @@ func enumText(fd protoreflect.FieldDescriptor, n protoreflect.EnumNumber) string
 // formatTime formats a Unix time in ms as RFC 3339.
 func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// formatTimeMillis is like moment, but includes milliseconds.
+// formatTimeMillis is like formatTime, but includes milliseconds.
 func formatTimeMillis(ms int64) string {
 	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// age formats the time since ms, rounded to seconds.
+// age formats the time that has elapsed since a Unix time in ms, rounded to seconds.
 func age(ms int64) string { return max(time.Since(time.UnixMilli(ms)), 0).Round(time.Second).String() }
 
 // jsonText formats v as one line of JSON, escaped for a terminal.

@@ -254,7 +254,7 @@ func (b *batch) run(ctx context.Context) error {
 	return nil
 }
 
-// until returns the end index of the batch that starts at item from.
+// until returns the end index (exclusive) of the batch that starts at the given item index.
 func (b *batch) until(from int) int {
 	to, size := from, 0
 	for to < len(b.items) && to-from < batchItems {
@@ -267,7 +267,7 @@ func (b *batch) until(from int) int {
 	return to
 }
 
-// skip prints a "not sent" error for each item starting at from.
+// skip prints a "not sent" error for the item at the given index and for all later items.
 func (b *batch) skip(from int) error {
 	st, err := status.New(codes.Aborted, "not sent because an earlier request failed; nothing was done").
 		WithDetails(&errdetails.ErrorInfo{Reason: errreason.NotRun, Domain: errreason.Domain})

@@ -21,8 +21,9 @@ import (
 // maxListedFailures limits the number of failures listed on standard error.
 const maxListedFailures = 20
 
-// into directs the results to file. With resume, the file may hold the results of an interrupted
-// run, whose requests are not sent again. The caller must call closing when it is done.
+// into directs the results to the named file. If resume is true, the file may contain the results
+// of an interrupted run; requests that have a result are not sent again. The caller must call the
+// returned function to close the file.
 func (b *batch) into(file string, resume bool) (closing func() error, err error) {
 	nothing := func() error { return nil }
 	switch {
@@ -32,7 +33,8 @@ func (b *batch) into(file string, resume bool) (closing func() error, err error)
 		return nothing, nil
 	}
 	f, err := os.OpenFile(file, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // the results are not secret
-	// An interrupted run has always created the file before sending anything.
+	// A run creates the file before it sends anything. If the file did not exist, no earlier run
+	// can have sent a request.
 	before := errors.Is(err, os.ErrExist)
 	if before && !resume {
 		return nothing, usagef("--output: %s exists; use --resume to continue that run, or choose another file", file)
@@ -107,8 +109,8 @@ func (b *batch) resumeFrom(f *os.File) error {
 	return nil
 }
 
-// key gives each request without an idempotency key the key prefix-N, where N is its line number.
-// It does nothing if prefix is empty.
+// key assigns an idempotency key to each request that lacks one. The key is "PREFIX-N", where N is
+// the request's line number. It does nothing if prefix is empty.
 func (b *batch) key(prefix string) {
 	if prefix == "" {
 		return

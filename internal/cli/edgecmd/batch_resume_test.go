@@ -102,8 +102,8 @@ func TestBatchResume(t *testing.T) {
 	}
 }
 
-// A run that ended before its first result may still have taken effect, so resuming it needs keys.
-// A run that never started does not.
+// A run that was interrupted before its first result may still have taken effect, so resuming it
+// requires idempotency keys. A run that never started needs none.
 func TestBatchResumeWithoutResults(t *testing.T) {
 	s, sent := batchServer(t)
 	answer, lost := s.answer, true

@@ -104,7 +104,8 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// An update in a file gets a mask of the fields in its JSON, as it would at an edge.
+// An update request in a batch file gets an update mask that lists the fields in its JSON, just as
+// it would over HTTP.
 func TestBatchFillsMasks(t *testing.T) {
 	s, sent := batchServer(t)
 	o := s.run(t, rpg(), "batch", "-f", fileOf(t, `{"method":"UpdatePlayer","body":{"player":{"id":"p","active":false}}}`))

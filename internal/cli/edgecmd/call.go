@@ -129,7 +129,7 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 	return f(ctx, conn, Asked{JSON: opts.json, opts: opts, addr: addr, cfg: cfg})
 }
 
-// Asked holds the flag values of a command that uses Ask.
+// Asked holds the connection and output options that Ask read from the command's flags.
 type Asked struct {
 	JSON bool
 	opts *options

@@ -53,8 +53,8 @@ type Config struct {
 	// Explain makes the commands print a request's execution plan instead of running it.
 	Explain bool
 
-	// batch is set for the application's own service. It adds the list and batch commands (unless
-	// the service has its own batch command) and the flags for reads and preconditions.
+	// batch is true if Service is the application's own service. It enables the list command, the
+	// batch command (unless the service defines one), and the flags for reads and preconditions.
 	batch bool
 	// secure holds the TLS and credential flags. If it is nil, only the environment is used.
 	secure *secure

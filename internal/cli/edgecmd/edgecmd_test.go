@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// lab defines the field types and RPC kinds that the rpg service lacks.
+// lab describes a test service with the field types and RPC kinds that the rpg service lacks.
 const lab = `
 syntax = "proto3";
 package lab.v1;

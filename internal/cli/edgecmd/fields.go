@@ -28,8 +28,8 @@ type Fields struct {
 }
 
 // NewFields adds the fields of m's request to cmd. Fields named in cmd.Use, as in "show CONCERN
-// [OFFSET...]", become positional arguments. The other fields become flags, unless they are listed
-// in without.
+// [OFFSET...]", become positional arguments. All other fields become flags, except those that the
+// without parameter excludes.
 func NewFields(cmd *cobra.Command, m protoreflect.MethodDescriptor, c Comments, without ...string) *Fields {
 	f := &Fields{cmd: cmd, input: m.Input()}
 	all := listFields(m.Input())
@@ -130,8 +130,8 @@ func NewMessage(md protoreflect.MessageDescriptor) proto.Message {
 	return dynamicpb.NewMessage(md)
 }
 
-// Fault converts a validation error to a usage error. If the text contains "field: ", the error is
-// rewritten to name the corresponding flag or argument.
+// Fault converts a validation error to a usage error. If the error text contains the name of a
+// request field followed by a colon, it is rewritten to name the corresponding flag or argument.
 func (f *Fields) Fault(err error) error {
 	text := err.Error()
 	for _, v := range slices.Concat(f.args, f.flags) {

@@ -66,7 +66,7 @@ func resolve(md protoreflect.MessageDescriptor, name string) (fieldPath, error) 
 	}
 }
 
-// inside reports whether a path can descend into fd.
+// inside reports whether a field path can continue into the fields of fd.
 func inside(fd protoreflect.FieldDescriptor) bool {
 	return fd.Message() != nil && !fd.IsList() && !fd.IsMap() && !wellKnown(fd.Message())
 }
@@ -149,8 +149,8 @@ type field struct {
 	field protoreflect.FieldDescriptor
 }
 
-// listFields returns the settable fields in declaration order. A field's name omits the outermost
-// message if it is unambiguous without it.
+// listFields returns the settable fields in declaration order. A nested field is listed without the
+// first part of its path (username instead of player.username) if the shorter name is unambiguous.
 func listFields(md protoreflect.MessageDescriptor) []field {
 	var out []field
 	var walk func(md protoreflect.MessageDescriptor, prefix string, above []protoreflect.FullName)
@@ -185,8 +185,9 @@ func listFields(md protoreflect.MessageDescriptor) []field {
 	return out
 }
 
-// resolve1 is a simpler resolve that searches nested messages only for the first part of name. It
-// omits the suggestions of resolve's errors, which depend on listFields.
+// resolve1 is a simplified version of resolve for use by listFields, which cannot call resolve
+// because resolve calls listFields to suggest names in its errors. It searches nested messages only
+// for the first part of name.
 func resolve1(md protoreflect.MessageDescriptor, name string) (fieldPath, error) {
 	var path fieldPath
 	first, rest, _ := strings.Cut(name, ".")

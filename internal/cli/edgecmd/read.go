@@ -16,8 +16,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// readFlags are the consistency flags of "read CONCERN" and "list". With them, a read uses the
-// edge's ReadService instead of the application's RPC, and can bypass the log.
+// readFlags are the consistency flags of "read CONCERN" and "list". If they are given, a read uses
+// the edge's ReadService instead of the application's RPC, and can bypass the log.
 type readFlags struct {
 	consistency string
 	after       []string
@@ -101,7 +101,8 @@ func errAnswers(n int) error { return fmt.Errorf("requested one instance but rec
 
 func errMissing(concern, key string) error { return fmt.Errorf("%s %q does not exist", concern, key) }
 
-// addList adds "list CONCERN", sharing the command with any List RPCs of the service.
+// addList adds the "list CONCERN" command. If the service has List RPCs, they share the same "list"
+// command.
 func addList(root *cobra.Command, cfg Config, opts *options) {
 	cmd := child(root, "list")
 	if cmd == nil {

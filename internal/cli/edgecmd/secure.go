@@ -99,7 +99,7 @@ func dial(addr string, cfg Config) (*grpc.ClientConn, error) {
 		}
 		options = append(options, grpc.WithPerRPCCredentials(shown))
 	}
-	target := "dns:///" + addr // explicit scheme, in case the host is named like one
+	target := "dns:///" + addr // name the scheme, or gRPC could mistake the host name for one
 	if several := strings.Split(addr, ","); len(several) > 1 {
 		edges := manual.NewBuilderWithScheme("rkcy-edges")
 		var state resolver.State

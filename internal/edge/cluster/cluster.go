@@ -210,18 +210,18 @@ func (c *Cluster) count() int {
 func (c *Cluster) Own(partitions map[string][]int32) { c.own.set(partitions, time.Now().UnixMilli()) }
 
 // Owner returns the live member that most recently announced ownership of a partition, and the
-// epoch of that announcement.
+// epoch of that announcement, which is roughly its time in Unix ms.
 func (c *Cluster) Owner(topic string, partition int32) (owner Node, epoch int64, ok bool) {
 	id, epoch := c.own.owner(topic, partition)
 	owner, ok = c.Find(id)
 	return owner, epoch, ok
 }
 
-// Tell publishes an opaque note to all members, replacing this node's previous note. A note longer
-// than MaxNote bytes is ignored.
+// Tell publishes a note, an opaque payload of the caller's choice, to all members. It replaces this
+// node's previous note. A note longer than MaxNote bytes is ignored.
 func (c *Cluster) Tell(note []byte) { c.own.setNote(note, time.Now().UnixMilli()) }
 
-// Told returns the notes of all live members, by node ID.
+// Told returns the latest note that each live member has published with Tell, by node ID.
 func (c *Cluster) Told() map[string][]byte {
 	out := map[string][]byte{}
 	for _, announcement := range c.own.all() {

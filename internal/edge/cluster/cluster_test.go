@@ -47,7 +47,7 @@ func mustOpen(t *testing.T, cfg Config) *Cluster {
 	return c
 }
 
-// eventually waits until ok holds.
+// eventually waits until the condition returns true.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -189,7 +189,7 @@ func TestForgedNodeIsRejected(t *testing.T) {
 			t.Errorf("%s: there are %d nodes", name, n)
 		}
 	}
-	// A node with the right key and label but invalid metadata.
+	// A node with the right key and label but invalid metadata is not admitted.
 	for _, said := range []string{"", "{", `{"r":""}`, `{"r":"edge","t":"nowhere"}`, `{"r":"` + strings.Repeat("x", 100) + `"}`} {
 		liar := forge(t, keys, []byte(said))
 		_, _ = liar.Join(join) // the liar learns about a, but a does not admit it

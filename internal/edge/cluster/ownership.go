@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// announcement announces which partitions of one topic a node owns. It fits in one packet: the bitmap for
-// 4,096 partitions takes 512 bytes.
+// announcement states which partitions of one topic a node owns. It fits in one packet: the bitmap
+// for 4,096 partitions takes 512 bytes.
 type announcement struct {
 	Node  string `json:"n"`
 	Topic string `json:"t"`
@@ -21,7 +21,7 @@ type announcement struct {
 	Bits []byte `json:"b"`
 }
 
-// noteTopic is the pseudo-topic under which a node publishes its note.
+// noteTopic is the pseudo-topic of the announcement that carries a node's note; see Cluster.Tell.
 const noteTopic = ""
 
 // MaxNote is the maximum length of a note in bytes, chosen to fit in one packet.

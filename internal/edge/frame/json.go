@@ -399,7 +399,8 @@ func wrap(b *bytes.Buffer, name string, m proto.Message) error {
 	return err
 }
 
-// with writes m as a JSON object and, unless raw is empty, appends raw as the member name.
+// with writes m as a JSON object. If raw is not empty, it adds one more member with the given name
+// and raw as its value.
 func with(b *bytes.Buffer, m proto.Message, name string, raw []byte) error {
 	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
 	if err != nil {

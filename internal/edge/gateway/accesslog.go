@@ -63,7 +63,7 @@ type logEntry struct {
 	txnID     string
 	principal string
 	bytes     int
-	end       codes.Code // final status of a stream, whose HTTP status was sent up front
+	end       codes.Code // final status of a stream; the HTTP status cannot show it, because it was sent at the start
 }
 
 type logEntryKey struct{}

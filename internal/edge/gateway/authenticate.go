@@ -170,7 +170,7 @@ func (i *identity) credentialsValid(r *http.Request) func() bool {
 	}
 	presented := httpCredentials(r)
 	was, _ := auth.PrincipalFrom(r.Context())
-	return func() bool { // outlives the request, so it cannot use its context
+	return func() bool { // this function outlives the request, so it cannot use the request's context
 		is, err := i.Authenticate(context.Background(), presented)
 		if txn.CodeOf(err) == errcode.Unavailable {
 			return true // the authenticator is unavailable; keep the connection
@@ -193,7 +193,7 @@ func (i *identity) authenticating(next http.Handler) http.Handler {
 		if p, ok := auth.PrincipalFrom(r.Context()); ok {
 			entryOf(r.Context()).setPrincipal(p)
 		}
-		if r.Method == http.MethodGet { // may be a stream, and is safe to interrupt
+		if r.Method == http.MethodGet { // a GET may be a long-lived stream, and is safe to interrupt when the credentials expire
 			ctx, cancel := i.untilExpiry(r.Context())
 			defer cancel()
 			r = r.WithContext(ctx)

@@ -27,7 +27,8 @@ const (
 	callerPolicy = `"caller"` // policy name in the RateLimit headers
 	// anyCaller names the limit for callers that have no more specific one.
 	anyCaller = "*"
-	// otherCallers is the account that new callers share once maxCallers are tracked.
+	// otherCallers is the name under which all new callers are counted together once maxCallers
+	// callers are being tracked.
 	otherCallers           = "others"
 	fewCallers, maxCallers = 1000, 100_000
 )
@@ -47,7 +48,7 @@ type caller struct {
 	limit  *platformv1.CallerLimit // nil if no limit applies
 	bucket *rate.Limiter           // nil if the rate is unlimited
 	slots  map[*pool]int
-	// requests and refused count admitted and rejected requests over about the last minute.
+	// requests and rejected count the admitted and rejected requests over about the last minute.
 	requests, rejected decayingCounter
 }
 
@@ -58,7 +59,7 @@ type pool struct {
 	max   int
 	full  *status.Status // returned when every slot is taken
 	taken int
-	// shed counts the requests rejected with full.
+	// shed counts the requests that were rejected because every slot was taken.
 	shed uint64
 }
 

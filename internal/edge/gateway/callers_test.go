@@ -30,7 +30,8 @@ func newShop(t *testing.T, slots int, limits ...*platformv1.CallerLimit) *shop {
 	return s
 }
 
-// fill takes up to most slots, and returns the first rejection, if any.
+// fill takes slots for the named caller, up to the given maximum, and returns the first rejection,
+// if any.
 func (s *shop) fill(name string, most int) (taken []*caller, st *status.Status) {
 	for range most {
 		own, st := s.enter(s.requests, name)
@@ -107,7 +108,7 @@ func TestRates(t *testing.T) {
 	s.want("key:a", 100, 10, errreason.CallerLimit)
 	s.want("source:orders", 100, 100, "")
 	s.limit([]*platformv1.CallerLimit{{Caller: new("*"), Rate: new(int32(1))}, {Caller: new("source:slow"), Rate: new(int32(2))}})
-	s.want("source:orders", 100, 100, "") // the platform's own requests
+	s.want("source:orders", 100, 100, "") // the "*" limit does not apply to the platform's own requests
 	s.want("source:slow", 100, 2, errreason.CallerLimit)
 	s.limit(nil)
 	s.want("key:a", 100, 100, "")

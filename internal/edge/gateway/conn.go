@@ -33,7 +33,8 @@ type conn struct {
 	wake   chan struct{} // wakes the writer
 	// credentialsValid reports whether the client's credentials are still valid.
 	credentialsValid func() bool
-	// readerBlocked is set while the reader waits for a token, during which it cannot see pongs.
+	// readerBlocked is set while the reader waits for a token in c.room. It cannot receive pongs
+	// during that time.
 	readerBlocked atomic.Bool
 	frames        atomic.Uint64 // number of frames read
 	framesAtPing  atomic.Uint64 // value of frames at the last ping tick
@@ -105,8 +106,8 @@ func (c *conn) read(ctx context.Context, written <-chan struct{}) {
 	}
 }
 
-// take handles one frame. The frame holds a token in room, which is released when its response is
-// written.
+// take handles one incoming frame. The frame holds a token in c.room, which is released when its
+// response is written.
 func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte) {
 	if kind != c.kind {
 		c.reject("", newStatus(codes.InvalidArgument, "", nil, "a %v message is not valid with the subprotocol %s", kind, c.origin.codec))
@@ -228,8 +229,8 @@ func (c *conn) respond(id string, f *edgev1.ServerFrame) {
 	c.send(f, c.releaseToken)
 }
 
-// send queues a frame. written, if not nil, is called after the frame is written. c.mu must be
-// held.
+// send queues a frame. If the written callback is not nil, it is called after the frame is written.
+// c.mu must be held.
 func (c *conn) send(f *edgev1.ServerFrame, written func()) {
 	if c.end != nil {
 		return
@@ -241,7 +242,8 @@ func (c *conn) send(f *edgev1.ServerFrame, written func()) {
 	} else {
 		c.outbox = append(c.outbox, outgoing{data, written})
 		c.outboxBytes += len(data)
-		// A single response may exceed the limit.
+		// Disconnect a client that reads too slowly. A single response is allowed to exceed the
+		// limit.
 		if c.outboxBytes > c.server.cfg.WebSocket.OutboxBytes && len(c.outbox) > 1 {
 			c.end = &closing{websocket.StatusTryAgainLater, "responses are not read fast enough; retry with the same idempotency keys and resume watches from the last position"}
 			c.outbox, c.outboxBytes = nil, 0

@@ -20,8 +20,8 @@ type outgoing struct {
 // releaseToken releases the token that a frame holds in c.room.
 func (c *conn) releaseToken() { <-c.room }
 
-// stream starts a watch. A watch holds neither a request slot nor a token in room: it queues at
-// most one part at a time, and the number of watches has a separate limit.
+// stream starts a watch. A watch holds neither a request slot nor a token in c.room, because it
+// queues at most one message at a time and the number of watches has a separate limit.
 func (c *conn) stream(ctx context.Context, e *edgev1.Envelope, m *method) {
 	id := e.GetRequestId()
 	md, st := headersOf(c.origin, e)
@@ -73,8 +73,9 @@ func (c *conn) finished(id string, f *edgev1.ServerFrame) {
 	c.send(f, nil)
 }
 
-// withAcceptedFrame returns a context that sends the client an Accepted frame with the transaction ID on
-// submission, if the envelope requests it.
+// withAcceptedFrame handles Envelope.accepted. If the flag is set, it clears the flag and returns a
+// context that sends the client an Accepted frame with the transaction ID once the transaction is
+// submitted.
 func (c *conn) withAcceptedFrame(ctx context.Context, e *edgev1.Envelope) context.Context {
 	if !e.GetAccepted() {
 		return ctx
@@ -116,8 +117,8 @@ func (s *partStream) SendMsg(m any) error {
 	return s.conn.part(s.Context(), outgoing{data: data, written: func() { <-s.free }})
 }
 
-// part queues a part, waiting until it fits in half of OutboxBytes or the outbox is empty. The
-// other half is reserved for responses.
+// part queues one message of a stream. It blocks until the outbox is empty or the message fits
+// within half of OutboxBytes. The other half is reserved for responses.
 func (c *conn) part(ctx context.Context, o outgoing) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 	"github.com/coder/websocket"
 )
 
-// write is the writer goroutine. It sends queued frames and pings. It closes the connection on
-// finish, on idle timeout, when the credentials expire, or when a drain has completed.
+// write is the writer goroutine. It sends queued frames and pings. It closes the connection when
+// finish is called, the idle timeout elapses, the credentials expire, or a drain has completed.
 func (c *conn) write(ctx context.Context) {
 	cfg := c.server.cfg.WebSocket
 	ping := time.NewTicker(cfg.PingInterval)
@@ -100,7 +100,7 @@ func (c *conn) ping(ctx context.Context) {
 		return
 	}
 	if c.readerBlocked.Load() {
-		return // the pong would not be read
+		return // the reader is blocked, so it would not see the pong
 	}
 	// A client that has sent frames since the last tick is alive. Pinging it could time out: its
 	// pong would queue behind its requests, and we may not read those until it reads our responses.

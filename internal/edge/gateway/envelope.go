@@ -44,7 +44,7 @@ func httpOrigin(protocol string, codec frame.Codec, r *http.Request) origin {
 }
 
 // metadataOf converts the forwarded headers to gRPC metadata. Per-request headers, such as
-// Idempotency-Key, are included only if all is set.
+// Idempotency-Key, are included only if the all parameter is true.
 func metadataOf(h http.Header, all bool) metadata.MD {
 	md := metadata.MD{}
 	if auth := h.Values("Authorization"); len(auth) > 0 {
@@ -64,7 +64,7 @@ func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (res
 	ctx = c.access.begin(ctx)
 	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)
 	defer func() {
-		if p := recover(); p != nil { // from encoding; an interceptor recovers the method's panics
+		if p := recover(); p != nil { // a panic here comes from encoding, because an interceptor recovers the method's own panics
 			response = failed(e.GetRequestId(), c.errorMapper.panicked(ctx, name, p))
 		}
 		traceID := ""
@@ -104,7 +104,7 @@ func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.M
 	if st == nil {
 		st = checkRequestID(e.GetRequestId())
 	}
-	if st == nil && e.GetAccepted() { // conn.announcing has cleared the flag wherever it is valid
+	if st == nil && e.GetAccepted() { // conn.withAcceptedFrame has already cleared the flag if it is valid for this request
 		st = newStatus(codes.InvalidArgument, "", nil, "accepted is valid only for a WebSocket request outside a batch")
 	}
 	if st != nil {

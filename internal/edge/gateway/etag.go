@@ -118,7 +118,8 @@ func (t *tags) names(tag string) bool {
 }
 
 // condition converts the request's conditional headers to a precondition on the transaction's
-// subject. It returns nil if there is none.
+// subject, the instance that the request addresses (see txn.Builder.Subject). It returns nil if the
+// headers require no precondition.
 func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	p := &txn.Precondition{}
 	switch {
@@ -132,7 +133,7 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		}
 	}
 	switch {
-	case o.ifNoneMatch == nil || read: // for a read, tag checks If-None-Match against the response
+	case o.ifNoneMatch == nil || read: // for a read, the tag method checks If-None-Match against the response instead
 	case o.ifNoneMatch.any:
 		p.Absent = true
 	default:
@@ -164,7 +165,8 @@ func (o *requestOptions) require(b *txn.Builder) error {
 	return nil
 }
 
-// remember records the version of the transaction's subject for the ETag.
+// remember records the version of the instance that the transaction addressed, from which the ETag
+// is built later.
 func (o *requestOptions) remember(b *txn.Builder, r *txn.Result) {
 	if v := r.SubjectVersion(b); v > 0 {
 		o.mu.Lock()

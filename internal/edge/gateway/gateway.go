@@ -127,9 +127,10 @@ const maxHeaderBytes = 64 << 10
 const streamWorkers = 64
 
 // maxStreams returns the limit on concurrent calls per gRPC connection; clients queue further
-// calls. It bounds the resources that a connection can hold before the other limits apply. It must
-// exceed those limits: on reaching it, gRPC stops reading the connection until a method returns,
-// which may be never if the method ignores its context.
+// calls. It bounds the resources that a connection can hold before the limits on requests and
+// watches apply. It must be higher than those limits: when a connection reaches it, gRPC stops
+// reading the connection until a method returns, and a method that ignores its context may never
+// return.
 func (c Config) maxStreams() uint32 {
 	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // the value is never negative
 }
@@ -232,7 +233,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	s.health.Shutdown()
 	s.mu.Unlock()
 	if delay > 0 {
-		time.Sleep(delay) // requests are still served
+		time.Sleep(delay) // keep serving requests during the delay
 	}
 	s.sockets.close()
 	s.calls.watches.end()
@@ -275,7 +276,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	return cutOff
 }
 
-// SetServing sets the status reported by the gRPC health service and /readyz. A new server is
+// SetServing sets the status reported by the gRPC health service and /readyz. The initial status is
 // serving. SetServing has no effect once the server is draining.
 func (s *Gateway) SetServing(serving bool) {
 	s.mu.Lock()

@@ -64,7 +64,8 @@ func (s *builtinStream) SendMsg(m any) error {
 	r, ok := m.(*healthv1.HealthCheckResponse)
 	serving := r.GetStatus() == healthv1.HealthCheckResponse_SERVING
 	if ok && serving {
-		// The client may receive the status before SendMsg returns.
+		// Record the status before sending it, because the client may receive it before SendMsg
+		// returns.
 		s.mu.Lock()
 		s.serving = true
 		s.mu.Unlock()

@@ -97,14 +97,15 @@ func (g *httpHandler) serveAPI(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// received is the part of a request that bounded has read.
+// received holds the parts of a request that httpHandler.bounded has already read.
 type received struct {
 	body    []byte
 	timeout time.Duration // timeout for the method call
 }
 
-// bounded takes a request slot, sets deadlines, reads the size-limited body and calls next. It
-// admits the request before reading or allocating anything for it.
+// bounded applies the edge's limits to a request: it takes a request slot, sets deadlines and reads
+// the size-limited body, and then calls the next handler. It takes the slot before reading or
+// allocating anything for the request.
 func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
 	caller, st := g.limit.callers.enter(g.limit.pool, accountOf(r.Context(), r.RemoteAddr))
 	g.limit.describe(w.Header(), caller, st)
@@ -207,7 +208,8 @@ var timeoutUnits = map[byte]time.Duration{
 	'H': time.Hour, 'M': time.Minute, 'S': time.Second, 'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
 }
 
-// timeoutIn returns the timeout in the Grpc-Timeout header, or missing if the header is absent.
+// timeoutIn returns the timeout in the Grpc-Timeout header, or the given default if the header is
+// absent.
 func timeoutIn(h http.Header, missing time.Duration) (time.Duration, *status.Status) {
 	text := h.Get("Grpc-Timeout")
 	if text == "" {

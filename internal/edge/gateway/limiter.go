@@ -22,7 +22,8 @@ const (
 )
 
 // limiter limits the requests in flight. A request holds a slot from its arrival until its
-// response. Running methods are counted separately, because a method can outlive its request.
+// response. The limiter counts running methods separately, because a method can keep running after
+// its request has ended.
 type limiter struct {
 	callers *callers
 	pool    *pool

@@ -35,7 +35,7 @@ type method struct {
 	role          auth.Role // minimum role of a caller
 	internal      bool      // clients may not call it
 	readOnly      bool      // it has no side effects
-	lasting       bool      // it is a watch: a stream with no deadline
+	lasting       bool      // the method is a watch: a stream with no deadline
 	rules         []*httprule.Rule
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask

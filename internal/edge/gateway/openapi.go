@@ -46,8 +46,9 @@ func describe(cfg Config, services []Service) (func() []byte, error) {
 
 var pathVariable = regexp.MustCompile(`\{[^}]*\}`)
 
-// mergeOpenAPI merges document into into. Conflicting definitions of a path or an application
-// schema are an error. For all other components, the last definition wins.
+// mergeOpenAPI merges a serialized OpenAPI document into the given object. Conflicting definitions
+// of a path or an application schema are an error. For all other components, the last definition
+// wins.
 func mergeOpenAPI(into object, document []byte) error {
 	var from object
 	if err := json.Unmarshal(document, &from); err != nil {

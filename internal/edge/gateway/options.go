@@ -83,8 +83,8 @@ type requestOptions struct {
 
 	mu                sync.Mutex
 	preconditionAdded bool   // the precondition was added to a transaction that may write
-	version           uint64 // version of the last transaction's subject; 0 if unknown
-	read              bool   // that transaction was read-only
+	version           uint64 // version of the instance that the last transaction addressed; 0 if unknown
+	read              bool   // the last transaction was read-only
 	asyncID           txn.ID // transaction that continues asynchronously, if any
 }
 
@@ -110,8 +110,8 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 	ctx = txnctx.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnclient.ExplainedBy(ctx, err)
-	// The handler may have replaced errAccepted with another error, so ask o instead of checking
-	// err.
+	// The handler may have replaced errAccepted with another error, so use the state in o, not the
+	// value of err, to detect a transaction that continues asynchronously.
 	if o.reportApplied(ctx) && err != nil {
 		return m.output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
 	}

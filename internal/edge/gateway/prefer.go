@@ -118,14 +118,14 @@ func (o *requestOptions) reportApplied(ctx context.Context) bool {
 }
 
 // pendingIn returns a Pending message if the response metadata describes an asynchronous
-// transaction, and nil otherwise. gRPC clients receive only the metadata, with an empty response
-// message.
+// transaction, and nil otherwise. gRPC clients get no Pending message: they receive the metadata
+// and an empty response.
 func pendingIn(md metadata.MD) *edgev1.Pending {
 	applied, location, id := md.Get(preferenceAppliedKey), md.Get(LocationKey), md.Get(TxnIDKey)
 	if len(applied) == 0 || len(location) == 0 || len(id) == 0 || !strings.HasPrefix(applied[0], respondAsync) {
 		return nil
 	}
-	return &edgev1.Pending{TxnId: id[len(id)-1], Location: location[0]} // the earlier transactions have finished
+	return &edgev1.Pending{TxnId: id[len(id)-1], Location: location[0]} // only the request's last transaction can be pending
 }
 
 const respondAsync = "respond-async"

@@ -59,7 +59,7 @@ func (c *sockets) leave(own *caller) {
 	}
 }
 
-// close rejects all new connections.
+// close makes the server reject new WebSocket connections. Open connections are not affected.
 func (c *sockets) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

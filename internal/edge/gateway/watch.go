@@ -114,8 +114,9 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 		}()
 		err = next(srv, timed)
 	}()
-	// Returning unblocks a send on a gRPC stream. For a local stream we must wait for the method,
-	// which ctx cancels, because our caller continues to use the writer.
+	// If the method is blocked in a send on a gRPC stream, returning from this interceptor unblocks
+	// it. For an in-process stream we must instead cancel ctx and wait for the method to return,
+	// because our caller goes on to use the same writer.
 	_, remote := stream.(*remoteStream)
 	select {
 	case <-ended:
@@ -143,7 +144,8 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 	return err
 }
 
-// timedStream closes slow if a send blocks for longer than patience.
+// timedStream detects a client that has stopped reading. If a send blocks for longer than the
+// patience field allows, it closes the slow channel.
 type timedStream struct {
 	grpc.ServerStream
 	sendTimeout time.Duration

@@ -54,8 +54,9 @@ func MaskOf(method protoreflect.MethodDescriptor) *Mask {
 	return m
 }
 
-// Fill sets an empty mask to the resource fields that are present in the JSON request body. After
-// decoding, a field set to zero is indistinguishable from an omitted one.
+// Fill sets an empty mask to the resource fields that are present in the JSON request body. It
+// needs the raw body because, after decoding, a field set to zero is indistinguishable from an
+// omitted one.
 func (m *Mask) Fill(in proto.Message, body []byte) {
 	if m == nil || !m.empty(in) {
 		return

@@ -30,9 +30,9 @@ type Received struct {
 	Unmarshal func([]byte, proto.Message) error
 }
 
-// Read decodes an HTTP request into in; it is the inverse of Request. It returns a txn.Error for
-// input that would otherwise be ignored, and for a path and body that disagree. mask is the
-// method's update mask, or nil.
+// Read decodes an HTTP request into a request message; it is the inverse of Rule.Request. It
+// returns a txn.Error if part of the input would be ignored, or if the path and the body disagree.
+// mask is the method's update mask, or nil.
 func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 	m := in.ProtoReflect()
 	if err := r.checkQuery(m.Descriptor(), from.URL); err != nil {
@@ -134,7 +134,7 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 	return nil
 }
 
-// parameters adds the valid query parameter names to known.
+// parameters adds the names of the valid query parameters to the known set.
 func (r *Rule) parameters(known map[string]bool, md protoreflect.MessageDescriptor, prefix string, depth int) {
 	const deepest = 5 // messages may be recursive
 	for i := range md.Fields().Len() {

@@ -9,8 +9,9 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
-// IsReadOnly reports whether a method is marked NO_SIDE_EFFECTS or has only GET bindings.
-// Clients retry such a method without an idempotency key, so they must agree with the server.
+// IsReadOnly reports whether a method is marked NO_SIDE_EFFECTS or has only GET bindings. Clients
+// retry such a method without an idempotency key, so clients and the server must use the same
+// definition.
 func IsReadOnly(m protoreflect.MethodDescriptor) bool {
 	options, _ := m.Options().(*descriptorpb.MethodOptions)
 	if options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS {

@@ -13,8 +13,8 @@ import (
 // Config configures a node's membership in the cluster of its platform. The zero value forms a
 // cluster with the nodes on the same machine.
 type Config struct {
-	// Off disables gossip and the tunnel. Other nodes do not list this one, and it reads the
-	// instances of other processors through the log.
+	// Off disables gossip and the tunnel. Other nodes then do not see this node, and this node
+	// reads instances owned by other processors through the log.
 	Off bool
 	// Listen is the gossip address; see cluster.Config.
 	Listen string

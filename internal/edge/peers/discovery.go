@@ -17,13 +17,14 @@ import (
 const (
 	// minJoinBackoff and maxJoinBackoff bound the delay between attempts to join an address.
 	minJoinBackoff, maxJoinBackoff = 500 * time.Millisecond, time.Minute
-	// maxJoinCandidates limits the members that are tried. Killed members stay in the platform topic
-	// until they are fenced, so there can be many.
+	// maxJoinCandidates limits the number of members that discovery tries to join. Killed members
+	// stay in the platform topic until they are fenced, so the topic can list many.
 	maxJoinCandidates = 32
 )
 
-// discovery joins the nodes that the configuration or the platform topic lists but gossip does not
-// know. This also heals a cluster after a network partition. One goroutine uses it.
+// discovery joins nodes that are listed in the configuration or the platform topic but are not yet
+// known through gossip. This also heals a cluster after a network partition. It is not safe for
+// concurrent use.
 type discovery struct {
 	cluster *cluster.Cluster
 	seeds   []string
@@ -68,7 +69,8 @@ func (d *discovery) joinMissing(ctx context.Context, members []*rkcyv1.Member) {
 	}
 }
 
-// missing returns the gossip addresses to join: the seeds, then the members from newest to oldest.
+// missing returns the gossip addresses to join: first those in Config.Join, then those of the
+// members, from newest to oldest.
 func (d *discovery) missing(members []*rkcyv1.Member) (addrs []string) {
 	known := map[string]bool{}
 	for _, node := range d.cluster.Nodes() {

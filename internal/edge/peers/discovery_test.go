@@ -15,7 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Joining nodes that do not respond must block neither advertisements nor shutdown.
+// Attempts to join unresponsive nodes must block neither advertisements nor shutdown.
 func TestGossipIsNotBlockedByDeadNodes(t *testing.T) {
 	t.Parallel()
 	const dead = 5
@@ -38,7 +38,7 @@ func TestGossipIsNotBlockedByDeadNodes(t *testing.T) {
 			if tried.Add(1) == 1 {
 				close(first)
 			}
-			_, _ = l.Accept() // until the test ends
+			_, _ = l.Accept() // blocks until the test ends
 		})
 		defer func() { _ = l.Close() }()
 	}

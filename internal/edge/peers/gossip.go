@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// gossipInterval is the interval between checks for local changes to advertise and for nodes to
-	// join.
+	// gossipInterval is how often a node checks whether it has local changes to advertise or
+	// missing nodes to join.
 	gossipInterval = 100 * time.Millisecond
 	// callersInterval is the interval at which an edge advertises its busiest callers.
 	callersInterval = 5 * time.Second
@@ -23,10 +23,10 @@ const (
 type Local struct {
 	// Members returns the members in the platform topic, oldest first.
 	Members func() []*rkcyv1.Member
-	// Owned returns the sorted partitions from which the local processor serves direct reads, by
-	// topic.
+	// Owned returns the partitions for which the local processor serves direct reads, as a sorted
+	// list per topic.
 	Owned func() map[string][]int32
-	// Edge is the local edge, or nil without that role.
+	// Edge is the local edge, or nil if the node does not run the edge role.
 	Edge Edge
 	// Callers lists the callers of Edge. It must be set if Edge is.
 	Callers Callers

@@ -28,8 +28,9 @@ type Identity struct {
 	ID string
 	// Platform is "NAME.ENVIRONMENT", the DNS name in the certificates of the tunnel.
 	Platform string
-	// TopicID is the ID of the platform topic. It keeps apart platforms that have the same name on
-	// different brokers: a gossip address in the platform topic may since have been reused.
+	// TopicID is the ID of the platform topic. It distinguishes platforms that have the same name
+	// on different brokers. This matters because a stale gossip address in the platform topic may
+	// now belong to a node of such a platform.
 	TopicID string
 	// Roles are the names of the node's roles.
 	Roles []string

@@ -17,7 +17,7 @@ import (
 const (
 	// lookupTimeout is how long Find waits for other edges.
 	lookupTimeout = 150 * time.Millisecond
-	// hedgeDelay is how long Wait relies on the edges alone before it also reads the log.
+	// hedgeDelay is how long Wait waits for the edges to respond before it also reads the log.
 	hedgeDelay = 500 * time.Millisecond
 	// maxLookupEdges limits the edges that one lookup calls.
 	maxLookupEdges = 32

@@ -46,7 +46,8 @@ type Service struct {
 	// ProcessTopic returns a Concern's process topic and its number of partitions. It is called only
 	// after the node has started.
 	ProcessTopic func(concern string) (topic string, partitions int32, err error)
-	// Callers lists the callers of the local edge. It is nil without that role.
+	// Callers lists the callers of the local edge. It is nil if the node does not run the edge
+	// role.
 	Callers Callers
 }
 

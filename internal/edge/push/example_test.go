@@ -19,7 +19,7 @@ func Example() {
 			},
 			ResultType: func(_, _ string) protoreflect.FullName { return "" },
 			Current: func(context.Context, string, string) (uint64, []byte, error) {
-				return 0, nil, nil // reads an instance with a transaction
+				return 0, nil, nil // a real implementation reads the instance in a transaction
 			},
 		})
 		server, err := edge.New(edge.Config{}, own, service.Service())

@@ -30,8 +30,8 @@ type feed struct {
 
 	mu        sync.Mutex
 	next      txnlog.Offsets
-	interrupt context.CancelFunc // makes the goroutine reread next; nil if no goroutine is running
-	changed   bool               // next has changed since the goroutine read it
+	interrupt context.CancelFunc // makes the goroutine reread f.next; nil if no goroutine is running
+	changed   bool               // f.next has changed since the goroutine read it
 }
 
 func newFeed(log Log, logger *slog.Logger) *feed {
@@ -46,7 +46,8 @@ func (f *feed) close() {
 	f.runs.Wait()
 }
 
-// kick starts or interrupts the goroutine so that it picks up changes to next. mu must be held.
+// kick starts or interrupts the goroutine so that it picks up changes to f.next, the set of
+// partitions to read. mu must be held.
 func (f *feed) kick() {
 	switch {
 	case f.interrupt != nil:
@@ -66,8 +67,8 @@ func (f *feed) run() {
 			f.mu.Unlock()
 			return
 		}
-		// Read the layout first: a later change makes Follow return, and moved sees every earlier
-		// change.
+		// Get the layout before calling f.moved, so that no layout change is missed: f.moved sees
+		// every earlier change, and any later change makes Follow return.
 		layout := f.log.Layout()
 		f.moved()
 		from := maps.Clone(f.next)

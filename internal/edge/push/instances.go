@@ -36,9 +36,10 @@ const maxPublishDelay = time.Second
 type instances struct {
 	*feed
 	cfg Config
-	// The feed's mutex guards topics and used.
+	// topics holds the state of each subscribed instance. The feed's mutex guards it and the used
+	// field.
 	topics map[address]*topic
-	used   map[record.TopicPartition]int // number of topics per partition
+	used   map[record.TopicPartition]int // number of subscribed instances in each partition
 	// catchUps is a semaphore that limits concurrent catch-up reads of the log.
 	catchUps chan struct{}
 }
@@ -58,7 +59,7 @@ type topic struct {
 	number uint64
 	// latest is the newest change not yet published, or nil.
 	latest *change
-	// missed counts the unpublished changes that latest has superseded.
+	// missed counts the changes that were superseded by a newer one before they could be published.
 	missed uint64
 	// lastPublished is the time of the last publication.
 	lastPublished time.Time
@@ -307,7 +308,7 @@ func (h *instances) drop(t *topic) {
 }
 
 // wait blocks until s has a change that its client has not seen, and returns it with the number of
-// changes skipped. has is the version that the client already has, or 0 for none.
+// changes skipped. The has parameter is the version that the client last received, or 0 for none.
 func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *change, missed uint64, err error) {
 	for {
 		h.mu.Lock()

@@ -42,8 +42,8 @@ type fakeLog struct {
 	unavailable error
 	follows     int
 	reads       int
-	// endless is the number of upcoming reads that block until canceled. reading counts the reads
-	// in progress, and most is its maximum.
+	// endless is the number of upcoming reads that will block until they are canceled. The reading
+	// field counts the reads in progress, and the most field records its highest value.
 	endless, reading, most int
 }
 
@@ -54,7 +54,7 @@ func newLog() *fakeLog {
 	}
 }
 
-// age sets the timestamp of every record to at.
+// age sets the timestamp of every record to the given time.
 func (l *fakeLog) age(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,8 +111,8 @@ func (l *fakeLog) numbered(t testing.TB, key string, version, number uint64) {
 	l.number(at, []byte(key), raw, number)
 }
 
-// move moves the changes of Concern "a" to another partition. A running Follow does not return
-// until notice is called.
+// move moves the changes of Concern "a" to another partition. A running Follow does not notice the
+// move until the returned function is called.
 func (l *fakeLog) move() (notice func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -88,8 +88,8 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 			}
 		}
 	}
-	// A change from before the subscriber joined may still be waiting for publication. The events
-	// sent above already cover it.
+	// Skip changes from before the subscriber joined. Such a change may still be waiting for
+	// publication, but the events sent above already cover it.
 	after = max(after, from)
 	for {
 		c, missed, err := h.wait(ctx, s, seen)

@@ -353,7 +353,7 @@ func TestSubscribeEndsWhenInstanceMoves(t *testing.T) {
 		first := ask("k")
 		first.want("CURRENT 0")
 		notice := log.move()
-		other := ask("l") // in a partition that was not read
+		other := ask("l") // its partition is not being read yet
 		other.want("CURRENT 0")
 		first.ends(codes.Unavailable, errreason.Reconnect)
 		notice()
@@ -393,7 +393,7 @@ func TestSubscribeLimitsCatchUpReads(t *testing.T) {
 			all = append(all, subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: beginning}))
 		}
 		synctest.Wait()
-		// A client that is up to date does not wait for them.
+		// A client that is up to date does not wait for the other clients' catch-up reads.
 		back := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: last})
 		synctest.Wait()
 		log.change(t, "k", 4)

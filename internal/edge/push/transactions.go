@@ -65,8 +65,8 @@ func newTransactions(log Log, retention time.Duration, logger *slog.Logger) *tra
 	return h
 }
 
-// start registers a user and starts the feed if necessary. If it succeeds, the caller must call
-// done.
+// start registers the caller as a user of the feed, and starts the feed if it is not running. If
+// start succeeds, the caller must call h.done afterwards.
 func (h *transactions) start(ctx context.Context) error {
 	h.starting.Lock()
 	defer h.starting.Unlock()
@@ -95,7 +95,8 @@ func (h *transactions) start(ctx context.Context) error {
 	return nil
 }
 
-// done unregisters a user. The feed stops once it has had no users for linger.
+// done unregisters a user of the feed. The feed stops once it has been unused for the linger
+// period.
 func (h *transactions) done() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

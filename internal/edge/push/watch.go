@@ -103,7 +103,7 @@ const lateRecords = time.Second
 
 func hasFirst(known []*txnlog.Entry) bool { return slices.ContainsFunc(known, (*txnlog.Entry).First) }
 
-// outcomeOf reduces the responses among the entries.
+// outcomeOf determines a transaction's outcome from the responses among its log entries.
 func outcomeOf(entries []*txnlog.Entry) *txnlog.Outcome {
 	o := &txnlog.Outcome{}
 	for _, e := range entries {
@@ -114,11 +114,12 @@ func outcomeOf(entries []*txnlog.Entry) *txnlog.Outcome {
 	return o
 }
 
-// scanUntil repeats scan until enough returns true, or until records sent at the time sent must
-// have reached the log.
+// scanUntil scans the log for a transaction repeatedly, until the enough callback accepts the
+// entries found. It gives up once lateRecords has elapsed since the given send time, because by
+// then the records must be in the log.
 func (h *transactions) scanUntil(ctx context.Context, id txn.ID, sent time.Time, enough func([]*txnlog.Entry) bool) ([]*txnlog.Entry, error) {
 	for pause := lateRecords / 16; ; pause *= 2 {
-		last := time.Since(sent) > lateRecords || pause >= lateRecords // sent may come from another node's clock
+		last := time.Since(sent) > lateRecords || pause >= lateRecords // the send time may come from a skewed clock
 		known, err := h.scan(ctx, id)
 		if err != nil || last || enough(known) {
 			return known, err

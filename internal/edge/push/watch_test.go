@@ -243,7 +243,7 @@ func TestWatchAttempts(t *testing.T) {
 	log.visit(t, 0, x.visit(2, 0, 0))
 	log.visit(t, 1, x.visit(2, 1, 1))
 	w.want("STEP_DONE 2.1 x@1")
-	log.visit(t, 1, x.visit(1, 2, 2)) // late
+	log.visit(t, 1, x.visit(1, 2, 2)) // a late record from the first attempt
 	log.answer(t, x.answer(2, &rkcyv1.Error{Code: errcode.FailedPrecondition, Message: "no"}))
 	w.want("ABORTED 2.65535")
 	w.ends(codes.OK, "")
@@ -421,7 +421,7 @@ func TestWatchDuringBrokerOutage(t *testing.T) {
 	log.answer(t, x.answer(1, nil))
 	w.want("STEP_DONE 1.2 x@1", "STEP_DONE 1.3 y@2", "STEP_DONE 1.4 z@3", "COMMITTED 1.65535 x@1 y@2 z@3")
 	w.ends(codes.OK, "")
-	// Not started.
+	// A service that has not been started rejects watches.
 	if err := push.New(push.Config{}).Watch(&edgev1.WatchRequest{TxnId: x.id.String()}, eventStream[edgev1.TransactionEvent]{ctx: t.Context()}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("not started: %v", err)
 	}

@@ -11,11 +11,11 @@ import (
 
 // Database is the primary database.
 type Database interface {
-	// Await waits until the database has applied the changes that the transactions in after made to
-	// a Concern. If after is empty, it waits for all acknowledged transactions.
+	// Await waits until the database has applied the changes that the listed transactions made to a
+	// Concern. If the list is empty, it waits for all acknowledged transactions.
 	Await(ctx context.Context, concern string, after []string) error
-	// List calls each for every instance of a page. missingIndex is not empty if the query scanned
-	// most of a large table, and describes the index that would avoid it.
+	// List calls the callback for every instance of a page. If the query scanned most of a large
+	// table, missingIndex describes the index that would avoid the scan; otherwise it is empty.
 	List(ctx context.Context, in *edgev1.ListRequest, each func(key string, instance *rkcyv1.Instance)) (nextPageToken, missingIndex string, err error)
 }
 

@@ -39,7 +39,7 @@ type Config struct {
 	Types map[string]string
 	// MaxKeys limits the keys in a request.
 	MaxKeys int
-	// MaxAfter limits the transaction IDs in the after field of a read.
+	// MaxAfter limits the number of transaction IDs in ReadRequest.after.
 	MaxAfter int
 	// Runner runs reads through the log.
 	Runner txn.Runner
@@ -75,7 +75,8 @@ func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 	if err != nil {
 		return nil, err
 	}
-	// ThroughLog marks the keys that still need an answer.
+	// Every result starts with ThroughLog set, which marks its key as not yet read. A successful
+	// direct read clears the flag.
 	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(in.GetKeys()))}
 	for i, key := range in.GetKeys() {
 		out.Results[i] = &edgev1.ReadResult{Key: key, ThroughLog: true}
@@ -114,7 +115,7 @@ func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error
 }
 
 // splitIDs splits comma-separated transaction IDs. A response header can list several IDs, and a
-// client may copy it into the after field unchanged.
+// client may copy it into ReadRequest.after unchanged.
 func splitIDs(after []string) (ids []string) {
 	for _, text := range after {
 		for id := range strings.SplitSeq(text, ",") {
@@ -135,7 +136,7 @@ func parseIDs(after []string) (ids []txn.ID, err error) {
 	return ids, nil
 }
 
-// readLocal answers the keys that the local processor owns.
+// readLocal fills in the results for the keys that the local processor owns.
 func (s *Service) readLocal(ctx context.Context, read tunnel.Read, out *edgev1.ReadResponse) error {
 	answers, err := s.cfg.Local(ctx, read)
 	if err != nil {
@@ -154,8 +155,8 @@ func isNotOwner(err error) bool {
 	return err != nil && txn.AsError(err).Details[errdetail.NotOwner] == "true"
 }
 
-// readRemote answers the remaining keys from their owners or, if redirect is set, with the address
-// of their owners.
+// readRemote reads the remaining keys from the nodes that own them. If redirect is set, it instead
+// gives each key an error that contains its owner's address.
 func (s *Service) readRemote(ctx context.Context, read tunnel.Read, redirect bool, out *edgev1.ReadResponse) {
 	var missing []int
 	for i, a := range out.GetResults() {
@@ -177,7 +178,7 @@ func (s *Service) readRemote(ctx context.Context, read tunnel.Read, redirect boo
 	}
 }
 
-// readThroughLog answers the remaining keys with one transaction each.
+// readThroughLog reads the remaining keys with one transaction each.
 func (s *Service) readThroughLog(ctx context.Context, concern string, out *edgev1.ReadResponse) error {
 	ctx = txnctx.WithoutIdempotency(ctx)
 	var g errgroup.Group

@@ -17,10 +17,11 @@ import (
 const (
 	// maxHops limits the owners that are tried for a key.
 	maxHops = 3
-	// hopDelay is the mean wait for gossip to name a new owner after one has rejected a read.
+	// hopDelay is the average delay before a read that an owner rejected is retried. It gives
+	// gossip time to announce the new owner.
 	hopDelay = 20 * time.Millisecond
-	// ownerTimeout bounds a read that the owner can serve without waiting. Beyond it, the log is
-	// faster.
+	// ownerTimeout is the timeout for a direct read that the owner can serve without waiting. If
+	// the owner takes longer, reading through the log is faster.
 	ownerTimeout = time.Second
 )
 
@@ -46,9 +47,9 @@ func (s *Service) remoteOwner(concern, key string) (owner cluster.Node, epoch in
 	return s.cfg.Peers.RemoteOwner(topic, partition)
 }
 
-// readFromOwners reads the keys of r whose indexes are in missing from their owners, and calls
-// deliver, never concurrently, with each answer. It skips a key if its owner is unknown or
-// unreachable, or if maxHops owners have rejected it.
+// readFromOwners reads keys from the nodes that own them. The missing parameter lists their indexes
+// in r.Keys. Each result is passed to the deliver callback, never concurrently. A key is skipped if
+// its owner is unknown or unreachable, or if maxHops owners have rejected it.
 func (s *Service) readFromOwners(ctx context.Context, r tunnel.Read, missing []int, deliver func(i int, node string, a tunnel.Answer)) {
 	if s.cfg.Peers.Tunnel() == nil {
 		return
@@ -107,7 +108,8 @@ func (s *Service) callOwner(ctx context.Context, node string, r tunnel.Read, ind
 	r.Keys = keys
 	timeout := ownerTimeout
 	if deadline, ok := ctx.Deadline(); ok && r.Session {
-		// A session read may have to wait. Keep a quarter of the time for the log.
+		// The owner may have to wait before it can serve a session read, so allow more time.
+		// Reserve a quarter of the remaining time for falling back to the log.
 		timeout = max(timeout, time.Until(deadline)*3/4)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

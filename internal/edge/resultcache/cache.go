@@ -41,7 +41,8 @@ type Cache struct {
 	ended map[txn.ID]result
 	queue []endedAt // oldest first
 	bytes int64
-	// running holds the highest rank of response, if any, of each unfinished transaction.
+	// running maps each unfinished transaction to the highest rank among its responses so far; see
+	// txnlog.Rank.
 	running bounded[txn.ID, txnlog.Rank]
 	waiters map[txn.ID][]chan *rkcyv1.Response
 }
@@ -85,8 +86,8 @@ func (r *Cache) Submitted(id txn.ID) {
 	r.running.put(id, txnlog.RankNone)
 }
 
-// Answered caches a final response and delivers it to any waiters, unless a response of the same or
-// a higher rank is known.
+// Answered caches a final response and delivers it to any waiters. It ignores the response if one
+// of the same or a higher rank (see txnlog.Rank) is already known.
 func (r *Cache) Answered(response *rkcyv1.Response) {
 	id, err := protocol.IDFromBytes(response.GetTxnId())
 	rank := txnlog.RankOf(response)
@@ -101,7 +102,7 @@ func (r *Cache) Answered(response *rkcyv1.Response) {
 	defer r.mu.Unlock()
 	old, replace := r.ended[id]
 	if old.rank() >= rank {
-		return // a concurrent call was first
+		return // a concurrent call has already cached a response
 	}
 	r.save(id, encoded.response())
 	r.running.remove(id)

@@ -39,7 +39,7 @@ func TestResultsAreBounded(t *testing.T) {
 		r.Submitted(last)
 		r.Answered(end(last))
 	}
-	// Allow for the ring of submitted IDs.
+	// Allow for the memory used by the ring buffer of submitted transaction IDs.
 	const ids = 16 * resultsRunning * 5 / 4
 	if grew, may := live()-before, int64(limit+limit/4+ids); grew > may {
 		t.Errorf("%d results of %d bytes take %d bytes, at most %d are allowed", len(r.ended), r.bytes, grew, may)

@@ -18,8 +18,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// directory is a store's directory. It contains "lock", which the owning process locks; "data-1", the
-// database; and possibly "suspect", which holds the reason why the database must not be opened.
+// directory is a store's directory. It contains the file "lock", which the owning process locks,
+// and the database in "data-1". If the database may be corrupt and must not be opened, the file
+// "suspect" records the reason.
 type directory struct {
 	path string
 	lock *os.File

@@ -82,8 +82,8 @@ func (s *Store) readSegments() ([]segment, error) {
 	return append(out, segment{number: next}), err
 }
 
-// write writes queued values and evicts segments until puts is closed. It runs on the only
-// goroutine that modifies the database.
+// write writes queued values and evicts segments until the s.puts channel is closed. It runs on the
+// only goroutine that modifies the database.
 func (s *Store) write() {
 	defer close(s.done)
 	tick := time.NewTicker(min(time.Minute, s.cfg.MaxAge/4))

@@ -102,8 +102,8 @@ func (s *Store) open() error {
 	return nil
 }
 
-// tryOpen opens the database and reads its segments. The database is flagged as suspect meanwhile,
-// so that a database that crashes the process is not opened again.
+// tryOpen opens the database and reads its segments. It flags the database as suspect until it has
+// finished, so that a database that crashes the process is not opened again.
 func (s *Store) tryOpen() (err error) {
 	if s.dir.full() {
 		return fmt.Errorf("the disk is almost full: %w", syscall.ENOSPC)

@@ -10,9 +10,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// PauseGate is a router that keeps paused Concerns from filling an edge. Once half of the edge's
-// capacity is in use, it rejects transactions on paused partitions, which leaves the other half for
-// the rest.
+// PauseGate is a router that keeps transactions on paused partitions from using up an edge's
+// capacity. Once half of the capacity is in use, it rejects such transactions, which leaves the
+// other half for partitions that are running.
 type PauseGate struct {
 	txnplan.Router
 	// Pause returns the operation that paused a partition, or nil.

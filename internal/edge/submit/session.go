@@ -40,7 +40,7 @@ type Session struct {
 	ready     chan struct{}
 	readyOnce sync.Once
 
-	// next is the offset of the next response, or -1 until it is known. It belongs to Run.
+	// next is the offset of the next response, or -1 until it is known. Only Run accesses it.
 	next int64
 }
 

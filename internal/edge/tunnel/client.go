@@ -59,7 +59,8 @@ const (
 	maxMessageBytes = 16 << 20
 )
 
-// NewClient returns a client. find returns the current tunnel address of a node.
+// NewClient returns a client. It uses the find function to look up the current tunnel address of a
+// node.
 func NewClient(cfg Config, find func(id string) (addr string, ok bool)) (*Client, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -217,8 +218,8 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 }
 
 // Result asks an edge for a transaction's final response. It returns nil if the edge does not know
-// the transaction, or if the transaction is still running and wait is false. It calls known as soon
-// as the edge reports that the transaction is running.
+// the transaction, or if the transaction is still running and wait is false. It invokes the known
+// callback as soon as the edge reports that the transaction is running.
 func (c *Client) Result(ctx context.Context, id string, t txn.ID, wait bool, known func()) (*rkcyv1.Response, error) {
 	node, err := c.peer(id)
 	if err != nil {
@@ -277,7 +278,7 @@ func (r nodeResolver) ResolveNow(resolver.ResolveNowOptions) {
 		r.conn.ReportError(errors.New("the node has left the cluster"))
 		return
 	}
-	// Any error is also reflected in the connection's state.
+	// The error can be ignored, because it is also reflected in the connection's state.
 	_ = r.conn.UpdateState(resolver.State{Addresses: []resolver.Address{{Addr: addr}}})
 }
 

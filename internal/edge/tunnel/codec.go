@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// codec is gRPC's protobuf codec with more buffer size classes. The default pool zeroes 1 MiB for
-// every message above 32 KiB, a size that a batch of a hundred requests reaches.
+// codec is gRPC's protobuf codec with more buffer size classes. gRPC's default pool zeroes a 1 MiB
+// buffer for every message above 32 KiB, and a batch of a hundred requests is already that large.
 type codec struct{ pool mem.BufferPool }
 
 func newCodec() codec {

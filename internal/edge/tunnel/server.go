@@ -55,8 +55,8 @@ type Handler interface {
 	// Read returns one Answer per key, in order. It must not forward the request to another node.
 	Read(ctx context.Context, r Read) ([]Answer, error)
 	// Result returns a transaction's final response, or nil if this node does not have it. If the
-	// transaction was submitted here and is still running, Result calls known and then, if wait is
-	// true, waits for the response.
+	// transaction was submitted here and is still running, Result invokes the known callback and
+	// then, if wait is true, waits for the response.
 	Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error)
 	// Submit processes first visits. Once they are committed, it returns the serialized responses
 	// for the edge. refused[i] is true if record i was not accepted and never will be.

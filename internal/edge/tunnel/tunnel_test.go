@@ -225,9 +225,9 @@ func TestSubmit(t *testing.T) {
 		bytes          int
 	}{
 		{"a", "mine", false, false, 2*chunkBytes + 1}, {"a", "yours", true, false, 0},
-		{"a", "slow", false, true, 0}, // may have been accepted
+		{"a", "slow", false, true, 0}, // the call times out, so the record may have been accepted
 		{"a", "mute", false, true, 0},
-		{"b", "mine", true, false, 0}, // never sent
+		{"b", "mine", true, false, 0}, // the node is unknown, so the record is never sent
 	} {
 		got := 0
 		s := &Submitter{Client: c, Wait: time.Minute, Deliver: func(answer []byte) { got += len(answer) }}
