@@ -358,7 +358,7 @@ func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter,
 	case err != nil:
 		return nil, err
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
-	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // its deadline has passed, and its response has expired
+	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // the earlier redrive's deadline has passed, and its response has expired
 	default:
 		return txn.Errorf(errcode.FailedPrecondition, "the older dead letter %s involves the same instance and was redriven as transaction %v, which has no outcome yet (it is %s); try again later",
 			earlier.name(), id, StateText(state)).With(errdetail.Concern, r.concern), nil

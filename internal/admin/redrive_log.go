@@ -58,8 +58,8 @@ func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLett
 	if r.visit == nil || r.decodeErr != nil {
 		r.visit = nil
 		if key := string(q.GetKey()); key != "" {
-			// If a source has the same name as a Concern, their keys can collide, which only causes
-			// extra waiting.
+			// If a source has the same name as a Concern, their keys can collide. A collision only
+			// makes one redrive wait for another unnecessarily.
 			r.instances = []instance{{cmp.Or(q.GetSource(), concern), key}}
 		}
 		return r

@@ -55,7 +55,7 @@ func (s *Service) ResolveTransaction(ctx context.Context, in *adminv1.ResolveTra
 	}
 	defer log.close()
 	r := &resolution{service: s, log: log}
-	r.id, _ = txn.ParseID(in.GetId()) // Check has parsed it
+	r.id, _ = txn.ParseID(in.GetId()) // the ID has already been validated
 	if in.GetDryRun() {
 		return r.run(ctx, in)
 	}

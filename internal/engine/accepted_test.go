@@ -25,7 +25,7 @@ func (ch *simChecker) checkAccepted() (errs []error) {
 		case x.response.GetOriginalTxnId() != nil && errdetail.KeptEffects(failure.GetDetails()):
 			// This failure is allowed: the transaction is a retry of a saga that kept some effects,
 			// so it must get that saga's response.
-		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay was given up"): // the external service was down
+		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay did not succeed"): // the external service was down
 		case code == errcode.Unavailable, code == errcode.DeadlineExceeded, code == errcode.ResourceExhausted:
 			errs = append(errs, fmt.Errorf("%v was accepted, and failed: %v", x.id, failure))
 		}

@@ -38,7 +38,8 @@ type caller struct {
 // begin suspends a visit and requests its first call.
 func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 	limit := c.env.cfg.waitingBytes
-	// A delayed transaction was counted against the limit when it was submitted.
+	// Exempt a delayed transaction from the limit, because it was already counted against the limit
+	// when it was submitted.
 	admitted := isDelayed(v) && !hasEffects(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs()
 	if p.timers.Bytes() > limit && !protocol.Undoing(v) && !admitted {
 		c.executor.shed(p, v, "more than %d MiB of transactions are waiting for external calls or timers, which is the limit of a partition; try again later", limit>>20)
@@ -118,8 +119,8 @@ func (c *caller) request(p *partition, t *timers.Timer, command *Command, instan
 	p.timers.Unschedule(t)
 	t.Calling, t.Version = true, instance.GetVersion()
 	p.touched = true // force a commit, which confirms ownership before the call starts
-	// Build the call's idempotency key. Its format differs from that of change ids, which the same
-	// service may also receive as keys.
+	// Build the call's idempotency key. The external service may also receive change ids as
+	// idempotency keys, so this key has a different format to avoid collisions.
 	key, undoes := fmt.Sprintf("%v.%d", txn.ID(v.GetTxn().GetId()), protocol.StepsOf(v)[0]+1), ""
 	if protocol.Undoing(v) {
 		key, undoes = key+".undo", key
@@ -262,6 +263,6 @@ func errCallGivenUp(p *partition, t *timers.Timer) *txn.Error {
 	if t.Call.GetFailed() > 0 {
 		last = t.Call.GetError()
 	}
-	return stepError(txn.Errorf(errcode.Unavailable, "%s was given up after %v and %d failed calls: %s", s.GetCommand(),
+	return stepError(txn.Errorf(errcode.Unavailable, "external command %s did not succeed within %v (%d failed calls); last error: %s", s.GetCommand(),
 		time.Duration(callDeadline(p, t)-t.Call.GetSinceMs())*time.Millisecond, t.Call.GetFailed(), last), s)
 }

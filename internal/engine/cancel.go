@@ -54,8 +54,10 @@ func (s *cancelSet) dropOldest(beforeMs int64) bool {
 	return true
 }
 
-// applies reports whether a visit must be rejected because of a cancel. Accepted work has no final
-// deadline, so its cancel stays in effect until it is dropped.
+// applies reports whether a visit must be rejected because its transaction was cancelled. A visit
+// that undoes a saga is never rejected. A cancel request normally has no effect after it expires.
+// Accepted work (an asynchronous, delayed or redriven transaction) can restart after its deadline,
+// however, so a request to cancel such work applies for as long as the request is in the set.
 func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
 	expiresMs, ok := s.expiresMs[txn.ID(v.GetTxn().GetId())]
 	return ok && !protocol.Undoing(v) && (expiresMs >= nowMs || protocol.IsAccepted(v))
@@ -80,8 +82,9 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		}
 	}
 	if m := x.env.current; m != nil && !m.record.Time.IsZero() {
-		// Extend the expiry by the time that the request spent in the log. Accepted work survives an
-		// outage, so its cancel request must too.
+		// Extend the expiry by the time that the cancel request spent in the log. Accepted work
+		// still runs after an outage, so the request to cancel that work must not expire during the
+		// outage.
 		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(nowMs-m.record.Time.UnixMilli(), 0)}
 	}
 	if c.GetExpiresMs() >= nowMs {

@@ -164,7 +164,7 @@ func (s *CommandSet) update(ctx concern.Context, instance proto.Message, raw pay
 	if len(change.GetPaths()) == 0 {
 		after = in
 		if s.Definition.KeyOf(in) != ctx.Key() {
-			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed, from %q to %q", s.Definition.Name, ctx.Key(), s.Definition.KeyOf(in))
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed (the update changes %q to %q)", s.Definition.Name, ctx.Key(), s.Definition.KeyOf(in))
 		}
 	}
 	for _, path := range change.GetPaths() {

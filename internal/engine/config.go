@@ -86,7 +86,7 @@ type Config struct {
 	// SaveCheckpoint writes a checkpoint to the state partition and waits for it. The engine calls it
 	// to record the attempts of handlers after repeated crashes. If it is nil, they are not recorded.
 	SaveCheckpoint func(record.TopicPartition, Checkpoint)
-	// Exclusive is held while a handler runs whose attempt was recorded by SaveCheckpoint. The
+	// Exclusive is locked while a handler runs, if SaveCheckpoint has recorded that attempt. The
 	// engines of a process share this lock, so that a crash can be attributed to a single visit.
 	Exclusive sync.Locker
 	// Watchdog, if not nil, is notified around each call of a handler.

@@ -51,7 +51,7 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 		}
 		if now := r.Key(after); now != "" && (before == nil || r.Key(before) != now) {
 			if err := txnplan.CheckKey(now); err != nil {
-				return nil, txn.Errorf(errcode.InvalidArgument, "a reference to %s: %w", r.Concern, err)
+				return nil, txn.Errorf(errcode.InvalidArgument, "invalid key in a reference to %s: %w", r.Concern, err)
 			}
 			out = append(out, &rkcyv1.Step{Concern: r.Concern, Key: now, Command: txn.CommandRead})
 		}

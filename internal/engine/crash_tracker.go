@@ -246,7 +246,7 @@ func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *susp
 	case s != nil && s.attempts >= maxCallAttempts:
 		return c.convict(s), false
 	case s != nil && calls > 0, repeating, calls >= maxSuspects/2, s == nil && c.env.nowMs < c.pauseCallsMs:
-		if s != nil { // a suspect runs alone, so new calls must not starve it
+		if s != nil { // a call suspected of causing crashes must run alone, so pause new calls to keep them from starving it
 			c.pauseCallsMs = c.env.nowMs + 2*suspectCallPauseMs
 		}
 		return nil, true

@@ -91,5 +91,5 @@ func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) 
 	if protocol.Undoing(v) {
 		v = withTries(v, compensationTries)
 	}
-	x.reject(p, v, stepError(txn.Errorf(errcode.Internal, "the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
+	x.reject(p, v, stepError(txn.Errorf(errcode.Internal, "the %s; fix the handler, then redrive the dead letter or retry the saga", reason), step))
 }

@@ -112,7 +112,7 @@ func (d *decoder) checkVisit(m *message) error {
 	v := m.visit
 	if err := checkWire(v.GetTxn()); err != nil {
 		if !isFirstVisit(v) {
-			m.visit = nil // don't abort it: this program version cannot interpret its earlier effects
+			m.visit = nil // don't abort the transaction: this program version cannot interpret the effects of its earlier visits
 		}
 		return err
 	}

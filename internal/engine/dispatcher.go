@@ -93,7 +93,7 @@ func (d *dispatcher) process(m *message) {
 	p := m.part
 	if !isDirect(&m.record) {
 		if m.record.Offset < p.next {
-			return // fetched before the partition was restored
+			return // the record was fetched before the partition was restored, and has already been processed
 		}
 		p.next, p.offset = m.record.Next(), m.record.Offset
 	}

@@ -78,7 +78,7 @@ func (x *executor) forward(v *rkcyv1.Visit) {
 	}
 	x.env.stats.LocalVisits++
 	next := localVisit{part: p, visit: v, bytes: x.sized.bytesOf(v), via: x.via}
-	if len(x.local) > 0 { // sizeLimits already accounts for the first local visit
+	if len(x.local) > 0 { // reserve room in the batch; sizeLimits already allows for the first local visit
 		if next.reserved = next.bytes; next.reserved == 0 {
 			next.reserved = proto.Size(v)
 		}

@@ -34,8 +34,9 @@ func (p *partition) refreshIntent(l *locktable.Lock, limit int) {
 	current := p.instances.Peek(l.Key)
 	switch intent := p.concern.Commands.mergeForeign(l.Intent(), current); {
 	case current == nil, intent != l.Intent() && len(intent.GetValue()) > limit:
-		// The intent cannot be refreshed, and it is too late to reject the commit. Our write does
-		// not overwrite those columns in the database, so reload the row to get their values.
+		// The write intent cannot be refreshed, and it is too late to reject the commit. The commit
+		// does not overwrite the columns that other programs own, so mark the instance stale in
+		// order to reload their values from the database.
 		p.instances.MarkStale(l.Key)
 	case intent != l.Intent():
 		l.SetIntent(intent)

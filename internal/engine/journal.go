@@ -89,7 +89,7 @@ func NewTail(from int64) *Tail {
 func (t *Tail) Add(value []byte) error {
 	c := &rkcyv1.Commit{}
 	if err := proto.Unmarshal(value, c); err != nil {
-		return fmt.Errorf("not a commit: %w", err)
+		return fmt.Errorf("the journal record is not a valid commit: %w", err)
 	}
 	if c.GetOffset() < t.from {
 		// Ignore a duplicate that the Kafka client appended after the checkpoint. Replaying it

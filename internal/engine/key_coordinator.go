@@ -187,8 +187,9 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		k.env.stats.Repeats++
 		k.out.respond(v, retryResponse(rec, t.GetId()))
 	case protocol.IsAccepted(v) && !rec.GetAccepted():
-		// Don't wait for the original's outcome: an outage could fail the original, and accepted
-		// work must not fail for that reason.
+		// This retry is accepted work, but the original request is not. Check again later instead
+		// of sharing the original's outcome: an outage could fail the original, and accepted work
+		// must not fail for that reason.
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries:
 		k.env.stats.Shed++
@@ -275,7 +276,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	running := p.keys.running
 	rec := running.Find(key)
 	if rec == nil || !bytes.Equal(rec.GetTxnId(), response.GetTxnId()) {
-		return true // a read can run twice; its first outcome counts
+		return true // a read-only transaction can run twice; only its first outcome is recorded
 	}
 	p.touched = true
 	done := &rkcyv1.IdempotencyRecord{Key: rec.GetKey(), Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(), Outcome: response}

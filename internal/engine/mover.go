@@ -222,7 +222,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 				err = put(m.partition(k.Related.GetParent()), key, rec)
 			case *rkcyv1.StateRecord_Received:
 				p.state.p.inbound.restore(k.Received)
-			case *rkcyv1.StateRecord_Deferred: // the keys are in order
+			case *rkcyv1.StateRecord_Deferred: // the state keys are sorted, so the deferred messages keep their order
 				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, rec) // the transaction may arrive at any partition
@@ -289,7 +289,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 				continue
 			}
 			for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
-				if v == uncertain { // the new partition dead-letters it
+				if v == uncertain { // keep the old sequence number, so that the new partition dead-letters the record
 					moved.Writer, moved.Sequence = r.Writer, r.Sequence
 				} else {
 					counts[moved.Partition]++
@@ -340,8 +340,8 @@ func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
 			continue
 		}
 		m.numbers[i]++
-		// Reuse the block's original time. Each key is then indexed as before, so the old bounds
-		// still cover it.
+		// Reuse the block's original time. Each idempotency key is then indexed as before, so the
+		// old partition's idempotency bounds still cover that key.
 		r := blockRecord(m.move.To.Storage, i, m.numbers[i], builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
 		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)

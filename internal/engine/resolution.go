@@ -16,7 +16,7 @@ import (
 // follow the messages that were just sent there.
 func (x *executor) resolve(v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
 	x.out.origin.Follow(v)
-	marker := func() *rkcyv1.Marker { // a function, so that a local marker stays on the stack
+	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, ReadEpoch: x.out.readEpoch}
 	}
 	for _, at := range t.Resolve {

@@ -65,7 +65,7 @@ func (r *Restorer) SetApplied(number uint64) {
 // checkComplete returns a DATA_LOSS error if state records before the offset end are missing.
 func (r *Restorer) checkComplete(state record.TopicPartition, end int64) error {
 	if !r.state.Complete(end) {
-		return txn.Errorf(errcode.DataLoss, "%s[%d] lacks records that no snapshot replaces; %s", state.Topic, state.Partition, dataLossRemedy)
+		return txn.Errorf(errcode.DataLoss, "%s[%d] is missing state records, and no later snapshot replaces them; %s", state.Topic, state.Partition, dataLossRemedy)
 	}
 	return nil
 }
@@ -170,11 +170,12 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	if after == nil {
 		after = &rkcyv1.Instance{}
 	}
-	// Copy the value. It would otherwise keep the whole record, about twice its size, in memory.
+	// Copy the value. Otherwise it would keep the whole storage record in memory, and the record is
+	// about twice as large as the value.
 	after.Value = bytes.Clone(after.GetValue())
 	r.p.changes = rec.Sequence
 	r.p.instances.Restore(c.GetKey(), after, rec.Sequence)
-	if r.p.concern.Commands.Definition.Keep != nil { // another program may have changed its columns since this change
+	if r.p.concern.Commands.Definition.Keep != nil { // another program may since have changed the columns that it owns
 		r.p.instances.MarkStale(c.GetKey())
 	}
 	return nil
@@ -235,8 +236,8 @@ func (x *executor) restoreVisit(p *partition, s *rkcyv1.SuspendedVisit) {
 		})
 		return
 	}
-	// Try to wake the waiter now: the previous owner may have released the lock in a batch that was
-	// too full to wake it.
+	// Try to wake the waiter now. The previous owner may have released the lock in a batch that had
+	// no room left to run the waiter.
 	x.scheduleWake(p, p.locks.RestoreWaiter(&locktable.Waiter{
 		Sequence: s.GetSequence(), Visit: s.GetVisit(), Key: s.GetKey(), Write: s.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
 		Placeholder: s.GetPlaceholder(), Err: err,

@@ -70,7 +70,7 @@ func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1
 	for _, i := range steps {
 		s := protocol.StepAt(v, i)
 		c := set.byName[s.GetCommand()]
-		if c == nil { // the visit was suspended by a program version that had this command
+		if c == nil { // the visit was suspended by a program version that had this command, but this version lacks it
 			return out, stepError(set.unknown(s.GetCommand()), s)
 		}
 		skip, err := txnplan.Skips(s, out.results)

@@ -54,8 +54,8 @@ func (x *executor) retryStuck(p *partition, r *rkcyv1.Retry) {
 		if !t.Stuck {
 			continue
 		}
-		// Save the timer even though it is already due: it cannot fire in this batch if its
-		// instance must be loaded first.
+		// Save the timer even though it is already due. If its instance must be loaded first, the
+		// timer cannot fire in this batch, and so must survive a takeover.
 		p.timers.Remove(t)
 		t.Visit, t.Stuck, t.DueMs = withTries(t.Visit, 0), false, x.env.nowMs
 		p.timers.Add(t)

@@ -86,7 +86,7 @@ func sizeOfEvents(events []*rkcyv1.Event) (n int) {
 
 // sizeOfLock returns an upper bound for the size of a lock's state record. change is nil for a shared lock.
 func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
-	const fixed = 80 // the id, twice, and the numbers
+	const fixed = 80 // two copies of the transaction id, plus the numeric fields
 	if cfg.sizesOff {
 		return len(change.GetAfter().GetValue())
 	}

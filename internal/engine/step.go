@@ -205,7 +205,7 @@ func (e *Engine) commit() (calls []*Call) {
 	}
 	e.env.cache.Evict()
 	for _, c := range f.calls {
-		if e.env.partitions[c.Partition] == c.part { // otherwise the next owner makes the call
+		if e.env.partitions[c.Partition] == c.part { // if the partition was revoked, its next owner makes the call
 			calls = append(calls, c)
 		}
 	}

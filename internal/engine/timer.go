@@ -17,7 +17,7 @@ func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
 func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	env, startMs := x.env, v.GetTxn().GetNotBeforeMs()
 	switch {
-	case p.cancels.applies(v, env.nowMs): // check now, because the cancel may expire before the start
+	case p.cancels.applies(v, env.nowMs): // check now, because the cancel request may expire before the start time
 		x.reject(p, v, errCancelled(v))
 	case p.timers.Bytes() > env.cfg.waitingBytes && v.GetAttempt() == 1:
 		env.stats.Shed++
@@ -25,7 +25,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later", env.cfg.waitingBytes>>20)
 		if startMs > env.nowMs {
 			x.reject(p, v, err)
-		} else { // it is already due, and waits only because of the backlog after an outage
+		} else { // the transaction is already due, and waits only because of the backlog after an outage
 			x.rejectOrRetry(p, v, err)
 		}
 	default:
@@ -50,7 +50,7 @@ func (x *executor) fireTimers(p *partition) {
 		p.timers.Unschedule(t)
 		unloaded = append(unloaded, t)
 	}
-	for _, t := range unloaded { // they fire after the next Step
+	for _, t := range unloaded { // these timers fire after the next call to Step has loaded their instances
 		p.timers.Schedule(t, t.DueMs)
 	}
 }
@@ -74,7 +74,7 @@ func (x *executor) resume(p *partition, t *timers.Timer) {
 	switch {
 	case t.Err != nil:
 		x.rejectInvalid(p, t.Visit, t.Err)
-	case t.Visit.GetCheckIdempotency(): // resend it, because keys are looked up only for incoming records
+	case t.Visit.GetCheckIdempotency(): // resend the visit, because idempotency keys are looked up only for incoming records
 		x.out.sendVisit(p.tp.Topic, p.tp.Partition, t.Key, t.Visit)
 	default:
 		x.admit(p, t.Visit)

@@ -122,7 +122,9 @@ func (x *executor) apply(p *partition, v *rkcyv1.Visit, t *target, result *runRe
 	parents := x.sendParentUpdates(updates)
 	switch {
 	case change != nil && t.lock != nil:
-		// Replace the older intent, because the marker may reach this partition only after a takeover.
+		// The transaction already holds a lock on this instance, so replace that lock's write
+		// intent. The commit marker may arrive only after a takeover, and the next owner must then
+		// apply the final value.
 		x.out.updateLock(p, p.locks.Acquire(v, t.key, change))
 	case change != nil:
 		x.out.write(p, change, x.out.readEpoch)
@@ -177,9 +179,9 @@ func changeOf(c *Concern, v *rkcyv1.Visit, t *target, result *runResult) *rkcyv1
 // sendParentUpdates sends the updates of a commit, and returns the partitions that they go to.
 func (x *executor) sendParentUpdates(updates []*rkcyv1.Related) []record.TopicPartition {
 	if len(updates) > 0 {
-		// Visits in progress were read from the log before these updates were appended, but may see
-		// this commit. Clear via, so that they cannot bypass the log and reach a parent ahead of
-		// the updates.
+		// The visits in progress were read from the log before these updates were appended, but
+		// they may see this commit. Clear their via fields, so that they cannot bypass the log and
+		// reach a parent ahead of the updates.
 		x.via = nil
 		for i := range x.local {
 			x.local[i].via = nil

@@ -76,7 +76,7 @@ func TestListSeesOwnWritesAtEveryEdge(t *testing.T) {
 		"unknown Concern":        {Concern: "charakter"},
 		"unknown consistency":    {Concern: "character", Consistency: 9},
 		"after requires":         {Concern: "character", Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, After: []string{"x"}},
-		"after: ":                {Concern: "character", After: []string{"x"}},
+		`"after": `:              {Concern: "character", After: []string{"x"}},
 		"filter: Character has ": {Concern: "character", Filter: "x = 1"},
 	} {
 		if _, err := readClient(t, n).List(t.Context(), in); !strings.Contains(fmt.Sprint(err), want) || status.Code(err) != codes.InvalidArgument && status.Code(err) != codes.Unimplemented {

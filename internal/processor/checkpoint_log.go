@@ -46,7 +46,7 @@ func placeBids(ctx context.Context, stream kafka.Config, p *kafka.Producer, bids
 			return nil
 		})
 	}
-	_ = g.Wait() // the errors are in the bids
+	_ = g.Wait() // each error is stored in its bid
 }
 
 // Checkpoints tracks the current checkpoints of state partitions, to decide how far journals can be

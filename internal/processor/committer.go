@@ -352,7 +352,7 @@ func (c *committer) backlog() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failure() != nil {
-		return 0 // the next owner resends their effects
+		return 0 // the next owner resends the effects of the undelivered batches
 	}
 	return c.undelivered
 }

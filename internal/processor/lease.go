@@ -80,7 +80,7 @@ func (m *member) keepLease(ctx context.Context) {
 		if _, owned := m.p.leasePartition(m.ownedPartitions()); owned {
 			assignment, sent := m.lease.currentAssignment(), time.Now()
 			if err := m.confirmMembership(); err == nil {
-				// Subtract a tenth to allow for clock drift.
+				// End the lease a tenth of the session timeout early, to allow for clock drift.
 				m.lease.renew(assignment, sent.Add(m.cfg.SessionTimeout-m.cfg.SessionTimeout/10))
 			} else if ctx.Err() == nil {
 				m.cfg.Logger.Debug("cannot renew the lease for direct reads", "error", err)

@@ -74,7 +74,7 @@ func (w *worker) onAssigned(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		w.restore(tp)
 	}
-	w.publish() // before setting joined, so that Processor.Ready sees the restores
+	w.publish() // publish the status before setting status.joined, so that Processor.Ready sees the restores
 	w.status.joined.Store(true)
 	w.member.requestLease() // resume direct reads on the partitions kept through the rebalance
 }
@@ -157,7 +157,7 @@ func (w *worker) restore(tp record.TopicPartition) {
 func (w *worker) adopt() {
 	var ready []restoredPartition
 	for w.pipeline.committer.Load() != nil && len(w.restorer.results) > 0 {
-		if r := <-w.restorer.results; r.ctx.Err() == nil { // otherwise it was revoked, or its restore was restarted
+		if r := <-w.restorer.results; r.ctx.Err() == nil { // skip the result if the partition was revoked or its restore was restarted
 			ready = append(ready, r)
 		}
 	}
@@ -166,7 +166,8 @@ func (w *worker) adopt() {
 	}
 	position, err := w.retainedPosition()
 	if err != nil {
-		// The worker has no journal now, and restores that are past that step would not acquire another.
+		// The worker has no journal now. A restore acquires a journal only at an earlier step,
+		// which these restores have passed, so start them again.
 		w.cfg.Logger.Warn("cannot acquire a journal; restoring the partitions again", "error", err)
 		w.restart()
 		return
@@ -205,9 +206,10 @@ func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPositi
 		bids[i] = r.restorer.Bid(r.checkpoint.Successor(position))
 		offsets[r.partition] = groupPosition(r.checkpoint)
 	}
-	// Commit the group offsets before bidding. This repairs offsets that were reset or have
-	// expired. It also proves that the worker was still a member after it read the checkpoints,
-	// so its bids cannot displace a later owner that is serving direct reads under a lease.
+	// Commit the group offsets before bidding for the partitions. This repairs offsets that were
+	// reset or have expired. A successful commit also proves that the worker was still a group
+	// member after it read the checkpoints, so its bids cannot displace a later owner that is
+	// serving direct reads under a lease.
 	if err := w.member.group.Commit(offsets); err != nil {
 		for _, b := range bids {
 			b.Err = err

@@ -56,8 +56,8 @@ func Recover(
 			}
 			c = c.Follow(tp, storages[i], recovered.tail, recovered.last)
 		}
-		// An owner that missed the announcement may have processed records beyond the end offset
-		// fetched above, so c.Next can exceed it.
+		// An owner that missed the announcement of the repartition may have processed records
+		// beyond the end offset fetched above, so c.Next can exceed that offset.
 		if err := c.CheckRetained(tp, lows[tp], max(ends[tp], c.Next), read+ends[storages[i]] > 0); err != nil {
 			return nil, err
 		}

@@ -26,7 +26,7 @@ func (w *worker) supervise(ctx context.Context) error {
 	for {
 		done := make(chan error, 1)
 		go func() {
-			err := errors.New("a handler called runtime.Goexit") // not read if the goroutine was abandoned
+			err := errors.New("a handler called runtime.Goexit") // used if w.loop never returns; ignored if the goroutine was abandoned
 			defer func() { done <- err }()
 			err = w.loop(ctx)
 		}()

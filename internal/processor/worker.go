@@ -103,8 +103,8 @@ func (w *worker) newEngine() *engine.Engine {
 
 // run connects to Kafka, joins the group, and runs the poll loop until ctx ends.
 func (w *worker) run(ctx context.Context) (err error) {
-	// The base context outlives ctx so that work in progress can finish. It does so by at most
-	// finishWait, because the brokers may be unavailable.
+	// The base context outlives ctx so that work in progress can finish. It is cancelled at most
+	// finishWait after ctx, because that work may never finish if the brokers are unavailable.
 	base, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	w.member.base = base
@@ -187,7 +187,7 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		return err
 	}
 	if w.pipeline.inFlight == nil {
-		w.engine.Tick() // drain skips this: a handler run during a rebalance could not be abandoned
+		w.engine.Tick() // drain does not call Tick, because a handler that hangs during a rebalance could not be abandoned
 		w.startCommit(w.checkpointer.due())
 		w.publish()
 	}

@@ -82,7 +82,7 @@ func Decode(kind Kind, r *record.Record) (*Entry, error) {
 		id = m.GetTxnId()
 	case KindResponse:
 		m := &rkcyv1.Response{}
-		if err = proto.Unmarshal(r.Value, m); m.GetPartition() == nil { // not the response to a position request
+		if err = proto.Unmarshal(r.Value, m); m.GetPartition() == nil { // skip position responses, which belong to no transaction
 			id, e.Response = m.GetTxnId(), m
 		}
 	default:

@@ -17,15 +17,16 @@ type Rank uint8
 const (
 	// RankNone means that there is no response.
 	RankNone Rank = iota
-	// RankRejected is an error from a first attempt that held no locks. It is usually the
-	// transaction's outcome, but it may instead be the rejection of a duplicate request.
+	// RankRejected is the rank of an error response to a first attempt that held no locks. Such an
+	// error is usually the transaction's outcome, but it may instead reject a duplicate request.
 	RankRejected
-	// RankStuck is the error of a saga whose compensation keeps failing.
+	// RankStuck is the rank of the error response of a saga whose compensation keeps failing.
 	RankStuck
-	// RankAborted is an error that must have come from the transaction itself, not from a duplicate
-	// request.
+	// RankAborted is the rank of an error response that proves that the transaction aborted. The
+	// response reports a saga's outcome, released locks or a restart, so it cannot be the rejection
+	// of a duplicate request.
 	RankAborted
-	// RankCommitted is a success.
+	// RankCommitted is the rank of a successful response.
 	RankCommitted
 )
 

@@ -121,7 +121,7 @@ func checkColumns(columns []Column, seen map[string]bool) (errs []error) {
 		if c.Key {
 			keys++
 			if c.Type != "text" && !c.Text {
-				errs = append(errs, fmt.Errorf("key column %q has the type %s; use the type text, or set Text", c.Name, c.Type))
+				errs = append(errs, fmt.Errorf("key column %q has the type %s; change its type to text, or set the column's Text field", c.Name, c.Type))
 			}
 		}
 	}

@@ -132,11 +132,11 @@ func (b *Builder) AddStep(s Step) {
 // message. If a path is invalid or the types differ, Build returns an error.
 func Bind[A, B proto.Message](b *Builder, from *Handle[A], fromPath string, to *Handle[B], toPath string) {
 	if from.builder != b || to.builder != b {
-		b.errs = append(b.errs, errors.New("bind: a step belongs to another builder"))
+		b.errs = append(b.errs, errors.New("txn.Bind: a step belongs to another builder"))
 		return
 	}
 	if err := b.bind(from.index, from.newResult().ProtoReflect().Descriptor(), fromPath, to.index, toPath); err != nil {
-		b.errs = append(b.errs, fmt.Errorf("bind step %d to step %d: %w", from.index, to.index, err))
+		b.errs = append(b.errs, fmt.Errorf("txn.Bind from step %d to step %d: %w", from.index, to.index, err))
 	}
 }
 
@@ -174,7 +174,7 @@ func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath st
 func After[A, B proto.Message](b *Builder, step *Handle[B], earlier *Handle[A]) {
 	switch {
 	case earlier.builder != b || step.builder != b:
-		b.errorf("after: a step belongs to another builder")
+		b.errorf("txn.After: a step belongs to another builder")
 	case earlier.index >= step.index:
 		b.errorf("step %d cannot run after step %d, which was not added before it", step.index, earlier.index)
 	default:
@@ -292,7 +292,7 @@ func encodePayload(s Step) ([]byte, error) {
 // presence is set if it is not zero. If the condition is invalid, Build returns an error.
 func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], path, op string, value any) {
 	if from.builder != b || step.builder != b {
-		b.errorf("skip: a step belongs to another builder")
+		b.errorf("txn.SkipWhen: a step belongs to another builder")
 		return
 	}
 	c := &rkcyv1.Condition{FromStep: uint32(from.index), FromPath: path, Operator: txnplan.Operators[op]} //nolint:gosec // the value is at most MaxSteps
@@ -305,21 +305,21 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 	}
 	src := from.newResult().ProtoReflect().Descriptor()
 	if from.index >= step.index {
-		b.errorf("skip step %d: a condition can only use the results of earlier steps", step.index)
+		b.errorf("txn.SkipWhen for step %d: a condition can only use the results of earlier steps", step.index)
 		return
 	}
 	c.FromType = string(src.FullName())
 	fd, err := txnplan.FieldAt(src, path)
 	switch {
 	case err != nil:
-		b.errorf("skip step %d: result of step %d: %w", step.index, from.index, err)
+		b.errorf("txn.SkipWhen for step %d: result of step %d: %w", step.index, from.index, err)
 		return
 	case fd == nil:
-		b.errorf("skip step %d: the path is empty; a condition must name a field", step.index)
+		b.errorf("txn.SkipWhen for step %d: the path is empty; a condition must name a field", step.index)
 		return
 	}
 	if _, err := txnplan.Compare(fd, fd.Default(), c); err != nil {
-		b.errorf("skip step %d: %w", step.index, err)
+		b.errorf("txn.SkipWhen for step %d: %w", step.index, err)
 		return
 	}
 	put(&b.conditions, step.index, append(b.conditions[step.index], c))

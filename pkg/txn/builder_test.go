@@ -58,7 +58,7 @@ func TestBuildRejectsInvalidSteps(t *testing.T) {
 		}, "step 0 cannot run after step 0"},
 		"after another builder's": {func(b *txn.Builder) {
 			txn.After(b, txn.Add(b, txntest.VisitStep("a")), txn.Add(txn.New(), txntest.VisitStep("b")))
-		}, "after: a step belongs to another builder"},
+		}, "txn.After: a step belongs to another builder"},
 		"too many steps": {func(b *txn.Builder) {
 			for range txnplan.MaxSteps + 1 {
 				b.AddStep(txntest.VisitStep("k").Step)
@@ -109,7 +109,7 @@ func TestBuildReportsEveryError(t *testing.T) {
 	one, two := txn.Add(b, txntest.VisitStep("a")), txn.Add(b, txntest.VisitStep("b"))
 	txn.Bind(b, one, "nope", two, "")
 	_, err := txntest.Build(b)
-	for _, want := range []string{"step 0", "step 1", "bind step 2 to step 3"} {
+	for _, want := range []string{"step 0", "step 1", "txn.Bind from step 2 to step 3"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not name %s", err, want)
 		}

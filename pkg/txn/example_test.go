@@ -80,7 +80,7 @@ func ExampleBind() {
 	_, err := b.Build(txn.NewID(), time.Now(), time.Now().Add(time.Second), nil)
 	fmt.Println(err)
 	// Output:
-	// INVALID_ARGUMENT: bind step 0 to step 1: rkcy.v1.Participant.topic and rkcy.v1.Participant.partition differ in type
+	// INVALID_ARGUMENT: txn.Bind from step 0 to step 1: rkcy.v1.Participant.topic and rkcy.v1.Participant.partition differ in type
 }
 
 func ExampleDo() {
@@ -124,5 +124,5 @@ func ExampleSkipWhen() {
 	}
 	// Output:
 	// <nil>
-	// INVALID_ARGUMENT: skip step 1: the condition on rkcy.v1.Participant.partition has no operator; use ==, !=, <, <=, >, >=, "set" or "not set"
+	// INVALID_ARGUMENT: txn.SkipWhen for step 1: the condition on rkcy.v1.Participant.partition has no operator; use ==, !=, <, <=, >, >=, "set" or "not set"
 }

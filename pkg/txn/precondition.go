@@ -20,7 +20,7 @@ type Precondition = rkcyv1.Precondition
 // only one instance, that instance is its subject by default.
 func About[R proto.Message](b *Builder, step *Handle[R]) {
 	if step.builder != b {
-		b.errorf("about: the step belongs to another builder")
+		b.errorf("txn.About: the step belongs to another builder")
 		return
 	}
 	s := b.steps[step.index]
@@ -41,7 +41,7 @@ func (b *Builder) Require(p *Precondition) { b.precondition = p }
 // Unchanged can be called for several instances.
 func Unchanged[R proto.Message](b *Builder, step *Handle[R], version uint64) {
 	if step.builder != b {
-		b.errorf("unchanged: the step belongs to another builder")
+		b.errorf("txn.Unchanged: the step belongs to another builder")
 		return
 	}
 	if b.versions == nil {

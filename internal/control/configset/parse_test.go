@@ -47,7 +47,7 @@ func TestParse(t *testing.T) {
 			t.Errorf("got  %s\nwant %s", configset.JSON(got[i]), want[i])
 		}
 	}
-	// The output of JSON parses again, both as JSON and as YAML.
+	// Parse must accept the text that configset.JSON returns, in both a JSON file and a YAML file.
 	for _, file := range []string{"x.json", "x.yaml"} {
 		again, err := configset.Parse(d, []byte("["+strings.Join(want, ",\n")+"]"), file)
 		if err != nil || len(again) != 2 || !proto.Equal(again[0], got[0]) || !proto.Equal(again[1], got[1]) {

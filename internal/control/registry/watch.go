@@ -127,8 +127,9 @@ const platformKey = "config"
 // readBackTimeout is the timeout for finding out whether a version was published.
 const readBackTimeout = 10 * time.Second
 
-// Publish publishes a version, whose number must follow the published one. If several are published
-// with the same number, the first in the log wins, and the others fail with code Aborted.
+// Publish appends a platform version to the platform topic. Its version number must be the next one
+// after the latest published version. If several callers publish the same number, the first record
+// in the log wins, and the other calls fail with code Aborted.
 func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) error {
 	value, err := proto.Marshal(version)
 	if err != nil {

@@ -30,7 +30,8 @@ type Node struct {
 	Addr string `json:"addr"`
 }
 
-// Cluster is this node's membership. Its methods are safe for concurrent use.
+// Cluster is this node's connection to the gossip cluster. It tracks which nodes are alive and
+// which partitions they own. Its methods are safe for concurrent use.
 type Cluster struct {
 	cfg  Config
 	list *memberlist.Memberlist

@@ -121,7 +121,7 @@ func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool,
 	sum, number, found := strings.Cut(text, "-")
 	offset, bad := strconv.ParseInt(number, 10, 64)
 	if !found || bad != nil || offset < -1 || len(sum) != 8 {
-		return 0, false, txn.Errorf(errcode.InvalidArgument, "after: %q is not a valid position; pass the position of an earlier event", text)
+		return 0, false, txn.Errorf(errcode.InvalidArgument, "field \"after\": %q is not a valid position; pass the position of an earlier event", text)
 	}
 	return offset, text == position(p, offset), nil
 }

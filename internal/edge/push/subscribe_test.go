@@ -284,7 +284,10 @@ func TestSubscribeCoalescesAboveRateLimit(t *testing.T) {
 				e := w.next()
 				if missed += e.GetMissed(); e.GetKind() == edgev1.InstanceEvent_CHANGED {
 					delivered++
-					left += e.GetMissed() // a GAP event would only mean that this reader was slow
+					// Count only the changes that were coalesced into a CHANGED event. Changes
+					// reported by a GAP event don't count, because a gap only shows that this
+					// reader was slow.
+					left += e.GetMissed()
 				}
 			}
 			if delivered+missed != 5 {

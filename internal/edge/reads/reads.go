@@ -129,7 +129,7 @@ func parseIDs(after []string) (ids []txn.ID, err error) {
 	for _, text := range after {
 		id, err := txn.ParseID(text)
 		if err != nil {
-			return nil, txn.Errorf(errcode.InvalidArgument, "after: %s", txn.AsError(err).Message)
+			return nil, txn.Errorf(errcode.InvalidArgument, "field \"after\": %s", txn.AsError(err).Message)
 		}
 		ids = append(ids, id)
 	}

@@ -172,7 +172,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 	for _, raw := range in.GetAfter() {
 		id, err := protocol.IDFromBytes(raw)
 		if err != nil {
-			return txn.Errorf(errcode.InvalidArgument, "after: %w", err)
+			return txn.Errorf(errcode.InvalidArgument, "field \"after\": %w", err)
 		}
 		r.After = append(r.After, id)
 	}

@@ -118,8 +118,9 @@ func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
 
 // Write applies a change of the batch being built. Direct reads see it once the batch is committed.
 func (t *Table) Write(key string, instance *rkcyv1.Instance, number, batch uint64) {
-	// The sequence number may be below t.applied: until its next commit fails, a fenced owner keeps
-	// receiving the database's progress, which includes its successor's changes.
+	// Don't check the sequence number against t.applied, which may be higher. Until its next commit
+	// fails, a fenced owner keeps receiving the database's progress, which includes its successor's
+	// changes.
 	if n := len(t.unflushed); n > 0 && number <= t.unflushed[n-1].number {
 		invariant.Fail(t.partition, "change %d of instance %q follows change %d", number, key, t.unflushed[n-1].number)
 	}

@@ -68,8 +68,8 @@ func (q *Queue[W]) Ask(r Request) Decision {
 		return Wait
 	}
 	for _, h := range q.holders {
-		// A request that joins the queue depends on every holder, even a compatible one, because
-		// the waiters ahead of it do.
+		// A request that joins the queue depends on every holder, even a compatible one: the
+		// request waits for the waiters ahead of it, and they wait for the holders.
 		if h.Age.ID != r.Age.ID && (queued || h.Write || r.Write) && !r.Age.Older(h.Age) {
 			return Die
 		}

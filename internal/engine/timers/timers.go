@@ -166,7 +166,8 @@ func (q *Queue) Schedule(t *Timer, dueMs int64) {
 	}
 }
 
-// Unschedule keeps a timer from becoming due until Schedule. The next owner schedules it again.
+// Unschedule keeps a timer from becoming due until Schedule is called for it again. This is not
+// persisted: after a takeover, the partition's next owner schedules the timer again.
 func (q *Queue) Unschedule(t *Timer) {
 	q.assertQueued(t)
 	if t.index >= 0 {

@@ -102,8 +102,8 @@ func (p *partition) add(r record.Record) {
 		return
 	}
 	c.sequence = p.sequence
-	// Copy the value: a change may stay pending for long, and would retain its whole aggregated
-	// record.
+	// Copy the value. A change may stay pending for a long time, and would otherwise keep its whole
+	// aggregated record in memory.
 	if c.Change, c.decodeErr = wire.Change(bytes.Clone(r.Value)); c.decodeErr != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if len(c.GetTxnId()) == 0 {

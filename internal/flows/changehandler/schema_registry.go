@@ -65,7 +65,7 @@ func (r *Registry) frame(ctx context.Context, topic string, m protoreflect.Messa
 	}
 	out := binary.BigEndian.AppendUint32([]byte{0}, uint32(id)) //nolint:gosec // IDs are not negative
 	if len(path) == 1 && path[0] == 0 {
-		out = append(out, 0) // shorthand for the first message
+		out = append(out, 0) // the wire format abbreviates the path of a file's first message as a single zero byte
 	} else {
 		out = binary.AppendVarint(out, int64(len(path)))
 		for _, i := range path {

@@ -287,7 +287,8 @@ func (s *source) checkFetched(ctx context.Context, records []record.Record) erro
 	if len(gaps) == 0 {
 		return nil
 	}
-	// A gap alone proves nothing: compaction and the control records of Kafka transactions also leave gaps.
+	// A gap alone does not prove that records were lost, because compaction and the control records
+	// of Kafka transactions also leave gaps. Check the start offsets of the partitions.
 	lows, err := s.admin.LowWatermarks(ctx, slices.Collect(maps.Keys(gaps)))
 	if err != nil {
 		return err

@@ -61,7 +61,7 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 	case r == nil:
 		contested := request.Contested(record)
 		request.Pass(record)
-		if contested { // the other transaction may own the record, so this one may have been dropped
+		if contested { // an earlier, failed transaction may own the idempotency record, in which case t may have been dropped
 			err = c.verify(ctx, request, t)
 		}
 		if err != nil && request.Stopped() == nil {
@@ -77,8 +77,9 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 		request.Pass(nil)
 		return r, nil
 	case r.GetError().GetDetails()[errdetail.Precondition] != "" && !errdetail.KeptEffects(r.GetError().GetDetails()):
-		// The original request failed a precondition at this position, and probably went on to try
-		// again. Report the same failure, so that this request can do likewise.
+		// The original request's corresponding transaction failed a precondition, and that request
+		// probably went on to submit another transaction. Report the same failure, so that this
+		// request takes the same path.
 		request.Pass(nil)
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"an earlier request with this idempotency key failed a precondition in the corresponding transaction; nothing was done").
@@ -116,7 +117,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 			return stop(request, errorOf(id, r))
 		case r.GetError() != nil && r.GetError().GetCode() != errcode.NotFound:
 			return errorOf(id, r)
-		case len(r.GetOriginalTxnId()) == 0: // the probe arrived before the write; ask again
+		case len(r.GetOriginalTxnId()) == 0: // the probe arrived before the transaction's idempotency record was written; ask again
 		case request.Matches(record, r):
 			return nil
 		default:

@@ -158,9 +158,10 @@ func (r *Request) Write(t *rkcyv1.Transaction) (*rkcyv1.Idempotency, error) {
 	out, err := r.record(t, strconv.Itoa(r.passed+1))
 	out.Signature = signature(shape, content)
 	if r.Contested(out) {
-		// A different transaction has already failed at this position, and a retry may submit that
-		// one here again. It must not match this record even if only the payloads differ, so
-		// replace the shape hash with one derived from the content.
+		// A different transaction has already failed at this position in the request, and a retry
+		// of the request may submit the failed transaction again. That transaction must not match
+		// this record even if only the payloads differ, so replace the shape hash with a hash
+		// derived from the content.
 		out.Signature = signature(^content, content)
 	}
 	return out, err

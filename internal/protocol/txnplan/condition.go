@@ -65,7 +65,7 @@ func Skips(s *rkcyv1.Step, results []*rkcyv1.StepResult) (bool, error) {
 func Compare(fd protoreflect.FieldDescriptor, v protoreflect.Value, c *rkcyv1.Condition) (bool, error) {
 	switch c.GetOperator() {
 	case rkcyv1.Condition_OPERATOR_SET, rkcyv1.Condition_OPERATOR_NOT_SET:
-		return false, nil // these test presence, which Skips handles
+		return false, nil // these operators test presence, which the Skips function handles
 	case rkcyv1.Condition_OPERATOR_UNSPECIFIED:
 		return false, fmt.Errorf(`the condition on %s has no operator; use ==, !=, <, <=, >, >=, "set" or "not set"`, fd.FullName())
 	default: // a comparison of values

@@ -184,7 +184,7 @@ func (c *collector) tableName(concern *concernModel) {
 	case concern.existing && c.tables[name] == nil:
 		c.tables[name] = d
 	case concern.schema != "" && !concern.existing:
-		c.errorf(d, "schema is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove schema, or set existing")
+		c.errorf(d, "the \"schema\" option is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove \"schema\", or set \"existing\"")
 	case !validIdentifier.MatchString(concern.table):
 		c.errorf(d, "the table's name %q must match %s; set it with option (rkcy.v1.concern).table", concern.table, validIdentifier)
 	case strings.HasPrefix(concern.table, platformPrefix), strings.HasPrefix(concern.table, "pg_"):
@@ -215,7 +215,7 @@ func (c *collector) nested(m *protogen.Message) {
 func (c *collector) strayFields(m *protogen.Message) {
 	for _, f := range m.Fields {
 		if proto.HasExtension(f.Desc.Options(), rkcyv1.E_Field) {
-			c.errorf(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it")
+			c.errorf(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove the field option")
 		}
 	}
 }

@@ -25,7 +25,7 @@ func (c *collector) fields(concern *concernModel) {
 		}
 		if options.GetTransient() {
 			if options.GetIndex() {
-				c.errorf(f.Desc, "a transient field has no column, so it cannot have an index; remove index or transient")
+				c.errorf(f.Desc, "a transient field has no column, so it cannot have an index; remove the \"index\" or \"transient\" option")
 			}
 			continue
 		}
@@ -40,7 +40,7 @@ func (c *collector) fields(concern *concernModel) {
 			continue
 		}
 		if len(options.GetColumn()) > 1 && !concern.existing {
-			c.errorf(f.Desc, "only an existing table can have a multi-column key; use one column, or set existing in option (rkcy.v1.concern)")
+			c.errorf(f.Desc, "only an existing table can have a multi-column key; use one column, or set \"existing\" in option (rkcy.v1.concern)")
 		}
 		for _, col.described = range pgtype.Described(f.Desc) {
 			concern.columns = append(concern.columns, col)
@@ -68,10 +68,10 @@ func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv
 		c.errorf(f.Desc, "the key is a member of oneof %s, but every instance has a key; %s", f.Oneof.Desc.Name(), keyHint)
 	case f.Desc.HasPresence():
 		c.errorf(f.Desc, "the key is optional, but every instance has a key; "+
-			"remove optional (in proto2 and editions: use features.field_presence = IMPLICIT)")
+			"remove the \"optional\" label (in proto2 and editions: use features.field_presence = IMPLICIT)")
 	}
 	if options.GetTransient() {
-		c.errorf(f.Desc, "the key is transient, but a row needs its key; remove transient")
+		c.errorf(f.Desc, "the key is transient, but a row needs its key; remove the \"transient\" option")
 	}
 	c.rejectRedaction(f)
 }
@@ -81,10 +81,10 @@ func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv
 func (c *collector) rejectRedaction(f *protogen.Field) {
 	const reason = "keys and unique values appear in logs and tools, and cannot be redacted; remove "
 	if fieldOptions(f).GetSensitive() {
-		c.errorf(f.Desc, reason+"sensitive")
+		c.errorf(f.Desc, reason+"the \"sensitive\" option")
 	}
 	if f.Desc.Options().(*descriptorpb.FieldOptions).GetDebugRedact() {
-		c.errorf(f.Desc, reason+"debug_redact")
+		c.errorf(f.Desc, reason+"the \"debug_redact\" option")
 	}
 }
 
@@ -99,6 +99,6 @@ func (c *collector) column(f *protogen.Field) {
 		c.errorf(f.Desc, "the name of a column must match %s; rename the field, or mark it transient", validIdentifier)
 	}
 	if oneString(f) && f.ResolvedFeatures.GetUtf8Validation() == descriptorpb.FeatureSet_NONE {
-		c.errorf(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or make the field bytes")
+		c.errorf(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or change the field's type to bytes")
 	}
 }

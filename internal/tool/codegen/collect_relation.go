@@ -44,7 +44,7 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 		options := fieldOptions(f)
 		if options.GetRefersTo() == "" {
 			if len(options.GetCopy()) > 0 {
-				c.errorf(f.Desc, "option (rkcy.v1.field).copy requires refers_to; add refers_to, or remove copy")
+				c.errorf(f.Desc, "option (rkcy.v1.field).copy requires refers_to; add \"refers_to\", or remove \"copy\"")
 			}
 			continue
 		}
@@ -58,7 +58,7 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 		case !oneString(f):
 			c.errorf(f.Desc, "a field with refers_to holds a key and must be a single string, but this field is %s; remove refers_to", kindOf(f))
 		case options.GetTransient():
-			c.errorf(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; remove refers_to or transient")
+			c.errorf(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; remove the \"refers_to\" or \"transient\" option")
 		case parents[parent] != nil:
 			c.errorf(f.Desc, "only one field may refer to each parent, and field %s refers to %s already; remove refers_to from one",
 				parents[parent].Desc.Name(), options.GetRefersTo())
@@ -80,16 +80,16 @@ func (c *collector) copies(concern *concernModel, f *protogen.Field, names []str
 	for _, name := range names {
 		i := slices.IndexFunc(concern.message.Fields, func(o *protogen.Field) bool { return string(o.Desc.Name()) == name })
 		if i < 0 {
-			c.errorf(f.Desc, "copy names %q, but %s has no such field", name, concern.message.Desc.Name())
+			c.errorf(f.Desc, "the \"copy\" option lists %q, but %s has no such field", name, concern.message.Desc.Name())
 			continue
 		}
 		switch other := concern.message.Fields[i]; {
 		case other == concern.key:
-			c.errorf(f.Desc, "copy names %q, the key, which is always copied; remove it", name)
+			c.errorf(f.Desc, "the \"copy\" option lists the key field %q, which is always copied; remove it", name)
 		case slices.Contains(out, other):
-			c.errorf(f.Desc, "copy names %q twice; remove one", name)
+			c.errorf(f.Desc, "the \"copy\" option lists %q twice; remove one", name)
 		case fieldOptions(other).GetTransient():
-			c.errorf(f.Desc, "copy names %q, which is transient, so its copy could be lost; remove it", name)
+			c.errorf(f.Desc, "the \"copy\" option lists %q, which is transient, so its copy could be lost; remove it", name)
 		default:
 			out = append(out, other)
 		}
@@ -107,18 +107,18 @@ func (c *collector) unique(concern *concernModel) {
 		options := fieldOptions(f)
 		if !options.GetUnique() {
 			if options.GetNormalize() {
-				c.errorf(f.Desc, "normalize applies only to unique fields; remove normalize, or add unique")
+				c.errorf(f.Desc, "the \"normalize\" option applies only to unique fields; remove \"normalize\", or add \"unique\"")
 			}
 			continue
 		}
 		u := uniqueModel{field: f, label: string(f.Desc.Name()), index: concern.name + "_" + string(f.Desc.Name())}
 		switch {
 		case options.GetKey():
-			c.errorf(f.Desc, "a key is always unique; remove unique")
+			c.errorf(f.Desc, "a key is always unique; remove the \"unique\" option")
 		case !oneString(f):
-			c.errorf(f.Desc, "a unique field must be a single string, but this field is %s; remove unique", kindOf(f))
+			c.errorf(f.Desc, "a unique field must be a single string, but this field is %s; remove the \"unique\" option", kindOf(f))
 		case options.GetTransient():
-			c.errorf(f.Desc, "a transient field is not stored, so its unique value could never be released; remove unique or transient")
+			c.errorf(f.Desc, "a transient field is not stored, so its unique value could never be released; remove the \"unique\" or \"transient\" option")
 		default:
 			c.values(concern, u, f.Desc, "rename the field")
 		}
@@ -170,7 +170,7 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 			}
 		}
 		if keys == 0 || keys != len(r.GetColumn()) {
-			c.errorf(concern.message.Desc, "option reference names %q, which must be a Concern in this file whose key has %d columns", r.GetConcern(), len(r.GetColumn()))
+			c.errorf(concern.message.Desc, "the \"reference\" option names %q, which must be a Concern in this file whose key has %d columns", r.GetConcern(), len(r.GetColumn()))
 			continue
 		}
 		concern.references = append(concern.references, parent)
@@ -181,7 +181,7 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 func (c *collector) configConcern(concern *concernModel) {
 	c.names(concern)
 	if concern.table != "" {
-		c.errorf(concern.message.Desc, "a config Concern has no table; remove table")
+		c.errorf(concern.message.Desc, "a config Concern has no table; remove the \"table\" option")
 	}
 	for _, f := range concern.message.Fields {
 		options := fieldOptions(f)
@@ -201,7 +201,7 @@ func (c *collector) configConcern(concern *concernModel) {
 			{"sensitive", options.GetSensitive() && !options.GetKey()},
 		} {
 			if o.used {
-				c.errorf(f.Desc, "a config Concern has no table and takes no part in transactions; remove %s", o.name)
+				c.errorf(f.Desc, "a config Concern has no table and takes no part in transactions; remove the %q option", o.name)
 			}
 		}
 	}

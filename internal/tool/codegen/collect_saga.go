@@ -18,9 +18,9 @@ func (c *collector) compensations(concern *concernModel) {
 			c.errorf(cmd.method.Desc, "a read-only command needs no compensation; remove no_compensation")
 		case name == "":
 		case cmd.readOnly:
-			c.errorf(cmd.method.Desc, "a read-only command needs no compensation; remove compensation")
+			c.errorf(cmd.method.Desc, "a read-only command needs no compensation; remove the \"compensation\" option")
 		case cmd.options.GetNoCompensation():
-			c.errorf(cmd.method.Desc, "compensation and no_compensation are mutually exclusive; remove one")
+			c.errorf(cmd.method.Desc, "the options \"compensation\" and \"no_compensation\" are mutually exclusive; remove one")
 		default:
 			c.compensation(concern, cmd, name)
 		}
@@ -45,14 +45,14 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 	case undo.readOnly:
 		c.errorf(d, "compensation %s is read-only, so it undoes nothing; name one of %s", name, strings.Join(writing, ", "))
 	case undo.outside != nil && cmd.outside == nil:
-		c.errorf(d, "compensation %s makes external calls, so it can only undo a command that also does; mark %s as outside, or name another compensation",
+		c.errorf(d, "compensation %s makes external calls, so it can only undo a command that also does; set the \"external\" option on %s, or name another compensation",
 			name, cmd.method.Desc.Name())
 	case undo.method.Input.Desc.FullName() == cmd.method.Input.Desc.FullName():
 		cmd.compensation = ".CompensatedBy(" + quoteGo(name) + ")"
 	case undo.method.Input.Desc.FullName() == cmd.method.Output.Desc.FullName():
 		cmd.compensation = ".CompensatedByResult(" + quoteGo(name) + ")"
 	default:
-		c.errorf(d, "compensation %s takes a %s, but must take what %s takes (%s) or returns (%s)",
+		c.errorf(d, "compensation %s takes a %s, but must take either the payload of %s (%s) or its result (%s)",
 			name, typeName(undo.method.Input), cmd.method.Desc.Name(), typeName(cmd.method.Input), typeName(cmd.method.Output))
 	}
 }

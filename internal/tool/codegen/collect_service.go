@@ -27,7 +27,7 @@ func (c *collector) service(s *protogen.Service, file *fileModel, byMessage map[
 		for _, m := range s.Methods {
 			if proto.HasExtension(m.Desc.Options(), rkcyv1.E_Command) {
 				c.errorf(m.Desc, "option (rkcy.v1.command) is valid only in a command service; "+
-					"mark the service with option (rkcy.v1.commands).concern, or remove it")
+					"mark the service with option (rkcy.v1.commands).concern, or remove the method option")
 			}
 		}
 		return
@@ -70,11 +70,11 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 	name := string(m.Desc.Name())
 	switch {
 	case m.Desc.IsStreamingClient() || m.Desc.IsStreamingServer():
-		c.errorf(m.Desc, "a command takes one message and returns one; remove stream")
+		c.errorf(m.Desc, "a command takes one message and returns one; remove the \"stream\" keyword")
 	case providedCommands[strings.ToLower(name)]:
 		c.errorf(m.Desc, "create, read, update and delete are provided for every Concern; choose another name")
 	case rules[m.GoName]:
-		c.errorf(m.Desc, "ValidateCreate, ValidateUpdate and ValidateDelete are optional rules of a handler; choose another name")
+		c.errorf(m.Desc, "ValidateCreate, ValidateUpdate and ValidateDelete are reserved for a handler's optional validation methods; choose another name")
 	}
 	for _, other := range concern.commands {
 		if other.method.GoName == m.GoName {

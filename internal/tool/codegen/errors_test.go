@@ -42,8 +42,8 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 				"  string b = 4 [(rkcy.v1.field).column = {type: \"uuid\", not_null: true}];\n  bool c = 5 [(rkcy.v1.field).column = {default: \"x\"}];\n" +
 				"  string d = 6 [(rkcy.v1.field).column = {name: \"e\"}, (rkcy.v1.field).column = {name: \"f\"}];\n}",
 			[]string{
-				"shop.proto:2: message Cart: schema is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove schema, or set existing",
-				"shop.proto:4: field Cart.id: only an existing table can have a multi-column key; use one column, or set existing in option (rkcy.v1.concern)",
+				"shop.proto:2: message Cart: the \"schema\" option is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove \"schema\", or set \"existing\"",
+				"shop.proto:4: field Cart.id: only an existing table can have a multi-column key; use one column, or set \"existing\" in option (rkcy.v1.concern)",
 				"shop.proto:5: field Cart.n: option (rkcy.v1.field).column: a column of type numeric cannot store this field; use type bigint, or make the field a string",
 				"shop.proto:6: field Cart.a: option (rkcy.v1.field).column: type interval is not supported",
 				"shop.proto:7: field Cart.b: option (rkcy.v1.field).column: the field always has a value; remove not_null",
@@ -65,7 +65,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		},
 		"key is optional": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  optional string id = 1 [(rkcy.v1.field).key = true];\n}",
-			[]string{"shop.proto:4: field Cart.id: the key is optional, but every instance has a key; remove optional (in proto2 and editions: use features.field_presence = IMPLICIT)"},
+			[]string{"shop.proto:4: field Cart.id: the key is optional, but every instance has a key; remove the \"optional\" label (in proto2 and editions: use features.field_presence = IMPLICIT)"},
 		},
 		"key in a oneof": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  oneof who { string id = 1 [(rkcy.v1.field).key = true]; }\n}",
@@ -73,7 +73,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		},
 		"key is transient": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field) = {key: true, transient: true}];\n}",
-			[]string{"shop.proto:4: field Cart.id: the key is transient, but a row needs its key; remove transient"},
+			[]string{"shop.proto:4: field Cart.id: the key is transient, but a row needs its key; remove the \"transient\" option"},
 		},
 		"list of nothing": {
 			"message Cart {\n  option (rkcy.v1.concern) = {list: \"price\" list: \"x desc\"};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field).transient = true];\n}",
@@ -84,24 +84,24 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		},
 		"index on nothing": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field) = {transient: true, index: true}];\n}",
-			[]string{"shop.proto:5: field Cart.x: a transient field has no column, so it cannot have an index; remove index or transient"},
+			[]string{"shop.proto:5: field Cart.x: a transient field has no column, so it cannot have an index; remove the \"index\" or \"transient\" option"},
 		},
 		"sensitive key": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field) = {key: true, sensitive: true}];\n}",
-			[]string{"shop.proto:4: field Cart.id: keys and unique values appear in logs and tools, and cannot be redacted; remove sensitive"},
+			[]string{"shop.proto:4: field Cart.id: keys and unique values appear in logs and tools, and cannot be redacted; remove the \"sensitive\" option"},
 		},
 		"sensitive and unique": {
 			cart + "message Box {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field) = {unique: true, sensitive: true}];\n}",
-			[]string{"shop.proto:6: field Box.x: keys and unique values appear in logs and tools, and cannot be redacted; remove sensitive"},
+			[]string{"shop.proto:6: field Box.x: keys and unique values appear in logs and tools, and cannot be redacted; remove the \"sensitive\" option"},
 		},
 		"redacted key and unique field": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true, debug_redact = true];\n" +
 				"  string x = 2 [(rkcy.v1.field).unique = true, debug_redact = true];\n  string y = 3 [debug_redact = true];\n}\n" +
 				"message Limit {\n  option (rkcy.v1.concern).config = true;\n  string id = 1 [(rkcy.v1.field).key = true, debug_redact = true];\n}",
 			[]string{
-				"shop.proto:4: field Cart.id: keys and unique values appear in logs and tools, and cannot be redacted; remove debug_redact",
-				"shop.proto:5: field Cart.x: keys and unique values appear in logs and tools, and cannot be redacted; remove debug_redact",
-				"shop.proto:10: field Limit.id: keys and unique values appear in logs and tools, and cannot be redacted; remove debug_redact",
+				"shop.proto:4: field Cart.id: keys and unique values appear in logs and tools, and cannot be redacted; remove the \"debug_redact\" option",
+				"shop.proto:5: field Cart.x: keys and unique values appear in logs and tools, and cannot be redacted; remove the \"debug_redact\" option",
+				"shop.proto:10: field Limit.id: keys and unique values appear in logs and tools, and cannot be redacted; remove the \"debug_redact\" option",
 			},
 		},
 		"platform's column": {
@@ -147,13 +147,13 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		"option that does nothing": {
 			"message Note {\n  string id = 1 [(rkcy.v1.field).index = true];\n  message Page { string id = 1 [(rkcy.v1.field).key = true]; }\n}",
 			[]string{
-				"shop.proto:4: field Page.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it",
-				"shop.proto:3: field Note.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it",
+				"shop.proto:4: field Page.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove the field option",
+				"shop.proto:3: field Note.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove the field option",
 			},
 		},
 		"command option that does nothing": {
 			cart + "service S {\n  rpc Get(Cart) returns (Cart) { option (rkcy.v1.command).read_only = true; }\n}",
-			[]string{"shop.proto:4: rpc S.Get: option (rkcy.v1.command) is valid only in a command service; mark the service with option (rkcy.v1.commands).concern, or remove it"},
+			[]string{"shop.proto:4: rpc S.Get: option (rkcy.v1.command) is valid only in a command service; mark the service with option (rkcy.v1.commands).concern, or remove the method option"},
 		},
 		"unknown Concern": {
 			cart + "service S {\n  option (rkcy.v1.commands).concern = \"Trolley\";\n  rpc Fill(Cart) returns (Cart);\n}",
@@ -172,13 +172,13 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		},
 		"command like a rule": {
 			cart + "service S {\n  option (rkcy.v1.commands).concern = \"Cart\";\n  rpc ValidateUpdate(Cart) returns (Cart);\n}",
-			[]string{"shop.proto:5: rpc S.ValidateUpdate: ValidateCreate, ValidateUpdate and ValidateDelete are optional rules of a handler; choose another name"},
+			[]string{"shop.proto:5: rpc S.ValidateUpdate: ValidateCreate, ValidateUpdate and ValidateDelete are reserved for a handler's optional validation methods; choose another name"},
 		},
 		"streams": {
 			cart + "service S {\n  option (rkcy.v1.commands).concern = \"Cart\";\n  rpc Up(stream Cart) returns (Cart);\n  rpc Down(Cart) returns (stream Cart);\n}",
 			[]string{
-				"shop.proto:5: rpc S.Up: a command takes one message and returns one; remove stream",
-				"shop.proto:6: rpc S.Down: a command takes one message and returns one; remove stream",
+				"shop.proto:5: rpc S.Up: a command takes one message and returns one; remove the \"stream\" keyword",
+				"shop.proto:6: rpc S.Down: a command takes one message and returns one; remove the \"stream\" keyword",
 			},
 		},
 		"two commands of one Go name": {
@@ -227,9 +227,9 @@ rpc Peek(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, no_
 			[]string{
 				`shop.proto:4: rpc S.A: compensation "Z" is not a command of Cart; available commands: A, B, C, D, E`,
 				"shop.proto:5: rpc S.B: compensation Look is read-only, so it undoes nothing; name one of A, B, C, D, E",
-				"shop.proto:6: rpc S.C: compensation E takes a shop.N, but must take what C takes (shop.Cart) or returns (shop.Cart)",
-				"shop.proto:7: rpc S.D: compensation and no_compensation are mutually exclusive; remove one",
-				"shop.proto:9: rpc S.Look: a read-only command needs no compensation; remove compensation",
+				"shop.proto:6: rpc S.C: compensation E takes a shop.N, but must take either the payload of C (shop.Cart) or its result (shop.Cart)",
+				"shop.proto:7: rpc S.D: the options \"compensation\" and \"no_compensation\" are mutually exclusive; remove one",
+				"shop.proto:9: rpc S.Look: a read-only command needs no compensation; remove the \"compensation\" option",
 				"shop.proto:10: rpc S.Peek: a read-only command needs no compensation; remove no_compensation",
 			},
 		},
@@ -245,7 +245,7 @@ rpc C(Cart) returns (Cart) { option (rkcy.v1.command).compensation = "A"; }
 				"shop.proto:4: rpc S.A: external.timeout (per call) must not exceed external.within (10m0s for all attempts)",
 				"shop.proto:5: rpc S.B: a command that makes external calls never changes the instance; remove read_only",
 				"shop.proto:5: rpc S.B: external.timeout (per call) must not exceed external.within (10m0s for all attempts)",
-				"shop.proto:6: rpc S.C: compensation A makes external calls, so it can only undo a command that also does; mark C as outside, or name another compensation",
+				"shop.proto:6: rpc S.C: compensation A makes external calls, so it can only undo a command that also does; set the \"external\" option on C, or name another compensation",
 			},
 		},
 		"relation": {
@@ -272,13 +272,13 @@ message Note {}`,
 				"shop.proto:8: field Line.d: a field with refers_to holds a key and must be a single string, but this field is repeated; remove refers_to",
 				"shop.proto:9: field Line.e: a field with refers_to holds a key and must be a single string, but this field is of kind int64; remove refers_to",
 				"shop.proto:10: field Line.f: a field with refers_to holds a key and must be a single string, but this field is a map; remove refers_to",
-				"shop.proto:11: field Line.g: a transient field is not stored, so the child could never be removed from its parent; remove refers_to or transient",
-				`shop.proto:12: field Line.h: copy names "nope", but Line has no such field`,
-				`shop.proto:12: field Line.h: copy names "id", the key, which is always copied; remove it`,
-				`shop.proto:12: field Line.h: copy names "gone", which is transient, so its copy could be lost; remove it`,
-				`shop.proto:12: field Line.h: copy names "k" twice; remove one`,
+				"shop.proto:11: field Line.g: a transient field is not stored, so the child could never be removed from its parent; remove the \"refers_to\" or \"transient\" option",
+				`shop.proto:12: field Line.h: the "copy" option lists "nope", but Line has no such field`,
+				`shop.proto:12: field Line.h: the "copy" option lists the key field "id", which is always copied; remove it`,
+				`shop.proto:12: field Line.h: the "copy" option lists "gone", which is transient, so its copy could be lost; remove it`,
+				`shop.proto:12: field Line.h: the "copy" option lists "k" twice; remove one`,
 				"shop.proto:13: field Line.i: only one field may refer to each parent, and field h refers to Cart already; remove refers_to from one",
-				"shop.proto:14: field Line.j: option (rkcy.v1.field).copy requires refers_to; add refers_to, or remove copy",
+				"shop.proto:14: field Line.j: option (rkcy.v1.field).copy requires refers_to; add \"refers_to\", or remove \"copy\"",
 			},
 		},
 		"unique": {
@@ -296,16 +296,16 @@ string h = 10 [(rkcy.v1.field).normalize = true];
 message E { option (rkcy.v1.concern).name = "line_e"; string id = 1 [(rkcy.v1.field).key = true]; }
 message F { option (rkcy.v1.concern).table = "line_f"; string id = 1 [(rkcy.v1.field).key = true]; }`,
 			[]string{
-				"shop.proto:3: field Line.id: a key is always unique; remove unique",
-				"shop.proto:4: field Line.a: a unique field must be a single string, but this field is of kind int64; remove unique",
-				"shop.proto:5: field Line.b: a unique field must be a single string, but this field is repeated; remove unique",
-				"shop.proto:6: field Line.c: a unique field must be a single string, but this field is a map; remove unique",
-				"shop.proto:7: field Line.d: a transient field is not stored, so its unique value could never be released; remove unique or transient",
+				"shop.proto:3: field Line.id: a key is always unique; remove the \"unique\" option",
+				"shop.proto:4: field Line.a: a unique field must be a single string, but this field is of kind int64; remove the \"unique\" option",
+				"shop.proto:5: field Line.b: a unique field must be a single string, but this field is repeated; remove the \"unique\" option",
+				"shop.proto:6: field Line.c: a unique field must be a single string, but this field is a map; remove the \"unique\" option",
+				"shop.proto:7: field Line.d: a transient field is not stored, so its unique value could never be released; remove the \"unique\" or \"transient\" option",
 				`shop.proto:8: field Line.e: the values of a unique field are stored in a Concern called "line_e", and that name is taken by message E (shop.proto:14); rename one of the two`,
 				`shop.proto:9: field Line.f: the values of a unique field are stored in table "line_f", and that name is taken by message F (shop.proto:15); rename one of the two`,
 				`shop.proto:10: field Line.` + strings.Repeat("x", 60) + `: the values of a unique field are stored in a Concern and a table that are both called "line_` + strings.Repeat("x", 60) + `", which must match ^[a-z_][a-z0-9_]{0,62}$; rename the field`,
-				"shop.proto:11: field Line.g: a unique field must be a single string, but this field is of kind bytes; remove unique",
-				"shop.proto:12: field Line.h: normalize applies only to unique fields; remove normalize, or add unique",
+				"shop.proto:11: field Line.g: a unique field must be a single string, but this field is of kind bytes; remove the \"unique\" option",
+				"shop.proto:12: field Line.h: the \"normalize\" option applies only to unique fields; remove \"normalize\", or add \"unique\"",
 			},
 		},
 		"config Concern": {
@@ -317,12 +317,12 @@ message Keyless { option (rkcy.v1.concern).config = true; }
 message Numbered { option (rkcy.v1.concern).config = true; int64 id = 1 [(rkcy.v1.field).key = true]; }
 service S { option (rkcy.v1.commands).concern = "Limit"; rpc Get(Limit) returns (Limit); }`,
 			[]string{
-				"shop.proto:2: message Limit: a config Concern has no table; remove table",
-				"shop.proto:2: field Limit.id: a config Concern has no table and takes no part in transactions; remove index",
-				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove unique",
-				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove refers_to",
-				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove copy",
-				"shop.proto:4: field Limit.b: a config Concern has no table and takes no part in transactions; remove transient",
+				"shop.proto:2: message Limit: a config Concern has no table; remove the \"table\" option",
+				"shop.proto:2: field Limit.id: a config Concern has no table and takes no part in transactions; remove the \"index\" option",
+				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"unique\" option",
+				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"refers_to\" option",
+				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"copy\" option",
+				"shop.proto:4: field Limit.b: a config Concern has no table and takes no part in transactions; remove the \"transient\" option",
 				"shop.proto:6: message Keyless: a Concern needs a key; " + keyHint,
 				"shop.proto:7: field Numbered.id: the key is of kind int64; " + keyHint,
 				"shop.proto:8: service S: Limit is a config Concern, which is read-only and has no commands; remove the option",
@@ -392,7 +392,7 @@ other.proto:2: message Cart: table "cart" is taken by message Cart (shop.proto:2
 // are allowed, because they fall back to the protobuf wire format.
 func TestTextFieldRequiresUTF8Validation(t *testing.T) {
 	const begin = `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;`
-	const why = ": a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or make the field bytes"
+	const why = ": a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or change the field's type to bytes"
 	for name, c := range map[string]struct{ source, want string }{
 		"one field": {"message Cart { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true];\n" +
 			"string a = 2 [features.utf8_validation = NONE];\nrepeated string b = 3 [features.utf8_validation = NONE];\n" +

@@ -121,12 +121,12 @@ func (r *removal) service(s protoreflect.ServiceDescriptor) {
 			r.message(m.Input(), next.Input())
 			r.message(m.Output(), next.Output())
 		case !now.retired[string(m.Name())]:
-			r.errorf(now.message, "the command %[1]s was removed, but delayed transactions may still use it. Keep it until they have finished; then write retired: %[1]q in option (rkcy.v1.commands)", m.Name())
+			r.errorf(now.message, "the command %[1]s was removed, but delayed transactions may still use it. Keep it until they have finished; then add the entry {retired: %[1]q} to option (rkcy.v1.commands)", m.Name())
 		}
 	}
 	for _, name := range retired {
 		if !now.retired[name] && now.methods[protoreflect.Name(name)] == nil {
-			r.errorf(now.message, "the command %s must stay retired so that its name is not reused; write retired: %[1]q in option (rkcy.v1.commands) again", name)
+			r.errorf(now.message, "the command %s must stay retired so that its name is not reused; restore the entry {retired: %[1]q} in option (rkcy.v1.commands)", name)
 		}
 	}
 }
@@ -142,10 +142,10 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 		is := now.Fields().ByNumber(was.Number())
 		switch {
 		case is == nil && !now.ReservedRanges().Has(was.Number()):
-			r.errorf(now, "field %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the message", was.Name(), was.Number())
+			r.errorf(now, "field %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the message", was.Name(), was.Number())
 		case is == nil:
 		case wireKind(was) != wireKind(is) || was.IsList() != is.IsList() || was.IsMap() != is.IsMap():
-			r.errorf(is, "number %d was %s, and stored data still has that type; give the field a new number, and write reserved %[1]d; in the message", was.Number(), kindText(was))
+			r.errorf(is, "number %d was %s, and stored data still has that type; give the field a new number, and add \"reserved %[1]d;\" to the message", was.Number(), kindText(was))
 		case was.Enum() != nil && is.Enum() != nil:
 			r.enum(was.Enum(), is.Enum())
 		case was.Message() != nil && is.Message() != nil:
@@ -156,7 +156,7 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 		from, to := old.ReservedRanges().Get(i)[0], old.ReservedRanges().Get(i)[1]
 		for n := from; n < to; n++ {
 			if !now.ReservedRanges().Has(n) {
-				r.errorf(now, "number %d was reserved because stored data may contain it; write reserved %[1]d; in the message again", n)
+				r.errorf(now, "number %d was reserved because stored data may contain it; restore \"reserved %[1]d;\" in the message", n)
 				break
 			}
 			if to-from > 1000 {
@@ -174,7 +174,7 @@ func (r *removal) enum(old, now protoreflect.EnumDescriptor) {
 	for i := range old.Values().Len() {
 		v := old.Values().Get(i)
 		if now.Values().ByNumber(v.Number()) == nil && !now.ReservedRanges().Has(v.Number()) {
-			r.errorf(now, "value %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the enum", v.Name(), v.Number())
+			r.errorf(now, "value %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the enum", v.Name(), v.Number())
 		}
 	}
 }

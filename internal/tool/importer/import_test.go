@@ -193,7 +193,7 @@ func TestImport(t *testing.T) {
 	}
 	var out strings.Builder
 	cfg := Config{DSN: dsn, Dir: dir, Protos: "proto", Out: "shop/v1/shop.proto", Tables: []string{"stock", "reservation"}, Verify: true}
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "foreign key stock_product_id_fkey cannot be checked before the commit, because product is not imported; add --table product") {
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "foreign key stock_product_id_fkey cannot be checked before the commit, because product is not imported; either add --table product") {
 		t.Errorf("a parent that is not imported: %v", err)
 	}
 	cfg.Tables, cfg.ReadOnly = []string{"product", "stock", "reservation"}, []string{"product"}

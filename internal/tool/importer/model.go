@@ -321,7 +321,7 @@ func (m *Message) constraints(choices Choices) {
 		case accepted(t.Name):
 			m.note("trigger %s was accepted", t.Name)
 		case t.Before:
-			m.refuse("trigger %s (%s) runs before a row is written and may change it, so the stored row could differ from the committed one; leave out the columns that it sets and accept it, or drop it", t.Name, t.Function)
+			m.refuse("trigger %s (%s) runs before a row is written and may change it, so the stored row could differ from the committed one; either omit the columns that it sets (--without) and pass --accept %[1]s, or drop the trigger", t.Name, t.Function)
 		default:
 			m.note("trigger %s runs when the row is written, a moment after the transaction", t.Name)
 		}
@@ -337,7 +337,7 @@ func (m *Message) constraints(choices Choices) {
 		case accepted(c.Name):
 			m.note("constraint %s was accepted", c.Name)
 		default:
-			m.refuse("constraint %s cannot be checked before the commit: CHECK %s: %s; check it in the handler and accept it, or drop it", c.Name, c.Expr, err)
+			m.refuse("constraint %s cannot be checked before the commit: CHECK %s: %s; either enforce it in the handler and pass --accept %[1]s, or drop the constraint", c.Name, c.Expr, err)
 		}
 	}
 	for _, u := range m.Table.Unique {
@@ -375,7 +375,7 @@ func (m *Message) unique(u Unique, types map[string]string, accepted bool) {
 	case accepted:
 		m.note("unique index %s was accepted", u.Name)
 	default:
-		m.refuse("unique index %s cannot be checked before the commit: %s; enforce it in the handler and accept it, or drop it", u.Name, why)
+		m.refuse("unique index %s cannot be checked before the commit: %s; either enforce it in the handler and pass --accept %[1]s, or drop the index", u.Name, why)
 	}
 }
 
@@ -389,7 +389,7 @@ func (m *Message) references(all []Message, choices Choices) {
 			return p.Table.Schema == k.Schema && p.Table.Name == k.Table && len(p.Fields) > 0
 		})
 		if i < 0 {
-			m.refuse("foreign key %s cannot be checked before the commit, because %s is not imported; add --table %[2]s, with --read-only %[2]s if other programs change it, or accept the foreign key", k.Name, k.parent())
+			m.refuse("foreign key %s cannot be checked before the commit, because %s is not imported; either add --table %[2]s (and --read-only %[2]s if other programs change that table), or pass --accept %[1]s to leave the foreign key unchecked", k.Name, k.parent())
 			continue
 		}
 		r := Reference{Message: all[i].Name}
@@ -399,11 +399,11 @@ func (m *Message) references(all []Message, choices Choices) {
 			}
 		}
 		if len(r.Columns) != len(k.Refers) || len(r.Columns) != len(all[i].Fields[0].stored()) {
-			m.refuse("foreign key %s cannot be checked before the commit, because it refers to columns of %s that are not the key; check it in the handler and accept it, or drop it", k.Name, k.Table)
+			m.refuse("foreign key %s cannot be checked before the commit, because it refers to columns of %s that are not the key; either enforce it in the handler and pass --accept %[1]s, or drop the foreign key", k.Name, k.Table)
 			continue
 		}
 		if k.Acts {
-			m.refuse("foreign key %s makes PostgreSQL change rows of %s when a row of %s is deleted, bypassing the platform; make it ON DELETE NO ACTION, or accept it and change them in the same transaction", k.Name, m.Table.Name, k.Table)
+			m.refuse("foreign key %s makes PostgreSQL change rows of %s when a row of %s is deleted, bypassing the platform; either change the foreign key to ON DELETE NO ACTION, or pass --accept %[1]s and change those rows in the transaction that deletes the row", k.Name, m.Table.Name, k.Table)
 			continue
 		}
 		m.References = append(m.References, r)

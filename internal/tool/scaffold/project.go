@@ -159,7 +159,7 @@ func (p *project) findPlatform(replace string) error {
 	if dir := checkout(); dir != "" {
 		at = dir
 	}
-	return fmt.Errorf("this rkcy was built from a checkout, and not from a version that go can fetch; build the project with the checkout: --replace %s", at)
+	return fmt.Errorf("this rkcy was built from a checkout, not from a version that the go command can fetch; to build the project with that checkout, pass --replace %s", at)
 }
 
 // released returns the platform version that a program was built with, or "" if that version cannot

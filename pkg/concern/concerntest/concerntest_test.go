@@ -297,7 +297,7 @@ func TestExternalCallIsRetried(t *testing.T) {
 		t.Error("a rejected step was compensated")
 	}
 	refuse = 1000
-	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Rejected(errcode.Unavailable, "given up after 1m30s", "the line is busy")
+	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Rejected(errcode.Unavailable, "did not succeed within 1m30s", "the line is busy")
 	if refuse >= 0 {
 		t.Error("a purchase with an unknown outcome was not compensated")
 	}

@@ -95,12 +95,12 @@ func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outco
 	d := c.definition
 	out := &Outcome[R]{t: t, what: fmt.Sprintf("%s %s on %q", step.Concern, step.Command, step.Key), given: c.instance}
 	if step.Concern != d.Name {
-		t.Fatalf("%s: the Concern is %q", out.what, d.Name)
+		t.Fatalf("%s: the step is for a different Concern than the one under test, %q", out.what, d.Name)
 	}
 	r := NewRunner(t, Config{Concerns: []concern.Definition{d}, Now: c.now, Impure: c.impure})
 	if c.instance != nil {
 		if key := d.KeyOf(c.instance); key != step.Key {
-			t.Fatalf("%s: the given %s is %q", out.what, d.Name, key)
+			t.Fatalf("%s: the %s passed to Given has a different key, %q", out.what, d.Name, key)
 		}
 		r.Put(c.instance)
 	}

@@ -91,7 +91,7 @@ func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In,
 			}
 			received = true
 			if err := handle(e); err != nil {
-				return true, callbackError{err} // leave cancels the stream
+				return true, callbackError{err} // the deferred call to leave() cancels the stream
 			}
 		}
 	})

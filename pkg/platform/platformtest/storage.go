@@ -26,7 +26,7 @@ func (memory) CompleteValues(context.Context) error { return nil }
 
 // List implements node.Target.
 func (memory) List(context.Context, pg.ListRequest) (*pg.Page, error) {
-	return nil, txn.Errorf(errcode.Unimplemented, "lists need PostgreSQL: set DSN: platformtest.Database(t)")
+	return nil, txn.Errorf(errcode.Unimplemented, "lists need PostgreSQL; set Config.DSN to platformtest.Database(t)")
 }
 
 // Changed implements processor.Follower.
@@ -36,7 +36,7 @@ func (memory) Changed(context.Context, string) (map[string][]string, string, err
 
 // Read implements node.Target.
 func (memory) Read(context.Context, []storage.Partition, pg.Tail, func(postgres.Tx) error) error {
-	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL: set DSN: platformtest.Database(t)")
+	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL; set Config.DSN to platformtest.Database(t)")
 }
 
 // Serve implements storage.Inbox. The in-memory target never has requests.
