@@ -14,7 +14,7 @@ import (
 
 func main() {
 	var flags flag.FlagSet
-	against := flags.String("against", "", "directory that contains the previously generated code")
+	against := flags.String("against", "", "directory with the previously generated code; generation fails if a definition in it was removed without being reserved or retired")
 	protogen.Options{ParamFunc: flags.Set}.Run(func(plugin *protogen.Plugin) error {
 		if *against != "" {
 			if err := codegen.CheckRemoved(plugin, *against); err != nil {

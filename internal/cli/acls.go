@@ -28,11 +28,14 @@ func newACLs(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "acls",
 		Short: "Show or create the Kafka ACLs that each role needs",
-		Long: `Show the minimal Kafka ACLs that each role needs, as kafka-acls commands.
+		Long: `Show the minimal Kafka ACLs that each process role needs, as kafka-acls commands.
 
-Each role has a separate principal, User:PLATFORM-ROLE, unless --principal overrides it.
-With --apply, the ACLs are created instead of printed. This uses the credentials from the
-platform file or the environment, which must be allowed to alter ACLs. Existing ACLs are kept.
+Each role has its own Kafka principal. By default it is User:PLATFORM-ROLE, formed from the
+names of the platform and the role; use --principal to choose another.
+
+With --apply, the command creates the ACLs instead of printing them, and keeps existing ACLs.
+It connects with the Kafka credentials from the platform file or the environment. Those
+credentials must have permission to alter ACLs.
 
 The admin role is for the admin process and for commands that change the platform:
 update, rollback, replace, repartitioning, purge and dead-letters redrive.`,
@@ -59,7 +62,7 @@ update, rollback, replace, repartitioning, purge and dead-letters redrive.`,
 	file.addKafka(cmd, app, "")
 	logs.add(cmd, "error")
 	flags := cmd.Flags()
-	flags.StringSliceVar(&roles, "role", nil, "include only this role: "+strings.Join(rollout.ACLRoles(), ", ")+" (repeatable)")
+	flags.StringSliceVar(&roles, "role", nil, "include only the ACLs of this role: "+strings.Join(rollout.ACLRoles(), ", ")+" (repeatable)")
 	flags.StringToStringVar(&principals, "principal", nil, "Kafka principal of a role, as ROLE=PRINCIPAL (repeatable)")
 	flags.BoolVar(&asJSON, "json", false, "print the result as JSON")
 	flags.BoolVar(&apply, "apply", false, "create the ACLs instead of printing them")

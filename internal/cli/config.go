@@ -45,12 +45,13 @@ func newConfigReplace(app node.Application) *cobra.Command {
 		Short: "Replace all instances of a config Concern with those in a file",
 		Long: `Replace all instances of a config Concern with those in a file, and show the changes.
 
-The file is a YAML or JSON list of all instances of the config Concern NAME. NAME is
-optional if the application has only one. Instances that are not in the file are removed.
-Handlers see either the complete old set or the complete new one.
+A config Concern holds shared data that every handler can read. The file is a YAML or JSON
+list of all instances of the config Concern NAME. You can omit NAME if the application has
+only one config Concern. Instances that are not in the file are removed. The replacement is
+atomic: a handler sees either all the old instances or all the new ones.
 
 If the file is invalid, all errors are reported and nothing is changed. If two commands
-publish concurrently, one fails and can be repeated.`,
+replace the same config Concern at the same time, one of them fails; you can run it again.`,
 		Example: fmt.Sprintf("  %[1]s config replace %[2]s-f %[3]s.yaml --dry-run\n  %[1]s config replace %[2]s-f %[3]s.yaml",
 			app.Name, exampleName(app), app.ConfigConcerns[0].Name),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -82,7 +83,7 @@ publish concurrently, one fails and can be repeated.`,
 		},
 	}
 	at.add(cmd, app)
-	cmd.Flags().StringVarP(&file, "file", "f", "", "YAML or JSON file that lists all instances")
+	cmd.Flags().StringVarP(&file, "file", "f", "", "YAML or JSON file that lists all instances of the config Concern")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the changes without publishing them")
 	return cmd
 }
@@ -187,10 +188,12 @@ func newConfigShow(app node.Application) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "show [NAME]",
-		Short: "Show the instances that handlers see",
-		Long: `Show the instances that handlers see, for one config Concern or for all of them.
+		Short: "Show the current instances of config Concerns",
+		Long: `Show the current instances of the config Concern NAME, or of every config Concern if NAME
+is omitted. A config Concern holds shared data that every handler can read.
 
-With --json, the output is a list of sets. A set's instances are valid input for "config replace".`,
+With --json, the output is an array with one object per config Concern. You can save an
+object's "instances" array to a file, edit it, and pass that file to "config replace".`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			wanted := make([]configset.Definition, 0, len(app.ConfigConcerns))
 			if len(args) > 0 {
@@ -277,7 +280,7 @@ func newConfigHistory(app node.Application) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "history",
-		Short: "List all published versions",
+		Short: "List all published versions of the config Concerns",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {

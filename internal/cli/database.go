@@ -23,7 +23,7 @@ import (
 func newDatabase(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "db",
-		Short: "Create and check the tables of the storage targets",
+		Short: "Create and check the tables in the platform's databases (storage targets)",
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
@@ -69,10 +69,12 @@ func newDatabaseResume(app node.Application) *cobra.Command {
 	})
 	cmd.Long = `Retry the rows that a database has rejected.
 
-A row that violates a constraint, a trigger or an index does not block other rows. It is
-set aside with the error, and transactions continue to see the instance's committed state.
-"status" and "doctor" report such rows. Storage workers retry them every minute; this
-command retries them immediately.`
+A database can reject a row because of a constraint, a trigger or an index. The storage
+worker then saves the row and the error in a separate table, and continues with other rows.
+Transactions still see the committed state of the affected instance.
+
+The "status" and "doctor" commands report rejected rows. Storage workers retry them every
+minute; this command retries them immediately.`
 	return cmd
 }
 
@@ -273,16 +275,17 @@ func newGrants(app node.Application) *cobra.Command {
 		}
 		return nil
 	})
-	cmd.Long = `Show the privileges that the three database roles need. The migration role owns the
-tables. The storage role writes rows, for storage workers. The read role is for processors,
-edges and the portal. Each process uses the role in its connection string.
+	cmd.Long = `Show the privileges that the platform's three PostgreSQL roles need. The migration role
+owns the tables. Storage workers use the storage role to write rows. Processors, edges and
+the portal use the read role. To give a process its role, name that role as the user in the
+process's connection string.
 
-With --apply, the table privileges are granted. The role in the connection string must
-own the tables.`
+With --apply, the command grants the table privileges instead of printing them. To do so,
+it must connect as the role that owns the tables.`
 	flags := cmd.Flags()
-	flags.StringVar(&roles.Migration, "migration-role", "", "name of the role that owns the tables (default: "+app.Name+"_migration)")
-	flags.StringVar(&roles.Storage, "storage-role", "", "name of the role for storage workers (default: "+app.Name+"_storage)")
-	flags.StringVar(&roles.Read, "read-role", "", "name of the read-only role (default: "+app.Name+"_read)")
+	flags.StringVar(&roles.Migration, "migration-role", "", "name of the PostgreSQL role that owns the tables (default: "+app.Name+"_migration)")
+	flags.StringVar(&roles.Storage, "storage-role", "", "name of the PostgreSQL role that storage workers use to write rows (default: "+app.Name+"_storage)")
+	flags.StringVar(&roles.Read, "read-role", "", "name of the read-only PostgreSQL role that processors, edges and the portal use (default: "+app.Name+"_read)")
 	flags.BoolVar(&apply, "apply", false, "grant the table privileges instead of printing them")
 	return cmd
 }

@@ -105,7 +105,7 @@ The exit code is 0 if there are no problems or only warnings, and %d otherwise.`
 	}
 	f.add(cmd, app, time.Minute)
 	f.addDatabases(cmd)
-	cmd.Flags().StringVar(&dataDir, "data-dir", "."+app.Name, "data directory of the embedded run")
+	cmd.Flags().StringVar(&dataDir, "data-dir", "."+app.Name, "directory in which \"run --embedded\" keeps its data")
 	return cmd
 }
 

@@ -33,9 +33,10 @@ func newDraft(app node.Application) *cobra.Command {
 		Long: `Compare the tables of the primary storage target with the program's Concerns, and
 generate a migration that adds whatever is missing. Review the draft before you use it.
 
-Decisions that cannot be automated, such as whether a column is new or renamed, are marked
-with "-- To be done by hand". "db migrate" and "run" reject a migration that still has such
-a line. When the migration is complete, rebuild the program and run "db migrate".`,
+Where you need to make a decision, such as whether a column is new or renamed, the draft
+contains the comment "-- To be done by hand". The "db migrate" and "run" commands reject a
+migration that still contains this comment. When you have finished the migration, rebuild
+the program and run "db migrate".`,
 		Example: "  " + app.Name + " db draft --name character_level --dir db/migrations",
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -56,7 +57,7 @@ a line. When the migration is complete, rebuild the program and run "db migrate"
 	file.add(cmd, app)
 	f := cmd.Flags()
 	f.StringVar(&name, "name", "draft", "name of the migration")
-	f.StringVar(&dir, "dir", "", "directory in which to write NNNNN_NAME.sql (default: standard output)")
+	f.StringVar(&dir, "dir", "", "write the migration to this directory, as a numbered file NNNNN_NAME.sql (default: print it to standard output)")
 	f.DurationVar(&timeout, "timeout", time.Minute, "time limit for the command")
 	return cmd
 }

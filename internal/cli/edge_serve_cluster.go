@@ -29,17 +29,17 @@ type clusterFlags struct {
 
 func (f *clusterFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.BoolVar(&f.off, "no-gossip", false, "disable gossip; reads of partitions in other processes then go through the log")
+	flags.BoolVar(&f.off, "no-gossip", false, "disable gossip, the protocol by which processes find each other; reads of instances that another process owns then go through Kafka")
 	flags.StringVar(&f.listen, "gossip-listen", "127.0.0.1:0",
-		"IP:port for gossip (UDP and TCP); port 0 picks a free port.\nA non-loopback address requires a gossip key")
-	flags.StringSliceVar(&f.join, "join", nil, "gossip address of a node to join (repeatable; default: find nodes through the platform topic)")
+		"IP:port to listen on (UDP and TCP) for gossip, the protocol by which processes find each other; port 0 picks a free port.\nA non-loopback address requires a gossip key (see --gossip-key-file)")
+	flags.StringSliceVar(&f.join, "join", nil, "gossip address of another process whose cluster this process should join (repeatable; default: find the other processes through the platform's Kafka topic)")
 	flags.StringVar(&f.keyFile, "gossip-key-file", "",
-		"file with base64 gossip keys, one per line; the first encrypts outgoing messages\n(default: the value of "+EnvGossipKeys+"; create one with \"(umask 077; head -c 32 /dev/urandom | base64 > FILE)\")")
-	flags.StringVar(&f.tunnel.Listen, "tunnel-listen", "", "IP:port for calls from other nodes (default: a free port on the gossip IP).\nA non-loopback address requires --tunnel-cert, --tunnel-key and --tunnel-ca")
-	flags.StringVar(&f.tunnel.Cert, "tunnel-cert", "", "PEM file with the node's certificate, for the DNS name PLATFORM.ENVIRONMENT")
+		"file with the keys that encrypt gossip between processes, in base64, one per line; outgoing messages use the first key\n(default: the value of "+EnvGossipKeys+"; create a key file with \"(umask 077; head -c 32 /dev/urandom | base64 > FILE)\")")
+	flags.StringVar(&f.tunnel.Listen, "tunnel-listen", "", "IP:port to listen on for direct gRPC calls from the platform's other processes (default: a free port on the IP address of --gossip-listen).\nA non-loopback address requires --tunnel-cert, --tunnel-key and --tunnel-ca")
+	flags.StringVar(&f.tunnel.Cert, "tunnel-cert", "", "PEM file with the TLS certificate for direct calls between processes; it must be valid for the DNS name PLATFORM.ENVIRONMENT, formed from the platform's name and environment")
 	flags.StringVar(&f.tunnel.Key, "tunnel-key", "", "PEM file with the private key of --tunnel-cert")
-	flags.StringVar(&f.tunnel.CA, "tunnel-ca", "", "PEM file with the CA certificates that verify other nodes")
-	flags.StringVar(&f.replicaSet, "replica-set", "default", "name of this process's group of equivalent nodes, shown as edge/NAME, process/NAME and so on")
+	flags.StringVar(&f.tunnel.CA, "tunnel-ca", "", "PEM file with the CA certificates used to verify the --tunnel-cert of other processes")
+	flags.StringVar(&f.replicaSet, "replica-set", "default", "name of the group of interchangeable processes that this process belongs to; \"edge nodes\" shows it after the role, such as edge/NAME or process/NAME")
 }
 
 // config returns the cluster configuration, with the gossip keys loaded.
@@ -98,9 +98,9 @@ type storeFlags struct {
 
 func (f *storeFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.dir, "store-dir", "", "directory in which the edge caches transaction results across restarts; it cannot be shared\n(default: memory only)")
-	flags.StringVar(&f.bytes, "store-bytes", "64MiB", "maximum size of --store-dir; the oldest results are evicted first")
-	flags.DurationVar(&f.age, "store-age", time.Hour, "how long results are kept in --store-dir")
+	flags.StringVar(&f.dir, "store-dir", "", "directory in which the edge caches transaction results across restarts; each edge needs its own directory\n(default: cache results only in memory)")
+	flags.StringVar(&f.bytes, "store-bytes", "64MiB", "maximum total size of the transaction results cached in --store-dir; the oldest results are evicted first")
+	flags.DurationVar(&f.age, "store-age", time.Hour, "how long cached transaction results are kept in --store-dir")
 }
 
 func (f *storeFlags) config() (resultcache.StoreConfig, error) {

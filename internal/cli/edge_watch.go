@@ -42,9 +42,10 @@ func newEdgeWatch(app node.Application) *cobra.Command {
 
 The output starts at the beginning of the transaction. If the transaction has already
 ended, its outcome is shown immediately; outcomes are kept for an hour. If the connection
-breaks, the command reconnects, trying each address in --edge, and resumes after the last event.
+breaks, the command reconnects, trying each address in --edge, and resumes after the last
+event that it received.
 
-With --json, each event is printed as one object per line.
+With --json, each event is printed as a JSON object on its own line.
 
 The exit code is 0 if the transaction was committed, ` + fmt.Sprint(edgecmd.ExitRefused) + ` if it was not.`,
 		Example: fmt.Sprintf("  %[1]s edge watch 0199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d\n  %[1]s edge watch TXN --json --results", app.Name),
@@ -72,8 +73,8 @@ The exit code is 0 if the transaction was committed, ` + fmt.Sprint(edgecmd.Exit
 			})
 		},
 	}
-	cmd.Flags().Uint64Var(&in.After, "after", 0, "resume after the event at this position")
-	cmd.Flags().BoolVar(&in.Results, "results", false, "include the results of the steps")
+	cmd.Flags().Uint64Var(&in.After, "after", 0, "show only the events after this position, to resume an earlier watch; --json prints each event's position")
+	cmd.Flags().BoolVar(&in.Results, "results", false, "also show the result of each step of the transaction")
 	return cmd
 }
 

@@ -21,14 +21,14 @@ type fileFlags struct {
 
 func (f *fileFlags) add(cmd *cobra.Command, app node.Application) {
 	f.addKafka(cmd, app, "")
-	cmd.Flags().StringVar(&f.postgres, "postgres", "", "primary database, as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+" or the platform file)")
+	cmd.Flags().StringVar(&f.postgres, "postgres", "", "address of the primary database, as postgres://user:password@host:port/name (default: $"+platformfile.EnvPostgresDSN+" if set, else the address in the platform file)")
 }
 
 // addKafka is like add, but omits --postgres. A non-empty name renames the platform file flag, for
 // commands that use --file for another purpose.
 func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name string) {
 	flags := cmd.Flags()
-	file := "platform file, YAML or JSON"
+	file := "YAML or JSON file with the platform's configuration"
 	if app.PlatformFile != nil {
 		file += " (default: the one built into " + app.Name + ")"
 	}
@@ -37,7 +37,7 @@ func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name stri
 	} else {
 		flags.StringVarP(&f.file, "file", "f", "", file)
 	}
-	flags.StringVar(&f.kafka, "kafka", "", "comma-separated host:port addresses of the brokers (default: "+platformfile.EnvKafkaBootstrap+" or the platform file)")
+	flags.StringVar(&f.kafka, "kafka", "", "comma-separated host:port addresses of the Kafka brokers (default: $"+platformfile.EnvKafkaBootstrap+" if set, else the addresses in the platform file)")
 }
 
 // load is like loadExplicit, but if no servers are specified, it uses the embedded run in the working

@@ -107,7 +107,7 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 	}
 	watch := false
 	if o.watch {
-		cmd.Flags().BoolVar(&watch, "watch", false, "repeat every second until interrupted, and print the result when it changes")
+		cmd.Flags().BoolVar(&watch, "watch", false, "repeat the command every second until interrupted, and print the result whenever it changes")
 	}
 	without := append(strings.Fields(o.without), "page_token", "file")
 	paged := m.Output().Fields().ByName("next_page_token") != nil

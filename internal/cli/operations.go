@@ -502,7 +502,7 @@ func newTransactions(app node.Application) *cobra.Command {
 	edgecmd.AddFlags(cmd, edgeConfig(app))
 	if app.Service != nil {
 		explain := edgeConfig(app)
-		explain.Use, explain.Short, explain.Explain = "explain", "Show the visits, locks and commit point of a request's first write, without running it", true
+		explain.Use, explain.Short, explain.Explain = "explain", "Show which instances a request's first write transaction would visit and lock, and where it would commit, without running it", true
 		explain.Service, explain.OpenAPI = app.Service, app.OpenAPI
 		cmd.AddCommand(edgecmd.New(explain))
 	}

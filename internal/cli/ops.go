@@ -59,18 +59,18 @@ func (f *opsFlags) add(cmd *cobra.Command, app node.Application, timeout time.Du
 
 // addEdge adds --edge, which sends the request to an edge instead of serving it locally.
 func (f *opsFlags) addEdge(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to the edge or portal at this gRPC host:port, instead of using the brokers")
+	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to the edge or portal at this gRPC address (host:port) instead of connecting to the Kafka brokers directly")
 }
 
 // addDatabases adds --postgres, and makes the command connect to the storage targets.
 func (f *opsFlags) addDatabases(cmd *cobra.Command) {
 	f.databases = true
-	cmd.Flags().StringVar(&f.file.postgres, "postgres", "", "primary database, as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+" or the platform file)")
+	cmd.Flags().StringVar(&f.file.postgres, "postgres", "", "address of the primary database, as postgres://user:password@host:port/name (default: $"+platformfile.EnvPostgresDSN+" if set, else the address in the platform file)")
 }
 
 // addReveal adds the flag that shows sensitive fields.
 func (f *opsFlags) addReveal(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.reveal, "reveal", false, "show the values of sensitive fields (not available with --edge)")
+	cmd.Flags().BoolVar(&f.reveal, "reveal", false, "show the values of fields that are marked as sensitive, which are otherwise hidden (not available with --edge)")
 }
 
 // platformAccess is a command's direct access to a published platform through its brokers.

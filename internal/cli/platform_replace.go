@@ -28,13 +28,16 @@ func newPlatformReplace(app node.Application) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "replace",
-		Short: "Delete a development platform with all its data, and recreate it from the file",
-		Long: `Delete a development platform with all its data, and recreate it from the file.
+		Short: "Delete a development platform with all its data, and recreate it from the platform file",
+		Long: `Delete a development platform with all its data, and recreate it from the platform file.
 
-The published version must have development: true, and no process of the platform may be
-running. The command deletes the rows of every storage target, then the topics and consumer
-groups, and then publishes the file as version 1. Type the platform's name to confirm, or
-pass --yes. --json requires --yes.`,
+The currently published configuration must contain "development: true", and all of the
+platform's processes must be stopped. The command deletes the platform's rows from every
+storage target, deletes its topics and consumer groups, and then publishes the platform file
+as version 1.
+
+The command asks you to confirm by typing the platform's name. Pass --yes to skip this
+prompt. If you use --json, you must also pass --yes.`,
 		Example: fmt.Sprintf("  %[1]s platform replace -f platform.yaml\n  %[1]s platform replace --yes --reason \"new data model\"", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -29,16 +29,16 @@ func (f *portalFlags) add(cmd *cobra.Command, prefix string, optional bool) {
 	flags := cmd.Flags()
 	off, grpc := "", "grpc"
 	if optional {
-		off, grpc = "; "+portalOff+" for none", prefix+"-grpc"
+		off, grpc = ", and \""+portalOff+"\" disables the portal", prefix+"-grpc"
 	}
 	http := prefix
 	if !optional {
 		http = "http"
 	}
-	flags.StringVar(&f.http, http, "", "address of the web portal; port 0 picks a free one"+off+" (default: "+node.DefaultPortalAddr+", or a free port if that is in use)")
+	flags.StringVar(&f.http, http, "", "host:port on which to serve the web portal; port 0 picks a free port"+off+" (default: "+node.DefaultPortalAddr+", or a free port if that is in use)")
 	flags.StringVar(&f.grpc, grpc, "", "gRPC address of the portal's API (default: a free port on loopback)")
-	flags.StringVar(&f.traceURL, "trace-url", "", "link from the portal to your traces, such as http://127.0.0.1:16686/trace/{trace_id}")
-	flags.StringSliceVar(&f.hosts, "portal-host", nil, "host name that a proxy on this machine uses for the portal (repeatable)")
+	flags.StringVar(&f.traceURL, "trace-url", "", "URL template with which the portal links to a trace in your tracing system, such as http://127.0.0.1:16686/trace/{trace_id}")
+	flags.StringSliceVar(&f.hosts, "portal-host", nil, "additional host name that the portal accepts in requests, such as the name of a reverse proxy on this machine (repeatable)")
 }
 
 func (f *portalFlags) off() bool { return f.http == portalOff }
@@ -99,13 +99,13 @@ func newPortal(app node.Application) *cobra.Command {
 		Use:   rolePortal,
 		Short: "Run the web portal for operators",
 		Long: `Run the web portal, which shows transactions, instances, Concerns, storage targets, dead
-letters, the platform's configuration and history, and live records. It needs the brokers.
-With access to the databases, it also shows their rows.
+letters, the platform's configuration and history, and Kafka records as they arrive. The
+portal needs access to the Kafka brokers. If it can reach the databases, it also shows their rows.
 
 Everything it shows is also available through the API described at /openapi.json. The portal
 uses the same authentication and roles as the edge (--auth-keys, --jwt-jwks, or the platform
-file). Without authentication, every caller has full access, so by default it listens only
-on loopback.
+file). Without authentication, every caller has full access, so by default the portal
+listens only on a loopback address.
 
 When it is ready, it prints a line that begins with "ready".`,
 		Example: fmt.Sprintf("  %[1]s portal\n  %[1]s portal --http 127.0.0.1:8080 --trace-url 'http://127.0.0.1:16686/trace/{trace_id}'", app.Name),

@@ -49,17 +49,17 @@ func (f *roleFlags) add(cmd *cobra.Command, app node.Application) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.run.readyFile, "ready-file", "", "when the process is ready, write its addresses to this file as JSON")
 	flags.BoolVar(&f.child.untilStdinEnds, "until-stdin-ends", false, "exit when standard input is closed, so that a child does not outlive its parent")
-	flags.BoolVar(&f.child.parentServers, "parent-servers", false, "use the parent's embedded servers")
+	flags.BoolVar(&f.child.parentServers, "parent-servers", false, "use the embedded broker and database that the parent process started")
 	_ = flags.MarkHidden("until-stdin-ends")
 	_ = flags.MarkHidden("parent-servers")
 }
 
 func (f *roleFlags) addSession(cmd *cobra.Command) {
-	cmd.Flags().DurationVar(&f.run.session, "session-timeout", defaults.SessionTimeout, "time without a heartbeat after which other processes take over this one's partitions")
+	cmd.Flags().DurationVar(&f.run.session, "session-timeout", defaults.SessionTimeout, "how long this process may go without sending a heartbeat to Kafka before other processes take over its partitions")
 }
 
 func (f *roleFlags) addConcerns(cmd *cobra.Command, app node.Application) {
-	cmd.Flags().StringSliceVar(&f.concerns, "concern", nil, "serve only this Concern (repeatable)")
+	cmd.Flags().StringSliceVar(&f.concerns, "concern", nil, "work only on this Concern instead of on all Concerns (repeatable)")
 	completeConcerns(cmd, app)
 }
 
@@ -93,13 +93,15 @@ func completeTargets(cmd *cobra.Command, app node.Application, file *fileFlags) 
 
 const roleHelp = `
 
-It uses the servers from the platform file, flags or environment variables, or else those of
-a "run --embedded" in the same directory. Run "platform update" and "db migrate" first.
-You can start any number of these processes, on any machines. They share the partitions,
-and take over from one that stops.
+The addresses of Kafka and the databases come from the platform file, flags or environment
+variables. If a "run --embedded" is running in the same directory, the process uses its
+servers by default. Run "platform update" and "db migrate" first.
 
-When it is ready, it prints a line that begins with "ready". The first interrupt finishes
-the work in progress; the second exits immediately.`
+You can start any number of these processes, on any machines. They share the partitions.
+If one process stops, the others take over its partitions.
+
+When it is ready, it prints a line that begins with "ready". On the first interrupt (Ctrl-C),
+it finishes the work in progress and then exits. On the second, it exits immediately.`
 
 func newProcess(app node.Application) *cobra.Command {
 	var f roleFlags
@@ -149,12 +151,12 @@ func addEdgeServe(edge *cobra.Command, app node.Application) {
 		Short: "Run an edge, which serves requests over HTTP and gRPC",
 		Long: `Run an edge, which serves requests over HTTP and gRPC.
 
-It needs the brokers and running processors, but no database. You can start several edges at
-different addresses. They find each other and the processors through the platform topic;
-"edge nodes" lists them.
+An edge needs the Kafka brokers and running processors, but no database. You can start several
+edges at different addresses. They find each other and the processors through the platform's
+Kafka topic. Run "edge nodes" to list the processes that an edge has found.
 
-When it is ready, it prints a line that begins with "ready". The first interrupt finishes
-the requests in progress; the second exits immediately.`,
+When it is ready, it prints a line that begins with "ready". On the first interrupt (Ctrl-C),
+it finishes the requests in progress and then exits. On the second, it exits immediately.`,
 		Example: fmt.Sprintf("  %[1]s edge %[2]s --http 127.0.0.1:12370 --grpc 127.0.0.1:12371", app.Name, name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -212,7 +214,7 @@ func firstConcern(app node.Application) string {
 // if it has one.
 func newEdge(app node.Application) *cobra.Command {
 	if app.Service == nil {
-		return &cobra.Command{Use: roleEdge, Short: "Run an edge", Args: cobra.ArbitraryArgs, RunE: edgecmd.Group}
+		return &cobra.Command{Use: roleEdge, Short: "Run an edge, which serves requests over HTTP and gRPC", Args: cobra.ArbitraryArgs, RunE: edgecmd.Group}
 	}
 	cfg := edgeConfig(app)
 	cfg.Service, cfg.OpenAPI, cfg.Examples = app.Service, app.OpenAPI, app.Examples
@@ -290,13 +292,16 @@ func newAdmin(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   roleAdmin,
 		Short: "Run an admin process, which does the platform's maintenance",
-		Long: `Run an admin process, which does the platform's maintenance. It deletes records that are
-no longer needed and the topics of old generations, restores topic settings that were changed
-manually, and fences processes that do not acknowledge the published version.
+		Long: `Run an admin process, which does the platform's maintenance. The maintenance tasks are:
 
-Only one process is the maintenance leader at a time; further admin processes are standbys.
-If none is running, a processor or storage process does the maintenance. The admin process
-needs the brokers, but no database.
+  - deleting Kafka records that are no longer needed
+  - deleting the old topics that repartitioning leaves behind
+  - restoring topic settings that were changed manually
+  - fencing (locking out) processes that do not acknowledge the published configuration
+
+Only one process does the maintenance at a time; any other admin processes are standbys. If no
+admin process is running, a processor or storage process does the maintenance instead. The
+admin process needs the Kafka brokers, but no database.
 
 When it is ready, it prints a line that begins with "ready".`,
 		Example: fmt.Sprintf("  %[1]s admin\n  %[1]s admin -f platform.yaml", app.Name),

@@ -50,8 +50,8 @@ type runFlags struct {
 func (f *runFlags) addAddresses(cmd *cobra.Command) {
 	f.store.add(cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&f.http, "http", "", "address for HTTP; port 0 picks a free one (default: the platform file, "+platformv1.Default_Edge_Http+")")
-	flags.StringVar(&f.grpc, "grpc", "", "address for gRPC (default: the platform file, "+platformv1.Default_Edge_Grpc+")")
+	flags.StringVar(&f.http, "http", "", "host:port on which the edge serves HTTP; port 0 picks a free port (default: the address in the platform file, or else "+platformv1.Default_Edge_Http+")")
+	flags.StringVar(&f.grpc, "grpc", "", "host:port on which the edge serves gRPC (default: the address in the platform file, or else "+platformv1.Default_Edge_Grpc+")")
 	f.security.add(cmd)
 }
 
@@ -85,18 +85,20 @@ func newRun(app node.Application) *cobra.Command {
 		Short: "Run processors, storage workers and an edge",
 		Long: `Run processors, storage workers, an edge and the web portal in one process.
 
-With --embedded, it starts its own Kafka-compatible broker and PostgreSQL. Nothing has to
-be installed. Their data is in --data-dir. Other commands in the same directory find
-the running servers automatically.
+With --embedded, the command starts its own Kafka-compatible broker and PostgreSQL server,
+so you do not need to install either. Both keep their data in --data-dir. Other commands
+that you run in the same working directory find these servers automatically.
 
-Without --embedded, it uses your servers. Run "platform update" and "db migrate" first,
-or add --update. If you start it several times, the processes share the work.
+Without --embedded, it connects to your own Kafka and PostgreSQL servers. Run "platform update"
+and "db migrate" first, or add --update. If you start several such processes, they share the work.
 
 With --runner process, each role runs in its own child process, which is restarted if it
-fails. You can also start the roles yourself: "process", "storage", "edge serve".
+fails. You can also start each role yourself, with the commands "process", "storage" and
+"edge serve".
 
-When everything is running, it prints a line that begins with "ready" and has all
-addresses. The first interrupt finishes accepted requests; the second exits immediately.`,
+When everything is running, it prints a line that begins with "ready" and lists the
+addresses in use. On the first interrupt (Ctrl-C), it finishes the requests that it has
+accepted and then exits. On the second, it exits immediately.`,
 		Example: fmt.Sprintf("  %[1]s run --embedded\n  %[1]s run -f platform.yaml --http 127.0.0.1:0 --grpc 127.0.0.1:0 --ready-file ready.json", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -105,21 +107,21 @@ addresses. The first interrupt finishes accepted requests; the second exits imme
 	}
 	f.file.add(cmd, app)
 	f.logs.add(cmd, "warn")
-	f.telemetry.add(cmd, "a free port on loopback with --embedded, otherwise "+metricsOff)
+	f.telemetry.add(cmd, "a free loopback port if --embedded is given, otherwise "+metricsOff)
 	flags := cmd.Flags()
 	flags.BoolVar(&f.embedded, "embedded", false, "also start an embedded broker and PostgreSQL")
-	flags.StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded: directory for the broker's and the database's data")
-	flags.StringVar(&f.kafkaAddr, "kafka-listen", "127.0.0.1:0", "with --embedded: address of the broker; port 0 picks a free one")
-	flags.BoolVar(&f.update, "update", false, "run \"platform update\" and \"db migrate\" first (always with --embedded)")
+	flags.StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded, the directory in which the broker and the database keep their data")
+	flags.StringVar(&f.kafkaAddr, "kafka-listen", "127.0.0.1:0", "with --embedded, the host:port on which the broker listens; port 0 picks a free port")
+	flags.BoolVar(&f.update, "update", false, "run \"platform update\" and \"db migrate\" before starting (--embedded implies this flag)")
 	f.addAddresses(cmd)
 	f.portal.add(cmd, "portal", true)
 	f.addInsecure(cmd)
 	f.cluster.add(cmd)
-	flags.StringVar(&f.runner, "runner", runnerRoutine, "routine: all roles in this process; process: a child process per role")
+	flags.StringVar(&f.runner, "runner", runnerRoutine, "how to run the roles: \"routine\" runs them all in this process, and \"process\" starts a child process for each role")
 	_ = cmd.RegisterFlagCompletionFunc("runner", cobra.FixedCompletions([]string{runnerRoutine, runnerProcess}, cobra.ShellCompDirectiveNoFileComp))
-	flags.StringVar(&f.readyFile, "ready-file", "", "when everything is running, write all addresses to this file as JSON")
-	flags.StringVar(&f.seedFile, "seed-file", "", "send the requests in this file at the start, one JSON object per line:\n{\"rpc\":\"CreatePlayer\",\"request\":{…}}. Existing instances are not changed")
-	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout, "time without a heartbeat after which other processes take over this one's partitions")
+	flags.StringVar(&f.readyFile, "ready-file", "", "when everything is running, write the addresses of all servers to this file as JSON")
+	flags.StringVar(&f.seedFile, "seed-file", "", "create initial data by sending the requests in this file at startup. Each line is a JSON object such as\n{\"rpc\":\"CreatePlayer\",\"request\":{…}}. Existing instances are not changed")
+	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout, "how long this process may go without sending a heartbeat to Kafka before other processes take over its partitions")
 	return cmd
 }
 

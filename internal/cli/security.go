@@ -29,15 +29,15 @@ type securityFlags struct {
 
 func (f *securityFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.cert, "tls-cert", "", "enable TLS with the certificate in this PEM file (default: the platform file)")
+	flags.StringVar(&f.cert, "tls-cert", "", "enable TLS with the certificate in this PEM file (default: the setting in the platform file)")
 	flags.StringVar(&f.key, "tls-key", "", "PEM file with the private key of --tls-cert")
 	flags.StringVar(&f.clientCA, "tls-client-ca", "", "require client certificates signed by a CA in this PEM file")
-	flags.StringVar(&f.keys, "auth-keys", "", "authenticate callers with this file, which assigns roles to API key hashes (see \"platform key\")\nand client certificate names (default: the platform file)")
-	flags.StringVar(&f.jwks, "jwt-jwks", "", "accept JWTs signed with a key from this JWKS file or https URL (default: the platform file)")
-	flags.StringVar(&f.audience, "jwt-audience", "", "audience that a token must have")
-	flags.StringVar(&f.issuer, "jwt-issuer", "", "issuer that a token must have")
-	flags.StringVar(&f.claim, "jwt-role-claim", "", "dotted path of the token claim that contains the role (default: role)")
-	flags.StringToStringVar(&f.roles, "jwt-role", nil, "map a value of the role claim to viewer, submitter, operator or admin, as VALUE=ROLE (repeatable)")
+	flags.StringVar(&f.keys, "auth-keys", "", "authenticate callers with this file, which lists the accepted API keys (as hashes; see \"platform key\")\nand client certificate names, each with its role (default: the setting in the platform file)")
+	flags.StringVar(&f.jwks, "jwt-jwks", "", "accept JWTs signed with a key from this JWKS file or https URL (default: the setting in the platform file)")
+	flags.StringVar(&f.audience, "jwt-audience", "", "accept only JWTs with this audience (the aud claim)")
+	flags.StringVar(&f.issuer, "jwt-issuer", "", "accept only JWTs from this issuer (the iss claim)")
+	flags.StringVar(&f.claim, "jwt-role-claim", "", "name of the JWT claim that contains the caller's role; use dots for a nested claim (default: role)")
+	flags.StringToStringVar(&f.roles, "jwt-role", nil, "give ROLE to callers whose JWT role claim contains VALUE, written as VALUE=ROLE; ROLE is viewer, submitter, operator or admin (repeatable)")
 }
 
 // override applies the flags to cfg, and records whether the result has TLS and authentication.
@@ -108,9 +108,10 @@ func newKey(app node.Application) *cobra.Command {
 		Long: `Create an API key for an edge. The key is printed, or written to a file that only you
 can read. It is not stored anywhere else.
 
-The edge needs a line with the key's hash. The line is appended to the --auth-keys file, or
-printed to standard error without that flag. Edges reload the file when it changes, so you
-can revoke a key by removing its line.`,
+An edge accepts the key only if its file of authorized keys contains a line with the key's
+hash. If you name that file with --auth-keys, the command appends the line to it. Otherwise,
+it prints the line to standard error for you to add. Edges reload the file when it changes,
+so you can revoke a key by removing its line.`,
 		Example: fmt.Sprintf("  %[1]s platform key ci --role submitter --auth-keys keys.txt --out ci.key\n  %[1]s edge serve --auth-keys keys.txt …\n  %[1]s edge … --api-key-file ci.key", app.Name),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
@@ -150,9 +151,9 @@ can revoke a key by removing its line.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&role, "role", "", "role of the key: viewer, submitter, operator or admin")
+	cmd.Flags().StringVar(&role, "role", "", "role granted to callers that use the key: viewer, submitter, operator or admin")
 	cmd.Flags().StringVarP(&out, "out", "o", "", "new file to write the key to (default: standard output)")
-	cmd.Flags().StringVar(&file, "auth-keys", "", "file to which the key's hash is appended; created if necessary")
+	cmd.Flags().StringVar(&file, "auth-keys", "", "append the key's hash to this file of authorized keys, creating the file if necessary")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(auth.RoleNames(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
@@ -187,7 +188,7 @@ func appendLine(path, line string) error {
 const insecureFlag = "insecure"
 
 func (f *runFlags) addInsecure(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false, "allow non-loopback addresses without TLS or authentication")
+	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false, "allow listening on non-loopback addresses even if TLS or authentication is not configured")
 }
 
 // listener is an address that a command is about to listen on. Its from field describes the

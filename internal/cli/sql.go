@@ -23,12 +23,13 @@ func newSQL(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sql STATEMENTS",
 		Short: "Run SQL statements on the primary database",
-		Long: `Run SQL statements on the primary database and show up to 1000 rows of each.
+		Long: `Run SQL statements on the primary database and show up to 1000 rows of each result.
 For an interactive session, use psql.
 
-The tables are a copy of committed state and lag slightly behind it, so statements are
-read-only by default. With --write they may change rows, but a processor that has the
-instance in memory does not see the change and may overwrite it.`,
+The tables are only a copy of the platform's committed state, and lag slightly behind it.
+Statements are therefore read-only by default. With --write, statements may change rows.
+However, if a processor has the row's instance in memory, it does not see your change and
+may overwrite it.`,
 		Example: "  " + app.Name + " db sql \"SELECT count(*) FROM " + firstConcern(app) + "\"",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -47,7 +48,7 @@ instance in memory does not see the change and may overwrite it.`,
 		},
 	}
 	file.add(cmd, app)
-	cmd.Flags().BoolVar(&write, "write", false, "let statements change rows")
+	cmd.Flags().BoolVar(&write, "write", false, "allow the SQL statements to change rows; by default they are read-only")
 	return cmd
 }
 

@@ -14,9 +14,9 @@ import (
 // recorded run. It returns an error if any ratio has regressed by more than the tolerance.
 func compare(args []string, out io.Writer) error {
 	f := flag.NewFlagSet("bench compare", flag.ContinueOnError)
-	tolerance := f.Float64("tolerance", 0.15, "fraction by which a performance ratio may be worse than in the recorded run")
-	before := f.String("recorded", "", "recorded run to compare against (default: the latest in docs/bench)")
-	after := f.String("run", "", "run to check (default: the latest in build/bench)")
+	tolerance := f.Float64("tolerance", 0.15, "fail if a performance ratio is worse than in the recorded run by more than this fraction (0.15 means 15%)")
+	before := f.String("recorded", "", "JSON result file of the earlier benchmark run to compare against (default: the latest file in docs/bench)")
+	after := f.String("run", "", "JSON result file of the benchmark run to check for regressions (default: the latest file in build/bench)")
 	if err := f.Parse(args); err != nil {
 		return err
 	}

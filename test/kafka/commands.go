@@ -24,7 +24,7 @@ func start(logger *slog.Logger) *cobra.Command {
 	var foreground bool
 	var within time.Duration
 	cmd := &cobra.Command{
-		Use: "start", Short: "Start Kafka in the background, unless it is running, and print its address", Args: cobra.NoArgs,
+		Use: "start", Short: "Start Kafka in the background if it is not already running, and print its address", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), within)
 			defer cancel()
@@ -97,7 +97,7 @@ func run(logger *slog.Logger) *cobra.Command {
 	cfg := devbroker.KafkaConfig{Logger: logger}
 	cmd := &cobra.Command{
 		Use:   "run -- COMMAND [ARGUMENTS]",
-		Short: "Run a command against a temporary Kafka, whose address is in " + devbroker.EnvKafka,
+		Short: "Start a temporary Kafka cluster and run a command, passing the cluster's address in the environment variable " + devbroker.EnvKafka,
 		Args:  cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			ctx, cancel := context.WithTimeout(cmd.Context(), 2*time.Minute)

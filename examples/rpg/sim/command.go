@@ -33,13 +33,14 @@ func NewCommand(mappings []storage.Mapping) *cobra.Command {
 		Short: "Put load on an edge and check that no update was lost or duplicated",
 		Long: `Put load on an edge and check that no update was lost or duplicated.
 
-It creates players and characters, sends requests from several runners, and keeps
-a model of the expected state. If an operation's outcome is unknown, the final
-balances show whether it took effect. The command then compares the model with the
-processors' responses and with the rows in every given database, and prints each
-difference.
+The command creates players and characters, sends requests from several concurrent
+clients, and computes the balances that should result. If a request's outcome is
+unknown, the final balances show whether it took effect. The command then compares
+the expected state with the state that the processors return and with the rows in
+each database given by --postgres, and prints every difference.
 
-The mixes, in percent of reads, fundings and trades:
+--mix selects one of these request mixes. The columns are the percentages of
+requests that read a character, add funds to one, and trade between two:
 
   heavy-read   90   5   5
   balanced     34  33  33
@@ -48,8 +49,8 @@ The mixes, in percent of reads, fundings and trades:
 
 Some trades deliberately exceed a balance and must be rejected.
 
-Exit code: 0 everything is equal, 1 something differs, 2 wrong usage, 4 edge or
-database cannot be reached.`,
+The exit code is 0 if no difference was found, 1 if one was found, 2 if the command
+line is invalid, and 4 if the edge or a database cannot be reached.`,
 		Example: `  rpg sim --mix trade --runners 64 --count 10000
   rpg sim --ready-file ready.json
   rpg sim --edge 127.0.0.1:11371 --postgres "$DSN" --seed 7`,
@@ -65,16 +66,16 @@ database cannot be reached.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.Mix, "mix", "balanced", "request mix: "+strings.Join(Mixes(), ", "))
+	flags.StringVar(&f.Mix, "mix", "balanced", "proportions of reads, fundings and trades to send; one of "+strings.Join(Mixes(), ", "))
 	flags.IntVar(&f.Runners, "runners", 8, "number of concurrent clients")
 	flags.IntVar(&f.Count, "count", 1000, "total number of requests")
 	flags.IntVar(&f.Characters, "characters", 100, "number of characters to create")
 	flags.Uint64Var(&f.Seed, "seed", 0, "random seed for the requests (default: different for each run)")
-	flags.StringVar(&f.Edge, "edge", "", "gRPC address of the edge, host:port (default: "+envEdge+", then an embedded run in this directory, then "+platform.DefaultGRPCAddr+")")
-	flags.StringArrayVar(&f.postgres, "postgres", nil, "a database to compare, postgres://user:password@host:port/name; may be repeated (default: "+platform.EnvPostgresDSN+")")
+	flags.StringVar(&f.Edge, "edge", "", "gRPC address of the edge, as host:port (default: $"+envEdge+" if set, else the edge of a \"run --embedded\" in this directory, else "+platform.DefaultGRPCAddr+")")
+	flags.StringArrayVar(&f.postgres, "postgres", nil, "database whose rows are compared with the expected state, as postgres://user:password@host:port/name; may be repeated (default: $"+platform.EnvPostgresDSN+")")
 	flags.StringVar(&f.readyFile, "ready-file", "", "read the edge and database addresses from a file written by \"run --ready-file\"")
 	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "timeout for each request")
-	flags.DurationVar(&f.Wait, "wait", 30*time.Second, "how long to wait for the edge and databases to become available or catch up")
+	flags.DurationVar(&f.Wait, "wait", 30*time.Second, "how long to wait for the edge and the databases to become available, and for the databases to receive all changes")
 	flags.BoolVar(&f.json, "json", false, "print the result as JSON")
 	_ = cmd.RegisterFlagCompletionFunc("mix", cobra.FixedCompletions(Mixes(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd

@@ -49,13 +49,14 @@ func newBatch(cfg Config, opts *options) *cobra.Command {
 
   {"method": "CreatePlayer", "body": {"player": {"username": "brock01"}}, "request_id": "1", "idempotency_key": "k1"}
 
-"method" is a method of %s and "body" is its request. The other
-fields are optional. For each request, one line of JSON with a body or an error
-is printed, in input order.
+"method" names a method of %s, and "body" is its request message.
+The other fields are optional. For each request, the command prints one line of
+JSON that contains the response body or an error, in the order of the input.
 
 Use --output to write the results to a file, and --resume to continue an
-interrupted run. Resuming needs idempotency keys so that no request takes effect
-twice; --key-prefix generates them.
+interrupted run. A request without a result may already have taken effect, so
+resuming requires idempotency keys, which make it safe to send a request again.
+Put the keys in the file, or pass the same --key-prefix to both runs.
 
 A batch is not a transaction: each request succeeds or fails independently.
 
@@ -108,11 +109,11 @@ The first failed request determines the exit code.`, cfg.Service.FullName()),
 			return err
 		},
 	}
-	cmd.Flags().StringVarP(&file, "file", "f", "", "file with one request per line, or - for standard input")
-	cmd.Flags().StringVarP(&output, "output", "o", "", "write results to this file and report failures on standard error")
-	cmd.Flags().BoolVar(&resume, "resume", false, "skip requests that already have a result in --output; the others need an idempotency key")
-	cmd.Flags().StringVar(&prefix, "key-prefix", "", "generate missing idempotency keys from this prefix and the line number")
-	cmd.Flags().StringVar(&mode, "mode", "ordered", "ordered (one at a time), parallel, or stop (ordered, stopping at the first failure)")
+	cmd.Flags().StringVarP(&file, "file", "f", "", "file with one JSON request per line, or - for standard input")
+	cmd.Flags().StringVarP(&output, "output", "o", "", "write the results to this file instead of standard output, and also report failed requests on standard error")
+	cmd.Flags().BoolVar(&resume, "resume", false, "continue an interrupted run, skipping the requests that already have a result in the --output file.\nEach remaining request needs an idempotency key, because the interrupted run may already have sent it")
+	cmd.Flags().StringVar(&prefix, "key-prefix", "", "give each request that has no idempotency key the key PREFIX-N, where N is its line number in the file")
+	cmd.Flags().StringVar(&mode, "mode", "ordered", "how to run the requests: ordered (one at a time, in file order), parallel (concurrently), or stop (like ordered, but stop at the first failure)")
 	cmd.Flags().Uint32Var(&parallel, "max-parallel", 0, "maximum number of concurrent requests with --mode parallel (default: the edge's setting)")
 	return cmd
 }

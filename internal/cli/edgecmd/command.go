@@ -83,7 +83,7 @@ func (c Config) nearby() string {
 	if c.Nearby == nil {
 		return ""
 	}
-	return "an embedded run in this directory, else "
+	return "the edge of a \"run --embedded\" in this directory, else "
 }
 
 // options are the flags that all commands share.
@@ -97,7 +97,7 @@ type options struct {
 // add adds the connection and output flags to cmd as persistent flags.
 func (o *options) add(cmd *cobra.Command, cfg Config) *secure {
 	flags, s := cmd.PersistentFlags(), &secure{}
-	flags.StringVar(&o.addr, "edge", "", fmt.Sprintf("address of the edge, host:port; separate several with commas (default: %s, else %s%s)", cfg.env(), cfg.nearby(), cfg.DefaultAddr))
+	flags.StringVar(&o.addr, "edge", "", fmt.Sprintf("address of the edge, as host:port; separate several addresses with commas (default: $%s if set, else %s%s)", cfg.env(), cfg.nearby(), cfg.DefaultAddr))
 	flags.BoolVar(&o.json, "json", false, "print the response or error as JSON")
 	flags.DurationVar(&o.timeout, "timeout", protocol.DefaultTimeout, "how long to wait for the response")
 	s.add(cmd, cfg)
@@ -128,7 +128,7 @@ Exit codes: 0 success, %d usage error, %d rejected by the server, %d unavailable
 	}
 	cfg.secure = opts.add(root, cfg)
 	root.PersistentFlags().StringVar(&opts.idempotencyKey, "idempotency-key", "",
-		"make retries safe: requests with the same key take effect once and get the same response")
+		"key of your choice that makes retries safe: a request that is repeated with the same key takes effect only once and gets the same response")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usagef("%s; see %s --help", terminal.Escape(err.Error()), cmd.CommandPath())
 	})

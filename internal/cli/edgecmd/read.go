@@ -31,7 +31,7 @@ var consistencies = map[string]edgev1.Consistency{
 
 func (f *readFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.consistency, "consistency", "",
-		"consistency of the read: linearizable (through the log), session (sees the transactions in --after) or eventual (may be slightly stale)")
+		"how current the result must be: linearizable (reflects every acknowledged transaction; the read goes through Kafka), session (reflects at least the transactions given with --after) or eventual (may be slightly stale)")
 	cmd.Flags().StringSliceVar(&f.after, "after", nil, "ID of a transaction that the read must see (requires --consistency session); may be repeated")
 	_ = cmd.RegisterFlagCompletionFunc("consistency",
 		cobra.FixedCompletions([]string{"linearizable", "session", "eventual"}, cobra.ShellCompDirectiveNoFileComp))
@@ -115,16 +115,18 @@ func addList(root *cobra.Command, cfg Config, opts *options) {
   --filter 'player_id = "p1" AND currency.gold >= 100'
   --order-by 'currency.gold desc, fullname'
 
-Filters support = != < <= > >=, : for list membership, "abc*" for a prefix, AND, OR, NOT and
-parentheses. OR has higher precedence than AND.`
+A filter compares fields with values by using the operators =, !=, <, <=, > and >=. The
+operator ":" tests whether a list field contains a value. A string that ends in *, such as
+"abc*", matches by prefix. Combine conditions with AND, OR, NOT and parentheses. Unlike in
+SQL, OR has higher precedence than AND.`
 	in, reading := &edgev1.ListRequest{}, &readFlags{}
 	flags := cmd.Flags()
 	flags.StringVar(&in.Filter, "filter", "", "list only instances that match this expression")
-	flags.StringVar(&in.OrderBy, "order-by", "", "comma-separated sort fields, each optionally followed by desc (default: the key)")
+	flags.StringVar(&in.OrderBy, "order-by", "", "comma-separated fields to sort by; add desc after a field for descending order (default: sort by the instance's key)")
 	flags.Int32Var(&in.PageSize, "page-size", 0, "number of instances per page, at most 1000 (default 50)")
-	flags.StringVar(&in.PageToken, "page-token", "", "token from the previous page")
+	flags.StringVar(&in.PageToken, "page-token", "", "fetch the next page, using the token from the previous page")
 	reading.add(cmd)
-	flags.Lookup("consistency").Usage = "wait for the database to apply: linearizable (all acknowledged transactions), session (the transactions in --after) or eventual (do not wait; default)"
+	flags.Lookup("consistency").Usage = "which transactions must reach the database before it is read: linearizable (all acknowledged transactions), session (those given with --after) or eventual (none; the default)"
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 1 {
 			return usagef("%s needs the name of one Concern", cmd.CommandPath())

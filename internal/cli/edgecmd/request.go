@@ -31,11 +31,11 @@ type requestOptions struct {
 
 func (w *requestOptions) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&w.match, "if-match", "", "run only if the instance has this version (such as 3) or tag (from --show-etag); * requires that it exists")
-	f.StringVar(&w.none, "if-none-match", "", "run only if the instance does not have this version; * requires that it does not exist")
-	f.BoolVar(&w.async, "async", false, "do not wait for the result; print the transaction id")
-	f.DurationVar(&w.wait, "wait", 0, "with --async: wait this long for the result first, in whole seconds")
-	f.BoolVar(&w.showTag, "show-etag", false, "also print the version of the instance, to standard error")
+	f.StringVar(&w.match, "if-match", "", "run the request only if the instance has this version (such as 3) or this ETag (as printed by --show-etag); use * to require only that the instance exists")
+	f.StringVar(&w.none, "if-none-match", "", "run the request only if the instance does not have this version or ETag; use * to require that the instance does not exist")
+	f.BoolVar(&w.async, "async", false, "print the transaction id instead of waiting for the result")
+	f.DurationVar(&w.wait, "wait", 0, "with --async, wait up to this long for the result, and print the transaction id only if the result has not arrived; must be whole seconds")
+	f.BoolVar(&w.showTag, "show-etag", false, "also print the instance's ETag to standard error; the ETag identifies its version, for use with --if-match")
 }
 
 // into validates the flags and adds them to the outgoing metadata of ctx.

@@ -37,7 +37,7 @@ func run(ctx context.Context, args []string) error {
 	var includes, plugins list
 	flags := flag.NewFlagSet("protogen", flag.ContinueOnError)
 	flags.Var(&includes, "I", "directory to search for imports (repeatable)")
-	flags.Var(&plugins, "plugin", "PROGRAM:OUTDIR[:PARAMETER], a protoc plugin to run (repeatable)")
+	flags.Var(&plugins, "plugin", "protoc plugin to run, given as PROGRAM:OUTDIR[:PARAMETER] (repeatable)")
 	if err := flags.Parse(args); errors.Is(err, flag.ErrHelp) {
 		return nil
 	} else if err != nil {

@@ -30,17 +30,19 @@ func newNew() *cobra.Command {
 	var module, dir, replace string
 	cmd := &cobra.Command{
 		Use:   "new NAME",
-		Short: "Create a project that builds, runs and has tests",
-		Long: `Create a project with one Concern and one transaction. It builds, runs and has tests.
+		Short: "Create a new project with working sample code and tests",
+		Long: `Create a new project with one sample Concern (an entity type), one sample transaction,
+and tests. The project is ready to build and run:
 
   rkcy new ledger
   cd ledger
   make run                 # everything in one process
   make test
 
-NAME is the name of the program and of its platform. The directory must be empty or not
-exist. The project uses the same version of rocketcycle as this rkcy. If you built rkcy
-from a checkout, name the checkout with --replace.`,
+NAME is the name of the program and of its platform. If the project's directory already
+exists, it must be empty. The project depends on the version of Rocketcycle that this rkcy
+program was built from. If you built rkcy from a source checkout, pass the path of that
+checkout with --replace.`,
 		Example: "  rkcy new ledger --module example.com/ledger\n  rkcy new ledger --replace ~/rocketcycle",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
@@ -56,8 +58,8 @@ from a checkout, name the checkout with --replace.`,
 			return p.create(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
 	}
-	cmd.Flags().StringVar(&module, "module", "", "`PATH` of the Go module (default: the name)")
-	cmd.Flags().StringVar(&dir, "dir", "", "`DIR` to create (default: the name)")
+	cmd.Flags().StringVar(&module, "module", "", "`PATH` of the Go module (default: the project's name)")
+	cmd.Flags().StringVar(&dir, "dir", "", "create the project in the directory `DIR` (default: the project's name)")
 	cmd.Flags().StringVar(&replace, "replace", "", "`PATH` of a checkout of rocketcycle to build with, instead of a released version")
 	return cmd
 }
@@ -122,14 +124,18 @@ func newGen() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "gen",
 		Short: "Generate the code of a project from its .proto files",
-		Long: `Generate the code of a project from its .proto files: messages, handlers, steps and
-mappings of Concerns, and gRPC, HTTP and OpenAPI for services. The code is written next
-to the .proto files; code whose .proto file is gone is removed. You do not need protoc.
+		Long: `Generate the code of a project from its .proto files. You do not need protoc.
 
-Stored messages may still use removed definitions, so reserve the numbers of removed
-fields and enum values, and list removed commands in option (rkcy.v1.commands).retired.
+The command generates Go types for all messages. For each Concern, it generates the handler
+interface, transaction steps and table mapping. For each service, it generates gRPC and HTTP
+code and an OpenAPI description. It writes the code next to the .proto files, and removes
+generated code whose .proto file no longer exists.
 
-Run it in the directory that contains go.mod:
+Messages that are already stored may still use a definition that you remove. If you remove
+a field or an enum value, reserve its number. If you remove a command, list it in the option
+(rkcy.v1.commands).retired.
+
+Run the command in the directory that contains go.mod:
 
   go tool rkcy gen`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -141,7 +147,7 @@ Run it in the directory that contains go.mod:
 		RunE: func(cmd *cobra.Command, _ []string) error { return gen(cmd, ".", protos, verify) },
 	}
 	cmd.Flags().StringVar(&protos, "proto", "proto", "`DIR` that contains the .proto files")
-	cmd.Flags().BoolVar(&verify, "verify", false, "write nothing; fail if generated code is out of date")
+	cmd.Flags().BoolVar(&verify, "verify", false, "only check the generated code, without writing any files, and fail if it is out of date")
 	return cmd
 }
 

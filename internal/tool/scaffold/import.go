@@ -18,13 +18,15 @@ func newImport() *cobra.Command {
 		Use:   "import",
 		Short: "Use the tables of an existing PostgreSQL database as Concerns",
 		Long: `Use the tables of an existing PostgreSQL database as Concerns. The command reads the
-catalog, writes a .proto file that describes the tables, and reports the decisions it made and
-the ones left to you. It changes nothing in the database.
+table definitions and writes a .proto file that describes them. It then reports how it mapped
+the tables, and which decisions you still need to make. It changes nothing in the database.
 
-With --verify it reads every row as the platform will, writes it back into a temporary
-table, and compares the two. Without --table it does so for an existing .proto file.
+With --verify, the command also checks that the mapping loses no data. It reads every row in
+the same way as the platform, writes the row to a temporary table, and compares that copy
+with the original. If you use --verify without --table, the command imports nothing and checks
+the tables in the .proto file from an earlier import.
 
-Run it in the directory that contains go.mod.`,
+Run the command in the directory that contains go.mod.`,
 		Example: "  rkcy import --dsn postgres://shop@127.0.0.1/shop --table stock --table wallet\n  rkcy import --dsn postgres://shop@127.0.0.1/shop --verify",
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -35,11 +37,11 @@ Run it in the directory that contains go.mod.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&cfg.Tables, "table", nil, "`NAME` of a table, with its schema if needed; repeat the option for each table")
+	flags.StringArrayVar(&cfg.Tables, "table", nil, "`NAME` of a table to import, optionally qualified as SCHEMA.TABLE; repeat the flag for each table")
 	flags.StringArrayVar(&cfg.Without, "without", nil, "`TABLE.COLUMN` to exclude from the import; the platform neither reads nor changes it")
 	flags.StringArrayVar(&cfg.ReadOnly, "read-only", nil, "`TABLE.COLUMN` that other programs continue to write and the platform only reads; give just TABLE to cover all its columns")
-	flags.StringArrayVar(&cfg.Accept, "accept", nil, "`NAME` of a trigger, constraint or index to keep even though the platform does not enforce it")
-	flags.BoolVar(&cfg.Verify, "verify", false, "check that every row is unchanged after being read and written back")
+	flags.StringArrayVar(&cfg.Accept, "accept", nil, "`NAME` of a trigger, constraint or index that the platform cannot enforce; import the table anyway, and leave it to your handlers to comply with that rule")
+	flags.BoolVar(&cfg.Verify, "verify", false, "check that the platform can read every row and write it back unchanged; the check writes only to temporary tables")
 	databaseFlags(cmd, &cfg)
 	return cmd
 }
@@ -48,20 +50,21 @@ func newGuard() *cobra.Command {
 	cfg := importer.Config{Dir: "."}
 	cmd := &cobra.Command{
 		Use:   "guard",
-		Short: "Make PostgreSQL reject writes by other programs to imported tables",
-		Long: `Make PostgreSQL reject writes by other programs to imported tables. The command creates
-a trigger on each of them. Other programs can still read them, and change the columns that
-were left out with import --without or are read-only for the platform. rkcy eject removes
-the triggers.
+		Short: "Protect imported tables from writes by programs other than the platform",
+		Long: `Protect imported tables from writes by programs other than the platform. The command
+creates a trigger on each imported table that rejects such writes. Other programs can still
+read the tables. They can also still update any column that you passed to "rkcy import" with
+--without or --read-only. To remove the triggers, run "rkcy eject".
 
-With --storage-role only the database role of the platform's storage workers may write. Without
-it, the guard stops accidental writes, but not a program that pretends to be a
-storage worker by setting rkcy.writer.`,
+The triggers recognize the platform's storage workers by the PostgreSQL session variable
+rkcy.writer. This stops accidental writes, but another program could set the variable too.
+To prevent that, pass --storage-role with a database role that only storage workers use.
+The triggers then also reject writes by every other role.`,
 		Example: "  rkcy guard --dsn postgres://shop@127.0.0.1/shop --storage-role shop_storage",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return withDatabase(cmd, &cfg, importer.Config.Guard) },
 	}
-	cmd.Flags().StringVar(&cfg.StorageRole, "storage-role", "", "database `ROLE` used only by storage workers")
+	cmd.Flags().StringVar(&cfg.StorageRole, "storage-role", "", "allow writes only by this database `ROLE`, which only the platform's storage workers should use")
 	databaseFlags(cmd, &cfg)
 	return cmd
 }
@@ -70,11 +73,13 @@ func newEject() *cobra.Command {
 	cfg := importer.Config{Dir: "."}
 	cmd := &cobra.Command{
 		Use:   "eject",
-		Short: "Drop the platform's tables from a database whose tables were imported",
-		Long: `Drop the platform's tables from a database whose tables were imported. The imported
-tables stay, as they were before the import, with current data.
+		Short: "Drop the platform's own tables from a database, and keep the imported tables",
+		Long: `Drop the platform's own tables from a database, to stop using Rocketcycle with it. The
+tables that you imported with "rkcy import" remain. They keep their original structure and
+their current data.
 
-First wait until the program's status command shows a LAG of 0, then stop the program.`,
+Before you run this command, wait until your application's "status" command shows a LAG
+of 0, which means that all changes have reached the database. Then stop the application.`,
 		Example: "  rkcy eject --dsn postgres://shop@127.0.0.1/shop",
 		Args:    noArguments,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return withDatabase(cmd, &cfg, importer.Config.Eject) },
@@ -92,9 +97,9 @@ func noArguments(cmd *cobra.Command, args []string) error {
 
 func databaseFlags(cmd *cobra.Command, cfg *importer.Config) {
 	flags := cmd.Flags()
-	flags.StringVar(&cfg.DSN, "dsn", "", "`ADDRESS` of the database, as postgres://user:password@host:port/name (default: RKCY_POSTGRES_DSN)")
+	flags.StringVar(&cfg.DSN, "dsn", "", "`ADDRESS` of the database, as postgres://user:password@host:port/name (default: $RKCY_POSTGRES_DSN)")
 	flags.StringVar(&cfg.Protos, "proto", "proto", "`DIR` that contains the .proto files")
-	flags.StringVar(&cfg.Out, "out", "imported/v1/imported.proto", "`FILE` for the imported .proto definitions, relative to --proto")
+	flags.StringVar(&cfg.Out, "out", "imported/v1/imported.proto", "path of the .proto `FILE` that describes the imported tables, relative to the --proto directory")
 }
 
 func withDatabase(cmd *cobra.Command, cfg *importer.Config, do func(importer.Config, context.Context, io.Writer) error) error {
