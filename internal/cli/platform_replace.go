@@ -153,7 +153,7 @@ func confirm(cmd *cobra.Command, name string) error {
 	}
 	line, err := bufio.NewReader(cmd.InOrStdin()).ReadString('\n')
 	if typed := strings.TrimSpace(line); typed != name {
-		return usagef("%q is not %q; nothing was done", typed, name)
+		return usagef("the confirmation %q is not %q; nothing was done", typed, name)
 	}
 	return err
 }

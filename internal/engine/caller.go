@@ -76,7 +76,9 @@ func (c *caller) try(p *partition, t *timers.Timer) {
 	v, s := t.Visit, callStep(t.Visit)
 	command := p.concern.Commands.external(v)
 	if command == nil { // the visit was suspended by a program version in which the command was external
-		c.reject(p, t, stepError(txn.Errorf(errcode.Unimplemented, "%s is no longer an external command", s.GetCommand()), s), nil)
+		c.reject(p, t, stepError(txn.Errorf(errcode.Unimplemented,
+			"%s is no longer an external command in this version of the program, so its pending call cannot be made",
+			s.GetCommand()), s), nil)
 		return
 	}
 	instance := p.instances.Get(t.Key)

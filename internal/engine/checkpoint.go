@@ -148,11 +148,13 @@ func (b *Bid) Decide(scan func(from, end int64, fn func(record.Record) error) er
 			return err
 		}
 		if rival.Epoch >= b.First.Epoch {
-			return fmt.Errorf("%s[%d]: another worker began epoch %d first", b.State.Topic, b.State.Partition, b.First.Epoch)
+			return fmt.Errorf("%s[%d]: another worker began epoch %d first, so this worker cannot take over the partition",
+				b.State.Topic, b.State.Partition, b.First.Epoch)
 		}
 	}
 	if next != b.Offset {
-		return fmt.Errorf("%s[%d] no longer has offset %d, where another worker may have begun epoch %d", b.State.Topic, b.State.Partition, next, b.First.Epoch)
+		return fmt.Errorf("%s[%d] no longer has offset %d, where another worker may have begun epoch %d, "+
+			"so this worker cannot confirm that it owns the partition", b.State.Topic, b.State.Partition, next, b.First.Epoch)
 	}
 	return nil
 }

@@ -36,8 +36,9 @@ func TestCommitWithOddHeaderIsReadable(t *testing.T) {
 	}
 }
 
-// The Kafka client can append a commit again after later ones. If a checkpoint covers it, replaying
-// it would restore locks that were released.
+// When the Kafka client resends a commit, the duplicate can land in the journal after later commits.
+// The tail must skip a duplicate whose original precedes the checkpoint, because replaying it would
+// restore locks that have since been released.
 func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
 	left := NewTail(8)
 	for _, offset := range []int64{7, 8} {

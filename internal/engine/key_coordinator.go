@@ -105,7 +105,8 @@ func (k *keyCoordinator) find(p *partition, key string, digest idempotency.Diges
 	lookup := k.env.current.lookup
 	switch {
 	case lookup == nil:
-		return nil, txn.Errorf(errcode.Unavailable, "idempotency key %q has not been looked up; retry with the same key", key)
+		return nil, txn.Errorf(errcode.Unavailable,
+			"idempotency key %q has not been looked up in the database yet; retry with the same key", key)
 	case lookup.Err != nil:
 		// Report the outcome as unknown: an earlier request with this key may have taken effect.
 		return nil, txn.AsError(lookup.Err).With(errdetail.Outcome, errdetail.OutcomeUnknown)
@@ -250,7 +251,8 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, retryID []byte) *rkcyv1.Respon
 // key has been used. rec is the key's record, or nil.
 func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Response {
 	if rec == nil {
-		return &rkcyv1.Response{TxnId: probeID, Error: txn.Errorf(errcode.NotFound, "the idempotency check found no idempotency record").ToProto()}
+		return &rkcyv1.Response{TxnId: probeID, Error: txn.Errorf(errcode.NotFound,
+			"the idempotency check found no idempotency record: the key is unused, or its record has expired").ToProto()}
 	}
 	return &rkcyv1.Response{TxnId: probeID, OriginalTxnId: rec.GetTxnId(), Signature: rec.GetSignature()}
 }

@@ -147,7 +147,9 @@ func (s *CommandSet) conclude(out *runResult, key string, base *rkcyv1.Instance,
 	// Reject changes that introduce unknown fields. Compensations are exempt, because they may
 	// restore unknown fields that their saga removed.
 	if !undoing && instance != nil && !wire.Known(instance.ProtoReflect().Descriptor(), out.after) && hasUnknown(instance) && !hasUnknown(before()) {
-		return txn.Errorf(errcode.InvalidArgument, "%s %q cannot be stored because it would have an unknown field", s.Definition.Name, key)
+		return txn.Errorf(errcode.InvalidArgument,
+			"%s %q cannot be stored because it would have an unknown field, one that this program's .proto files do not define",
+			s.Definition.Name, key)
 	}
 	if len(s.Definition.Unique)+len(s.Definition.References) > 0 {
 		if out.addedSteps, failure = s.constrain(key, before(), instance); failure != nil {

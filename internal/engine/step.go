@@ -32,7 +32,8 @@ type Input struct {
 	AllStale bool
 	// Offers are rows that direct reads have loaded.
 	Offers []Offer
-	// KeyScan is a scan from NextKeyScan that has ended.
+	// KeyScan, if not nil, is a database scan that NextKeyScan began and that has now ended. Such a scan
+	// rebuilds a partition's Bloom filter of idempotency keys.
 	KeyScan *KeyScan
 
 	// Config is the current set of config instances for handlers. Pass it with every Step.

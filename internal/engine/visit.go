@@ -60,7 +60,8 @@ func (x *executor) targetOf(p *partition, v *rkcyv1.Visit, key string) (t target
 		if err := x.loader.errOf(p, key); err != nil {
 			x.rejectOrRetry(p, v, errNotLoaded(v, err))
 		} else {
-			x.reject(p, v, txn.Errorf(errcode.Internal, "%s %q was not loaded", p.concern.Name(), key))
+			x.reject(p, v, txn.Errorf(errcode.Internal,
+				"%s %q was not loaded from the database before its step ran; this is a bug, please report it", p.concern.Name(), key))
 		}
 		return t, false
 	}

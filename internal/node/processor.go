@@ -98,7 +98,9 @@ func (r *processorRole) read(ctx context.Context, in tunnel.Read) ([]tunnel.Answ
 	p := r.current.Load()
 	if p == nil {
 		for i, key := range in.Keys {
-			answers[i].Err = txn.Errorf(errcode.Unavailable, "%s %q is not served by this node now", in.Concern, key).With(errdetail.NotOwner, "true")
+			answers[i].Err = txn.Errorf(errcode.Unavailable,
+				"%s %q is not served by this node now, because its processor is not running",
+				in.Concern, key).With(errdetail.NotOwner, "true")
 		}
 		return answers, nil
 	}

@@ -68,7 +68,9 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 		current[tp], read[tp] = c.current[tp], c.read[tp]
 		if ends[tp] < read[tp] { // the topic was recreated, or a former leader returned a stale offset
 			c.current, c.read = nil, nil
-			return fmt.Errorf("%s[%d] ends at offset %d, but had reached %d", tp.Topic, tp.Partition, ends[tp], read[tp])
+			return fmt.Errorf(
+				"%s[%d] ends at offset %d, but had reached %d earlier; the topic was recreated, or a broker returned a stale offset",
+				tp.Topic, tp.Partition, ends[tp], read[tp])
 		}
 	}
 	c.current, c.read = current, read

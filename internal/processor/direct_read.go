@@ -153,7 +153,9 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 			return lookup, errNotOwner(r.Concern, key)
 		}
 		if lookup.Uncertain {
-			return lookup, txn.Errorf(errcode.Unavailable, "%s %q is locked by a transaction that may belong to this session; read it through the log", r.Concern, key).
+			return lookup, txn.Errorf(errcode.Unavailable,
+				"%s %q is locked by a transaction that may belong to this session, so its cached value may be stale; read it through the log",
+				r.Concern, key).
 				With(errdetail.NotOwner, "true")
 		}
 		if lookup.Wait == nil {

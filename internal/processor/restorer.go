@@ -215,7 +215,7 @@ func (rs *restorer) checkGenerations(ctx context.Context, c engine.Checkpoint) e
 	}
 	outdated, err := rs.member.cfg.Outdated(ctx, c.Announcement)
 	if err != nil {
-		return fmt.Errorf("decide the last repartitioning: %w", err)
+		return fmt.Errorf("check whether the last repartitioning took effect: %w", err)
 	}
 	if outdated {
 		return errOutdated

@@ -105,7 +105,8 @@ func (s *submission) wait(ctx context.Context) submissionResult {
 	case <-s.worker.member.base.Done():
 		reason = "is shutting down"
 	}
-	return submissionResult{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.Record.Topic, s.Record.Partition, reason)}
+	return submissionResult{err: txn.Errorf(errcode.Unavailable,
+		"%s[%d]: the processor that owns the partition %s", s.Record.Topic, s.Record.Partition, reason)}
 }
 
 // maxSubmissionBytes is the size at which a worker stops adding submissions to one step. It amounts

@@ -64,7 +64,8 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return fmt.Errorf("visit %d does not exist in a plan of %d visits", v.GetVisit(), n)
 	}
 	if Undoing(v) && (!txnplan.IsSaga(t) || len(v.GetResults()) != len(t.GetSteps())) {
-		return fmt.Errorf("an undo visit requires a saga with results")
+		return fmt.Errorf(
+			"an undo visit requires a saga with results: the transaction must be a saga, and the visit must carry one result per step")
 	}
 	if v.GetCheckIdempotency() && (t.GetIdempotency().GetKey() == "" || v.GetVisit() != 0) {
 		return fmt.Errorf("an idempotency check requires a key and must be the first visit")

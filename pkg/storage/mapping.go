@@ -91,7 +91,7 @@ func (m Mapping) Validate() error {
 	}
 	errs = append(errs, checkColumns(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true, RelatedColumn: true})...)
 	if m.Existing && len(m.Children) > 0 {
-		errs = append(errs, errors.New("an existing table cannot have child tables"))
+		errs = append(errs, errors.New("an existing table cannot have child tables; unset Mapping.Existing, or remove Mapping.Children"))
 	}
 	tables := map[string]bool{m.Table: true}
 	for _, c := range m.Children {
@@ -193,7 +193,7 @@ func UniqueMapping(index string, values *UniqueValues) Mapping {
 		Encode: func(m proto.Message) ([]any, error) {
 			e, ok := m.(*rkcyv1.UniqueEntry)
 			if !ok {
-				return nil, fmt.Errorf("index %s cannot store a %T", index, m)
+				return nil, fmt.Errorf("unique index %s cannot store a %T; its instances must be UniqueEntry messages", index, m)
 			}
 			return []any{e.GetValue(), e.GetOwner()}, nil
 		},

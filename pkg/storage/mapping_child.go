@@ -125,7 +125,8 @@ func (c ChildTable) rows(key string, instance proto.Message) ([][]any, error) {
 	}
 	if rowKeyAt < 0 {
 		if len(rows) > 1 {
-			return nil, fmt.Errorf("the mapping returned %d rows where one is allowed", len(rows))
+			return nil, fmt.Errorf(
+				"the mapping returned %d rows where one is allowed; set RowKey to store several rows per instance", len(rows))
 		}
 		return rows, nil
 	}

@@ -69,8 +69,8 @@ func ExampleAfter() {
 	// capital
 }
 
-// This example copies the partition field from one place to another. Build rejects the second
-// binding, whose types differ.
+// This example binds the partition field of the first step's result to the same field of the second
+// step's payload. Build rejects the second binding, because topic and partition differ in type.
 func ExampleBind() {
 	b := txn.New()
 	from := txn.Add(b, read("north"))

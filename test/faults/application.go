@@ -100,7 +100,8 @@ func definition(name string) concern.Definition {
 					return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 				}
 				if sum < 0 {
-					return nil, txn.Errorf(errcode.FailedPrecondition, "%s would have %d", at.GetValue(), sum)
+					return nil, txn.Errorf(errcode.FailedPrecondition,
+						"%s would have %d, but a balance must not be negative", at.GetValue(), sum)
 				}
 				at.Paths = next.Paths
 				return &instance{}, nil

@@ -55,7 +55,8 @@ func TestPackagesComeFirst(t *testing.T) {
 	}
 }
 
-// The pre-push run covers every package, and so do all slices together.
+// Every package must be tested by the slice "push", which contributors run before pushing, and also
+// by at least one slice of the full suite.
 func TestSlicesCoverEveryPackage(t *testing.T) {
 	t.Chdir("../..")
 	want, err := packages()

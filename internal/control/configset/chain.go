@@ -132,7 +132,9 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 			return Set{}, txn.Errorf(errcode.DataLoss, "version %d: instance %q of %s cannot be decoded: %w", v.GetVersion(), i.GetKey(), d.Name, err)
 		}
 		if key := d.KeyOf(m); key != i.GetKey() {
-			return Set{}, txn.Errorf(errcode.DataLoss, "version %d: instance %q of %s has the key %q", v.GetVersion(), i.GetKey(), d.Name, key)
+			return Set{}, txn.Errorf(errcode.DataLoss,
+				"version %d: instance %q of %s has the key %q in its value; the two keys must match",
+				v.GetVersion(), i.GetKey(), d.Name, key)
 		}
 		set.Instances[i.GetKey()] = m
 	}

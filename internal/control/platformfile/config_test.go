@@ -183,7 +183,7 @@ processor: 7
 		`:43: edge.callers[0].rate: 0 is out of range`,
 		`:44: edge.callers[1].caller: "2001:db8::1" is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64`,
 		`:44: edge.callers[1].share: 101 is out of range; expected 1 to 100`,
-		`:45: edge.callers[2].burst: requires a rate`,
+		`:45: edge.callers[2].burst: requires a rate; set rate in the same entry, or remove burst`,
 		`:46: edge.callers[3].caller: "address:2001:db8::/64" already has an entry`,
 		`:47: processor: found a number, expected the fields cache_bytes, workers, batch_max, assignment, idempotency_filter_bytes, handler_timeout`,
 	} {

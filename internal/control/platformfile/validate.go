@@ -288,7 +288,8 @@ func (k *checker) events(e *platformv1.Events) {
 		k.errorf("events.schema_registry", "is not a URL such as https://registry:8081")
 	}
 	if e.GetFormat() != "protobuf" {
-		k.errorf("events.schema_registry", "needs format: protobuf")
+		k.errorf("events.schema_registry", "needs format: protobuf, because only protobuf events use a schema registry; "+
+			"set events.format to protobuf, or remove schema_registry")
 	}
 }
 
@@ -317,7 +318,9 @@ func (k *checker) schedules(schedules []*platformv1.Schedule) {
 			k.errorf(fmt.Sprintf("schedules[%d].cron", i), "%v", err)
 		}
 		if _, given := s.GetRequest().GetFields()[s.GetTimeField()]; given {
-			k.errorf(fmt.Sprintf("schedules[%d].time_field", i), "request also sets %s; remove it there", s.GetTimeField())
+			k.errorf(fmt.Sprintf("schedules[%d].time_field", i),
+				"the schedule's request also sets %s, which each run fills with its scheduled time; remove it from the request",
+				s.GetTimeField())
 		}
 	}
 	k.unique("schedules", names)
@@ -380,7 +383,7 @@ func (k *checker) edge(e *platformv1.Edge) {
 			k.errorf(path+".caller", "%q already has an entry", callers[i])
 		}
 		if l.Burst != nil && l.Rate == nil {
-			k.errorf(path+".burst", "requires a rate")
+			k.errorf(path+".burst", "requires a rate; set rate in the same entry, or remove burst")
 		}
 		if from, ok := strings.CutPrefix(callers[i], "address:"); ok && from != "*" {
 			a, notAddr := netip.ParseAddr(from)

@@ -92,7 +92,7 @@ func (r *Change) Assigned(tps []record.TopicPartition) {
 // Revoked implements kafka.Listener.
 func (r *Change) Revoked([]record.TopicPartition, bool) { clear(r.owned) }
 
-// Run opens, applies and closes the change.
+// Run performs the whole repartitioning: it calls Open, Apply and Close.
 func (r *Change) Run(ctx context.Context) (*Result, error) {
 	if err := r.Open(ctx); err != nil {
 		return nil, err
@@ -378,7 +378,8 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 // abortTimeout bounds the attempt to find out whether an unacknowledged version was published.
 const abortTimeout = 10 * time.Second
 
-var errOutcomeUnknown = errors.New(`the new version may or may not be published; processors follow the log either way, and "status" shows the version`)
+var errOutcomeUnknown = errors.New(`the new version may or may not be published; processors use whichever version is in effect, ` +
+	`so run "status" to see which one that is`)
 
 // publish publishes the version. After any error other than errOutcomeUnknown, the version can
 // never take effect.

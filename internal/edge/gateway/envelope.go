@@ -105,7 +105,7 @@ func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.M
 		st = checkRequestID(e.GetRequestId())
 	}
 	if st == nil && e.GetAccepted() { // conn.withAcceptedFrame has already cleared the flag if it is valid for this request
-		st = newStatus(codes.InvalidArgument, "", nil, "accepted is valid only for a WebSocket request outside a batch")
+		st = newStatus(codes.InvalidArgument, "", nil, "the field \"accepted\" is valid only for a WebSocket request outside a batch")
 	}
 	if st != nil {
 		return nil, nil, 0, st

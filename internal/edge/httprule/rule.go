@@ -37,7 +37,7 @@ func Of(method string) (*Rule, error) {
 	name := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", "."))
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
 	if err != nil {
-		return nil, fmt.Errorf("%s is not known: %w", name, err)
+		return nil, fmt.Errorf("method %s is not known to this program: %w", name, err)
 	}
 	rules := All(d)
 	if len(rules) == 0 {
@@ -123,7 +123,8 @@ func (r *Rule) Request(in proto.Message) (target string, body []byte, err error)
 	default:
 		fd := m.Descriptor().Fields().ByTextName(r.Body)
 		if fd == nil || fd.Message() == nil || fd.IsList() || fd.IsMap() {
-			return "", nil, fmt.Errorf("%s: the body %q is not a message", r.name, r.Body)
+			return "", nil, fmt.Errorf(
+				"%s: the body %q is not a message; the body of a google.api.http option must be * or a singular message field", r.name, r.Body)
 		}
 		if body, err = write.Marshal(m.Get(fd).Message().Interface()); err == nil {
 			m.Clear(fd)

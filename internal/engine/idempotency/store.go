@@ -106,7 +106,8 @@ func (s *Store) Finish(number uint64, nowMs, windowMs int64) *rkcyv1.Idempotency
 	return block
 }
 
-// Bounds returns a copy of the bounds of all finished blocks.
+// Bounds returns a summary of the keys in all finished blocks, including evicted ones. The partition's
+// next owner passes it to Start, to recognize new keys without a database lookup. The result is a copy.
 func (s *Store) Bounds() *rkcyv1.IdempotencyBounds { return proto.CloneOf(s.all) }
 
 // Len returns the number of records in memory.

@@ -48,7 +48,8 @@ type Timer struct {
 	Version uint64
 	// Inherited is set if a previous owner may have made the call.
 	Inherited bool
-	// Returned is set once a call of this owner has returned.
+	// Returned is set once the partition's current owner has made the external call and the call has
+	// returned. Until then, an inherited call may be what crashed the previous owner.
 	Returned bool
 
 	// bytes is the timer's share of Queue.Bytes.

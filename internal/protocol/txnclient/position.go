@@ -42,7 +42,8 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, re
 		case r == nil:
 			return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down")
 		case at.GetTopic() != topic || at.GetPartition() != partition:
-			return nil, txn.Errorf(errcode.Aborted, "%s[%d] has been replaced by topic %s", topic, partition, at.GetTopic())
+			return nil, txn.Errorf(errcode.Aborted,
+				"%s[%d] has been replaced by topic %s, because the Concern was repartitioned; try again", topic, partition, at.GetTopic())
 		}
 		return r, nil
 	case <-ctx.Done():

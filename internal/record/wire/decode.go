@@ -121,7 +121,7 @@ func ChangeInto(c *rkcyv1.Change, raw []byte) error {
 		}
 	}
 	if r.err != nil {
-		return fmt.Errorf("not a change: %w", r.err)
+		return fmt.Errorf("not a change record: %w", r.err)
 	}
 	return nil
 }

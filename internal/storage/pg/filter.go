@@ -319,7 +319,7 @@ func (f *filter) begins(at field, operator string, value token, not bool) (strin
 		return "", errFilter("%s %s %s*: an asterisk requires = or != and a text field", at.Name, operator, value.text)
 	}
 	if !storable(value.text) {
-		return "", errFilter("%s: no column can hold %q", at.Name, value.text)
+		return "", errFilter("%s: no column can hold %q, because it contains a NUL character or invalid UTF-8", at.Name, value.text)
 	}
 	like := "LIKE"
 	if not != (operator == "!=") {

@@ -140,7 +140,7 @@ func storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s
 // loaded is an instance whose rows are being read.
 type loaded struct {
 	rows     storage.Rows
-	platform []any // the version and, if present, the related children
+	platform []any // values of the platform's own columns: the version and, if the mapping sets Related, the encoded children
 }
 
 const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"

@@ -152,7 +152,7 @@ func (c check) read(typ, base string) (check, error) {
 	written, err := form(text)
 	switch {
 	case err != nil:
-		return check{}, fmt.Errorf("'%s' as %s is not supported: %w", text, typ, err)
+		return check{}, fmt.Errorf("the literal '%s' as %s is not supported: %w", text, typ, err)
 	case base == Boolean:
 		return literal(base, written == "true"), nil
 	case kindOf(base) == "numeric":
@@ -193,7 +193,7 @@ func combine(operator string, a, b check) (check, error) {
 	}
 	kind := kindOf(a.typ)
 	if kindOf(b.typ) != kind {
-		return check{}, fmt.Errorf("%s between %s and %s is not supported", operator, a.typ, b.typ)
+		return check{}, fmt.Errorf("operator %s between %s and %s is not supported", operator, a.typ, b.typ)
 	}
 	switch operator {
 	case "AND", "OR":

@@ -211,7 +211,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		case first.GetDefault() == "now":
 			d.setTime(r, effective)
 		case first.GetNotNull():
-			return first, errors.New("a value is required")
+			return first, errors.New("a value is required, because the column is NOT NULL")
 		default:
 			return nil, nil //nolint:nilnil // nil stands for NULL
 		}

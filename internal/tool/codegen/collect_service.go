@@ -46,7 +46,7 @@ func (c *collector) service(s *protogen.Service, file *fileModel, byMessage map[
 	for _, m := range s.Methods {
 		c.method(m, concern)
 		if slices.Contains(options.GetRetired(), string(m.Desc.Name())) {
-			c.errorf(m.Desc, "a command of this name is retired; choose another name")
+			c.errorf(m.Desc, "a command of this name is retired in option (rkcy.v1.commands); choose another name")
 		}
 	}
 }

@@ -34,7 +34,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		},
 		"retired command": {
 			cart + "service CartCommands {\n  option (rkcy.v1.commands) = {concern: \"Cart\", retired: [\"Add\"]};\n  rpc Add(Cart) returns (Cart);\n}",
-			[]string{"shop.proto:5: rpc CartCommands.Add: a command of this name is retired; choose another name"},
+			[]string{"shop.proto:5: rpc CartCommands.Add: a command of this name is retired in option (rkcy.v1.commands); choose another name"},
 		},
 		"columns": {
 			"message Cart {\n  option (rkcy.v1.concern) = {schema: \"shop\"};\n  string id = 1 [(rkcy.v1.field) = {key: true, column: [{name: \"a\"}, {name: \"b\"}]}];\n" +

@@ -194,7 +194,8 @@ func onePathEach(doc object) error {
 			}
 			into := member(paths, to)
 			if _, twice := into[method]; twice {
-				return fmt.Errorf("%s %s is also described as %s", method, to, path)
+				return fmt.Errorf("two routes collide in the OpenAPI document: %s %s is also described as %s, "+
+					"which differs only in the names of its variables; change the path of one route", method, to, path)
 			}
 			into[method] = operation
 		}

@@ -35,7 +35,7 @@ type Mapped struct {
 func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
 	name, err := filepath.Rel(protos, file)
 	if err != nil || strings.HasPrefix(name, "..") {
-		return nil, fmt.Errorf("%s is not in directory %s", file, protos)
+		return nil, fmt.Errorf("%s is not in directory %s, which must contain the project's .proto files", file, protos)
 	}
 	request, err := compile.Compile(ctx, []string{protos}, filepath.ToSlash(name))
 	if err != nil {

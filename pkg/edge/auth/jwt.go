@@ -185,11 +185,11 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	}
 	subject, err := claims.GetSubject()
 	if err != nil || !usable(subject) {
-		return Principal{}, unauthenticated("the token has no usable sub")
+		return Principal{}, unauthenticated("the token has no usable sub (subject) claim")
 	}
 	expires, err := claims.GetExpirationTime()
 	if err != nil || expires == nil { // the parser has already checked this
-		return Principal{}, unauthenticated("the token has no exp")
+		return Principal{}, unauthenticated("the token has no exp (expiration time) claim")
 	}
 	p := Principal{Kind: KindJWT, Name: subject, Role: t.role(claims), Expires: expires.Add(t.cfg.Leeway)}
 	if tenant := claimAt(claims, t.cfg.TenantClaim); tenant != nil {
@@ -227,7 +227,7 @@ func (t *tokens) tokenError(ctx context.Context, keys keyfunc.Keyfunc, err error
 	case errors.Is(err, jwt.ErrTokenInvalidIssuer):
 		return unauthenticated("the token is from another issuer; expected %q", t.cfg.Issuer)
 	case errors.Is(err, jwt.ErrTokenRequiredClaimMissing):
-		return unauthenticated("the token lacks one of exp, aud, iss")
+		return unauthenticated("the token lacks one of exp, aud, iss, which are required claims")
 	case errors.Is(err, jwt.ErrTokenUnverifiable):
 		if all, err := keys.Storage().KeyReadAll(ctx); err == nil && len(all) == 0 {
 			return txn.Errorf(errcode.Unavailable, "the token issuer's keys are unavailable; try again later")
