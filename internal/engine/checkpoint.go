@@ -87,8 +87,8 @@ func (c *Checkpoint) Read(r record.Record) error {
 func (c Checkpoint) TailStart() JournalPosition { return JournalPosition{c.Writer, c.Journal, c.From} }
 
 // Follow returns the checkpoint advanced past the commits in t, the tail of its writer's journal.
-// The last argument maps each partition to the offset of the last record that replaying the tail
-// wrote there.
+// The caller must have resent the effects of t. The map gives the offset of the last resent record
+// in each partition.
 func (c Checkpoint) Follow(tp, storage record.TopicPartition, t *Tail, last map[record.TopicPartition]int64) Checkpoint {
 	if p, touched := t.parts[tp]; touched {
 		c.Next, c.Changes = max(c.Next, p.next), max(c.Changes, p.changes)

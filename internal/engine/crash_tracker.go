@@ -233,9 +233,10 @@ func (c *crashTracker) discard() {
 	}
 }
 
-// beginCall is called before an external call. If the call has had too many attempts, it returns
-// the suspect, which must be dead-lettered. If wait is true, the call must not start yet; call
-// beginCall again after suspectCallPauseMs.
+// beginCall is called before an external call. If the call has been attempted too often without
+// returning, beginCall returns the record of those attempts, and the caller must dead-letter the
+// visit. If wait is true, the call must not start yet; call beginCall again after
+// suspectCallPauseMs.
 func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *suspect, wait bool) {
 	if !c.recording {
 		return nil, false

@@ -34,7 +34,7 @@ type inbound struct {
 	dirty []uint64
 }
 
-// stream is the position in the messages from one partition.
+// stream tracks how many of the messages from one sending partition have been accepted.
 type stream struct {
 	sequence record.Sequence
 	// highest is the highest sequence number that has arrived. If it is above the last accepted

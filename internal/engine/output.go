@@ -30,7 +30,7 @@ type output struct {
 	// buffer is unused memory for the keys and values of records.
 	buffer []byte
 
-	// origin is the origin of the current work. New records continue its trace.
+	// origin identifies the input record that is being processed. New records continue its trace.
 	origin origin.Origin
 	// readEpoch is the highest read epoch that the engine has seen. The engine decides transactions
 	// in this read epoch.

@@ -122,7 +122,7 @@ func TestUndoIsInReverse(t *testing.T) {
 	}
 }
 
-// Earlier steps of the visit that fails are dropped, and not compensated.
+// If a step fails, the earlier steps of the same visit are discarded, so they need no compensation.
 func TestFailingVisitOfASagaLeavesNothing(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append <0", "beta/k0 Refuse")

@@ -131,8 +131,8 @@ func TestDelayedTransactionWaitsForLock(t *testing.T) {
 	x.wantFree()
 }
 
-// If no processor runs when a transaction is due, it starts late and has its full timeout from then on.
-// If that is not enough, it starts again.
+// If no processor runs when a transaction is due, the transaction starts late and has its full
+// timeout from then on. If it exceeds that timeout as well, it is restarted as a new attempt.
 func TestDelayedStartsLate(t *testing.T) {
 	for _, read := range []bool{false, true} { // whether the processor read it before stopping
 		for took, attempts := range map[time.Duration]uint32{30 * time.Second: 1, 31 * time.Second: 2} {

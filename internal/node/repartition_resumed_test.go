@@ -110,8 +110,8 @@ func TestRepartitionPausedPartition(t *testing.T) {
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
 		t.Errorf("repartition with a paused partition: %v", err)
 	}
-	// An earlier repartition, or one that raced with a pause, can leave a pause whose partition or
-	// target no longer exists. It must still be possible to lift that pause.
+	// A pause can outlive its partition or target, for example if a repartition races with the
+	// pause. It must still be possible to lift such a pause.
 	less := proto.CloneOf(v.GetConfig())
 	less.StorageTargets = []string{"other"}
 	less.Concerns = slices.DeleteFunc(less.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return c.GetName() == "character" })

@@ -284,7 +284,8 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		t.Errorf("%d of %d requests were answered", answered.Load(), waiting)
 	}
 
-	// With empty caches, the processors, the log and the databases still agree.
+	// Although the processors' caches are now empty, they still agree with the log and the
+	// databases.
 	for _, target := range w.cfg.GetStorage().GetTargets() {
 		b.check(t, target.GetDsn())
 	}

@@ -183,7 +183,7 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 	}
 }
 
-// Follower is implemented by a Loader whose tables other programs also write to; see
+// Follower is implemented by a Loader that shares its tables with other programs; see
 // concern.Definition.Keep.
 type Follower interface {
 	// Changed returns, by Concern, the keys of the rows that other programs have changed after the

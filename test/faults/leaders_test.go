@@ -47,7 +47,7 @@ func replicated(t *testing.T) (*arena, cluster) {
 type leaderMover struct {
 	cluster cluster
 	arena   *arena
-	rng     *rand.Rand // owned by the goroutine
+	rng     *rand.Rand // used only by the goroutine that moves the leaders
 	stop    func()
 
 	burstEnd atomic.Int64 // in Unix milliseconds

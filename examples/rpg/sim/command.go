@@ -66,7 +66,7 @@ line is invalid, and 4 if the edge or a database cannot be reached.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.Mix, "mix", "balanced", "proportions of reads, fundings and trades to send; one of "+strings.Join(Mixes(), ", "))
+	flags.StringVar(&f.Mix, "mix", "balanced", "name of the preset mix of read, fund and trade requests; one of "+strings.Join(Mixes(), ", "))
 	flags.IntVar(&f.Runners, "runners", 8, "number of concurrent clients")
 	flags.IntVar(&f.Count, "count", 1000, "total number of requests")
 	flags.IntVar(&f.Characters, "characters", 100, "number of characters to create")

@@ -43,8 +43,8 @@ func CheckText(fd protoreflect.FieldDescriptor, name, text string) error {
 	return changedFloat(json.Number(text), name, bitsOf(kind))
 }
 
-// changesNumber reports whether data contains a number that would be rounded as a double, or an
-// integer that would be rounded as a float.
+// changesNumber reports whether data contains a number that would lose precision when it is stored:
+// any number that a double cannot hold, or an integer that a float cannot hold.
 func changesNumber(data []byte) bool {
 	for at := 0; at < len(data); at++ {
 		switch c := data[at]; {

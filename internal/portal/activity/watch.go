@@ -110,7 +110,7 @@ func (w *watcher) last(id txn.ID) string {
 	return w.older[id]
 }
 
-// watchPause is the interval at which a watch polls the memory.
+// watchPause is the interval at which WatchActivity checks the in-memory journal for new entries.
 const watchPause = 500 * time.Millisecond
 
 // WatchActivity implements adminv1.ActivityServiceServer. It sends the response header once the

@@ -106,9 +106,9 @@ type part struct {
 	seen    map[string]bool
 }
 
-// Replace passes r to s.Take, and deletes the entries that r makes obsolete from the caller's map,
-// which is indexed by record key. It reports whether r was accepted, in which case the caller
-// should store its value.
+// Replace passes r to s.Take, and updates the caller's map, which is indexed by record key: it
+// deletes the entries that r makes obsolete. It reports whether r was accepted, in which case the
+// caller should store its value.
 func Replace[T any](s *State, live map[string]T, r *record.Record) bool {
 	accepted, ended := s.Take(r)
 	if accepted {

@@ -145,7 +145,7 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 			r.errorf(now, "field %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the message", was.Name(), was.Number())
 		case is == nil:
 		case wireKind(was) != wireKind(is) || was.IsList() != is.IsList() || was.IsMap() != is.IsMap():
-			r.errorf(is, "number %d was %s, and stored data still has that type; give the field a new number, and add \"reserved %[1]d;\" to the message", was.Number(), kindText(was))
+			r.errorf(is, "number %d had the type %s, and stored data still has that type; give the field a new number, and add \"reserved %[1]d;\" to the message", was.Number(), kindText(was))
 		case was.Enum() != nil && is.Enum() != nil:
 			r.enum(was.Enum(), is.Enum())
 		case was.Message() != nil && is.Message() != nil:

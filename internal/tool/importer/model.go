@@ -329,7 +329,7 @@ func (m *Message) constraints(choices Choices) {
 	for _, c := range m.Table.Checks {
 		err := pgtype.ParseCheck(c.Expr, types)
 		if err == nil && pgtype.ParseCheck(c.Expr, own) != nil && pgtype.ParseCheck(c.Expr, others) != nil {
-			err = errors.New("the platform and other programs may each change one of its columns at the same time")
+			err = errors.New("the constraint spans columns that the platform writes and columns that other programs write, so concurrent changes could violate it")
 		}
 		switch {
 		case err == nil:
