@@ -42,7 +42,8 @@ type Change struct {
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
 	// The events that the visit's commands published.
 	Events []*Event `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
-	// If set, the record is not a change of an instance, and no other field is set.
+	// Idempotency records to be stored in the database. If this field is set, the record is not a
+	// change of an instance, and no other field is set.
 	Idempotency   *IdempotencyBlock `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -148,8 +149,8 @@ func (x *Change) GetIdempotency() *IdempotencyBlock {
 	return nil
 }
 
-// UniqueEntry reserves a unique value. It is the instance type of index Concerns, and the value is
-// its key.
+// UniqueEntry reserves one value of a unique field. It is the instance type of the index Concern
+// that enforces uniqueness, and its key is the reserved value.
 type UniqueEntry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Value string                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`

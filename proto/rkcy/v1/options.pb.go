@@ -216,7 +216,7 @@ type Column struct {
 	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	// The labels of an enum type.
 	Labels []string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty"`
-	// For fields with explicit presence: reject instances in which the field is not set.
+	// Rejects instances in which the field is not set. Applies only to fields with explicit presence.
 	NotNull bool `protobuf:"varint,4,opt,name=not_null,json=notNull,proto3" json:"not_null,omitempty"`
 	// The value to use if a string field is empty. For an unset Timestamp field, "now" selects the
 	// transaction's effective time.
@@ -440,8 +440,8 @@ type FieldOptions struct {
 	// stored in a column of its table. A parent that does not exist records no children, so a
 	// transaction that creates a child must visit the parent first.
 	RefersTo string `protobuf:"bytes,5,opt,name=refers_to,json=refersTo,proto3" json:"refers_to,omitempty"`
-	// With refers_to: the fields of this message, besides the key, that the parent's handlers can
-	// read. Every change to one of them is sent to the parent.
+	// Lists the fields of this message, besides the key, that are copied to the parent so that its
+	// handlers can read them. Every change to one of them is sent to the parent. Requires refers_to.
 	Copy []string `protobuf:"bytes,6,rep,name=copy,proto3" json:"copy,omitempty"`
 	// Redacts the value in logs, traces, watch, the portal and other operator tools. Service callers
 	// still see it. A sensitive field cannot be the key or unique, because keys are shown everywhere.
@@ -556,8 +556,9 @@ type CommandsOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the Concern message, which is in the same file.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Names of removed commands, which new commands may not reuse. A long-delayed transaction in the
-	// log may still name a removed command, and is then rejected.
+	// Names of removed commands, which new commands may not reuse. A delayed transaction in the log
+	// may still name a removed command; it must be rejected instead of running a different command of
+	// the same name.
 	Retired       []string `protobuf:"bytes,2,rep,name=retired,proto3" json:"retired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

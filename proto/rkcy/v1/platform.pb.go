@@ -37,8 +37,9 @@ type PlatformVersion struct {
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	// For a rollback, the version whose configuration was restored.
 	RollbackTo uint64 `protobuf:"varint,6,opt,name=rollback_to,json=rollbackTo,proto3" json:"rollback_to,omitempty"`
-	// Offset of the announcement of the repartitioning that publishes this version; 0 for other
-	// versions. Readers ignore the version if that repartitioning was aborted first.
+	// If a repartitioning publishes this version, the offset at which that repartitioning was
+	// announced in the platform topic; otherwise 0. Readers ignore the version if the repartitioning
+	// was aborted before the version was written.
 	Announcement  int64 `protobuf:"varint,7,opt,name=announcement,proto3" json:"announcement,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -464,11 +465,12 @@ type RetiredGeneration struct {
 	StorageEnds []int64 `protobuf:"varint,3,rep,packed,name=storage_ends,json=storageEnds,proto3" json:"storage_ends,omitempty"`
 	TimeMs      int64   `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The storage target that was the primary during the repartitioning. The next generation starts
-	// with the changes that this target lacked, so a processor with a different primary waits until
-	// that one has applied all of this generation.
+	// with only the changes that this target had not applied. A processor that uses a different
+	// primary must therefore wait until its primary has applied all changes of the retired
+	// generation.
 	Primary string `protobuf:"bytes,5,opt,name=primary,proto3" json:"primary,omitempty"`
-	// For each partition, the offset up to which process records were copied to the next generation.
-	// Later records are forwarded.
+	// For each partition, the offset up to which the repartitioning copied process records to the
+	// next generation. Records that arrive after that offset are forwarded to the next generation.
 	ProcessEnds   []int64 `protobuf:"varint,6,rep,packed,name=process_ends,json=processEnds,proto3" json:"process_ends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -775,13 +777,14 @@ func (x *RepartitionAbort) GetAnnouncement() int64 {
 // partitions. From then on, a missing offset means that it was lost, not that the reader is new.
 type ReaderStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The scope that pauses the reader: a source or a target.
+	// Identifies the source or change handler, in the same way as a request to pause it.
 	Reader     *PauseScope `protobuf:"bytes,1,opt,name=reader,proto3" json:"reader,omitempty"`
 	Group      string      `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Topic      string      `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
 	Partitions []int32     `protobuf:"varint,4,rep,packed,name=partitions,proto3" json:"partitions,omitempty"`
-	// The partitions that the reader has not started again since an operator resumed it. There it
-	// accepts an offset that was reset. Set only in snapshots.
+	// The partitions in which the reader has not recorded a new start since an operator resumed it.
+	// In these partitions, the reader accepts a group offset that was reset. Set only in a
+	// PlatformSnapshot.
 	ResumedPartitions []int32 `protobuf:"varint,5,rep,packed,name=resumed_partitions,json=resumedPartitions,proto3" json:"resumed_partitions,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -872,7 +875,7 @@ type ScheduleRun struct {
 	TxnId   string `protobuf:"bytes,8,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	// Set if the run failed.
 	Error *Error `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
-	// The schedule as published when the run began. Unset once the run has ended.
+	// The schedule's definition at the time the run began. Unset once the run has ended.
 	Call          *v1.Schedule `protobuf:"bytes,10,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1060,8 +1063,8 @@ type Member struct {
 	Gone bool `protobuf:"varint,8,opt,name=gone,proto3" json:"gone,omitempty"`
 	// The process's gossip address, as host:port; empty if gossip is off.
 	Gossip string `protobuf:"bytes,9,opt,name=gossip,proto3" json:"gossip,omitempty"`
-	// The member writes this record again whenever its stalls change. They are
-	// valid only while its session with the brokers lasts.
+	// The problems that currently block this member. The member rewrites its record whenever they
+	// change. They are valid only while its session with the brokers lasts.
 	Stalls        []*Stall `protobuf:"bytes,10,rep,name=stalls,proto3" json:"stalls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1173,9 +1176,9 @@ type Stall struct {
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	// The storage target or change handler that is stalled; empty for the processors.
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// Empty if the cause names the partitions.
+	// The stalled partitions. Empty if the text in "cause" already names them.
 	Partitions []int32 `protobuf:"varint,3,rep,packed,name=partitions,proto3" json:"partitions,omitempty"`
-	// The label of the metric rkcy_stalls.
+	// The kind of stall, as used in the label of the metric rkcy_stalls.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// What is wrong.
 	Cause string `protobuf:"bytes,5,opt,name=cause,proto3" json:"cause,omitempty"`
@@ -1280,7 +1283,7 @@ type Acknowledgement struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Member  string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
 	Version uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// For a change with several phases, the phase that the member has completed.
+	// If the version is rolled out in several phases, the phase that the member has completed.
 	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
 	// The member has applied all records of the platform topic before this offset.
 	Offset        int64 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`

@@ -494,7 +494,8 @@ type Step struct {
 	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Command string                 `protobuf:"bytes,3,opt,name=command,proto3" json:"command,omitempty"`
 	Payload []byte                 `protobuf:"bytes,4,opt,name=payload,proto3" json:"payload,omitempty"`
-	// The access that the submitter expects. The processor uses the command's own definition.
+	// The access that the submitter expects the command to need. The processor relies on the
+	// command's definition instead.
 	Access Access   `protobuf:"varint,5,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
 	Inputs []*Input `protobuf:"bytes,6,rep,name=inputs,proto3" json:"inputs,omitempty"`
 	// In a saga, the command that undoes this step; empty if none is needed.
@@ -915,8 +916,9 @@ type Transaction struct {
 	Request string `protobuf:"bytes,14,opt,name=request,proto3" json:"request,omitempty"`
 	// Identity of the client that called the method; empty if unknown.
 	Caller string `protobuf:"bytes,15,opt,name=caller,proto3" json:"caller,omitempty"`
-	// The submitter does not wait for the outcome, so processors retry the transaction until an
-	// outage ends. deadline_ms then limits one attempt. not_before_ms implies it.
+	// Marks accepted work: the submitter does not wait for the outcome and so cannot retry. During an
+	// outage, processors retry the transaction instead of failing it, and deadline_ms limits only a
+	// single attempt. A transaction with not_before_ms is always accepted work.
 	Accepted      bool `protobuf:"varint,16,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1073,11 +1075,13 @@ type Idempotency struct {
 	Fingerprint []byte `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	// The partition that stores the key's idempotency record.
 	Coordinator *Participant `protobuf:"bytes,3,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
-	// Identifies the commands and instances of a transaction that writes. The
-	// coordinator stores it; the client compares it with that of a retry.
+	// Hashes of the commands, instances and payloads of a transaction that writes. The coordinator
+	// partition stores the signature in the idempotency record. On a retry, the client compares the
+	// two signatures to check that it has built the same transaction as the original.
 	Signature []byte `protobuf:"bytes,8,opt,name=signature,proto3" json:"signature,omitempty"`
-	// Asks only for the original_txn_id and signature of the record. The transaction
-	// does not run, and no record is created.
+	// If true, the request only looks up the key: the response contains the ID and the signature of
+	// the transaction that first used it. The transaction does not run, and no idempotency record is
+	// created.
 	Probe         bool `protobuf:"varint,9,opt,name=probe,proto3" json:"probe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1283,11 +1287,12 @@ type Visit struct {
 	CheckIdempotency bool `protobuf:"varint,6,opt,name=check_idempotency,json=checkIdempotency,proto3" json:"check_idempotency,omitempty"`
 	// Set while a saga is being undone: the error that made it fail.
 	Undo *Error `protobuf:"bytes,7,opt,name=undo,proto3" json:"undo,omitempty"`
-	// How often a compensation was rejected, or this visit of accepted work was retried.
+	// Number of failed tries of this visit: rejections of a compensation, or retries of accepted work
+	// (see Transaction.accepted). It determines the delay before the next try.
 	Tries uint32 `protobuf:"varint,8,opt,name=tries,proto3" json:"tries,omitempty"`
 	// Updates about changed children, to be sent to their parents when the transaction commits.
 	Related []*Related `protobuf:"bytes,9,rep,name=related,proto3" json:"related,omitempty"`
-	// The highest read epoch that the sender knew.
+	// The highest read epoch that the sender had seen; see ReadEpoch.
 	ReadEpoch     uint64 `protobuf:"varint,10,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2349,8 +2354,10 @@ type CommittedRecord struct {
 	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
 	Headers   []*RecordHeader        `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// Changes are numbered per partition, and messages per writer and partition. For a state record,
-	// this is the stamp of its batch; the record with the highest stamp is current for its key.
+	// For a change, its sequence number within the partition. For a message, its sequence number per
+	// writer and partition. For a state record, the stamp of its batch: a version that orders batches
+	// across owners. Of the state records with the same key, the one with the highest stamp is
+	// current.
 	Sequence uint64 `protobuf:"varint,6,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// ID of the writer, for messages.
 	Writer        uint64 `protobuf:"varint,7,opt,name=writer,proto3" json:"writer,omitempty"`
@@ -2437,9 +2444,9 @@ func (x *CommittedRecord) GetWriter() uint64 {
 	return 0
 }
 
-// Snapshot starts a full copy of the live records of a state partition. The copies have the same
-// stamp as the Snapshot. Once all of them are in the log, records with an earlier stamp are
-// obsolete.
+// Snapshot marks the start of a full copy of the live records of a state partition. The copied
+// records have the same stamp (see CommittedRecord.sequence) as the Snapshot. Once all of them are
+// in the log, records with an earlier stamp are obsolete.
 type Snapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of records in the copy.
@@ -2585,7 +2592,8 @@ type Received_Requests struct {
 }
 
 type Received_Evicted struct {
-	// Set if writer is the highest id of an edge that the partition has evicted.
+	// If true, "writer" is the highest ID among the edges whose sequence numbers the partition has
+	// evicted. A request from an unknown edge with this or a lower ID may be a duplicate.
 	Evicted bool `protobuf:"varint,4,opt,name=evicted,proto3,oneof"`
 }
 
@@ -2655,7 +2663,8 @@ type RequestSet struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The first and last number of each range, in ascending order and delta-encoded.
 	Ranges []uint64 `protobuf:"varint,1,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`
-	// Numbers up to floor were evicted, so it is unknown whether they were accepted.
+	// Sequence numbers up to this one were evicted from the set, so it is unknown whether they were
+	// accepted.
 	Floor         uint64 `protobuf:"varint,2,opt,name=floor,proto3" json:"floor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2960,9 +2969,9 @@ type SuspendedVisit struct {
 	// Key of the visit's instance.
 	Key    string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Access Access `protobuf:"varint,4,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
-	// A restart placeholder: wait-die aborted the transaction at this instance. When the placeholder
-	// reaches the head of the queue, it takes no lock; it starts visit, the transaction's next
-	// attempt.
+	// True if this is a restart placeholder, which a transaction leaves in the lock queue when
+	// wait-die aborts it. When the placeholder's turn comes, it takes no lock. Instead it starts the
+	// transaction's next attempt, which is stored in the "visit" field.
 	Placeholder bool `protobuf:"varint,5,opt,name=placeholder,proto3" json:"placeholder,omitempty"`
 	// If nonzero, the visit waits for a timer instead of a lock, and resumes at this time, in Unix
 	// ms.
@@ -3139,7 +3148,8 @@ type IdempotencyRecord struct {
 	Waiters []*WaitingRetry `protobuf:"bytes,6,rep,name=waiters,proto3" json:"waiters,omitempty"`
 	// Idempotency.signature of the transaction.
 	Signature []byte `protobuf:"bytes,12,opt,name=signature,proto3" json:"signature,omitempty"`
-	// The running transaction is accepted work, so an outage cannot make it fail.
+	// True if the running transaction is accepted work (see Transaction.accepted), so an outage
+	// cannot make it fail.
 	Accepted      bool `protobuf:"varint,13,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3231,7 +3241,9 @@ type IdempotencyBlock struct {
 	Digests []byte `protobuf:"bytes,1,opt,name=digests,proto3" json:"digests,omitempty"`
 	// The IdempotencyRecord messages, each preceded by its length as a varint, compressed with S2.
 	Entries []byte `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
-	// Index terms for the database: time intervals, and hashes (negative).
+	// The values under which the database indexes the block, so that a key lookup can find it. A
+	// negative value is the hash of a key; any other value identifies a time interval that contains
+	// the timestamp of a key.
 	Terms  []int64            `protobuf:"fixed64,3,rep,packed,name=terms,proto3" json:"terms,omitempty"`
 	Bounds *IdempotencyBounds `protobuf:"bytes,4,opt,name=bounds,proto3" json:"bounds,omitempty"`
 	// Creation time of the block, in Unix ms.
@@ -3314,16 +3326,18 @@ func (x *IdempotencyBlock) GetWindowMs() int64 {
 	return 0
 }
 
-// IdempotencyBounds summarizes a set of idempotency keys. Each key either has a
-// timestamp of at most horizon_ms, or is indexed by its hash.
+// IdempotencyBounds summarizes a set of idempotency keys, so that a partition can tell that a key
+// is new without a database lookup. Each key in the set either contains a timestamp (it is a
+// UUIDv7) of at most horizon_ms, or is indexed by its hash.
 type IdempotencyBounds struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The highest timestamp of a key that was not dated in the future, Unix time in ms.
+	// The highest timestamp among the keys, in Unix ms, ignoring keys that were dated in the future.
 	HorizonMs int64 `protobuf:"varint,1,opt,name=horizon_ms,json=horizonMs,proto3" json:"horizon_ms,omitempty"`
 	// The range of the timestamps that were in the future; 0 if there are none.
 	FutureMinMs int64 `protobuf:"varint,2,opt,name=future_min_ms,json=futureMinMs,proto3" json:"future_min_ms,omitempty"`
 	FutureMaxMs int64 `protobuf:"varint,3,opt,name=future_max_ms,json=futureMaxMs,proto3" json:"future_max_ms,omitempty"`
-	// Some key has no timestamp, or was dated in the future.
+	// True if at least one key has no timestamp or was dated in the future. Such keys are tracked in
+	// the partition's Bloom filter.
 	Filtered      bool `protobuf:"varint,4,opt,name=filtered,proto3" json:"filtered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3643,7 +3657,7 @@ type StateRecord_Checkpoint struct {
 }
 
 type StateRecord_IdempotencyBounds struct {
-	// Covers all completed idempotency records of the partition.
+	// The bounds of the keys of all completed idempotency records of the partition.
 	IdempotencyBounds *IdempotencyBounds `protobuf:"bytes,19,opt,name=idempotency_bounds,json=idempotencyBounds,proto3,oneof"`
 }
 
@@ -3670,8 +3684,8 @@ func (*StateRecord_Checkpoint) isStateRecord_Kind() {}
 func (*StateRecord_IdempotencyBounds) isStateRecord_Kind() {}
 
 // Checkpoint is the position from which a new owner resumes a process partition. The checkpoint
-// with the highest (epoch, sequence) is current; on a tie, the first in the log wins. Its record
-// has no stamp.
+// with the highest (epoch, sequence) is current; on a tie, the first in the log wins. Unlike other
+// state records, a checkpoint carries no stamp (see CommittedRecord.sequence).
 type Checkpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Increases with every takeover and every change of journal. The first is 1.
@@ -3684,16 +3698,19 @@ type Checkpoint struct {
 	Changes uint64 `protobuf:"varint,4,opt,name=changes,proto3" json:"changes,omitempty"`
 	// An offset in the storage partition that follows all changes up to that sequence number.
 	StorageEnd int64 `protobuf:"varint,5,opt,name=storage_end,json=storageEnd,proto3" json:"storage_end,omitempty"`
-	// Offset in the platform topic of the latest announcement of a repartitioning that has taken the
-	// partition over; 0 if none has. Every later checkpoint repeats it.
+	// If a repartitioning has taken over the partition, the offset in the platform topic at which the
+	// latest such repartitioning was announced; otherwise 0. Every later checkpoint repeats this
+	// value.
 	Announcement int64 `protobuf:"varint,6,opt,name=announcement,proto3" json:"announcement,omitempty"`
-	// The writer that may have later commits for the partition; 0 if there is none.
+	// ID of the journal writer that may have committed batches for the partition after this
+	// checkpoint; 0 if there is none.
 	Writer uint64 `protobuf:"fixed64,7,opt,name=writer,proto3" json:"writer,omitempty"`
 	// The journal topic, partition and offset at which those commits begin.
 	JournalTopic     string `protobuf:"bytes,8,opt,name=journal_topic,json=journalTopic,proto3" json:"journal_topic,omitempty"`
 	JournalPartition int32  `protobuf:"varint,9,opt,name=journal_partition,json=journalPartition,proto3" json:"journal_partition,omitempty"`
 	JournalOffset    int64  `protobuf:"varint,10,opt,name=journal_offset,json=journalOffset,proto3" json:"journal_offset,omitempty"`
-	// Number of consecutive owners that died before they had proved stable.
+	// Number of consecutive owners of the partition that crashed. It is reset once an owner has
+	// caught up and then survived for a few seconds.
 	Crashes       uint32     `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	Suspects      []*Suspect `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3814,7 +3831,8 @@ func (x *Checkpoint) GetSuspects() []*Suspect {
 	return nil
 }
 
-// Suspect is a visit whose handler was started and has not been seen to return.
+// Suspect identifies a visit that may have crashed an owner of the partition: its handler was
+// started, but is not known to have returned.
 type Suspect struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
@@ -3940,7 +3958,8 @@ func (x *ReadEpoch) GetNumber() uint64 {
 	return 0
 }
 
-// Deferred is a message that a partition has accepted in a full batch, and applies in the next one.
+// Deferred is a message that a partition accepted when the current batch was already full. The
+// partition applies it in the next batch.
 type Deferred struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Order of arrival within the partition.
@@ -4028,19 +4047,20 @@ type Response struct {
 	Partition *Participant `protobuf:"bytes,7,opt,name=partition,proto3" json:"partition,omitempty"`
 	// For a PositionRequest: the sequence number of the partition's last storage record.
 	Changes uint64 `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
-	// The highest read epoch that the worker knew. For a PositionRequest, the value before the
-	// request was applied.
+	// The highest read epoch that the worker had seen. For a PositionRequest, it is the value from
+	// before the request was applied.
 	ReadEpoch uint64 `protobuf:"varint,9,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	// For a PositionRequest: the partition has no locks, so no further changes from an earlier read
 	// epoch can follow.
 	LocksResolved bool `protobuf:"varint,10,opt,name=locks_resolved,json=locksResolved,proto3" json:"locks_resolved,omitempty"`
-	// Set with an error if the attempt had locks and abort markers were sent for them.
-	// The rejection of a duplicate request never has it.
+	// True if the transaction failed while it held locks, and abort markers were sent to release
+	// them. It is never true for the rejection of a duplicate request, which distinguishes the two
+	// cases.
 	AbortedLocks bool `protobuf:"varint,13,opt,name=aborted_locks,json=abortedLocks,proto3" json:"aborted_locks,omitempty"`
-	// With original_txn_id: Idempotency.signature of that transaction.
+	// If original_txn_id is set, the Idempotency.signature of the original transaction.
 	Signature []byte `protobuf:"bytes,14,opt,name=signature,proto3" json:"signature,omitempty"`
-	// The serialized Transaction, for the history. It is set in the response topic, but not in
-	// responses returned directly to an edge.
+	// The serialized Transaction, from which the history is built. It is set in the response topic,
+	// but not in responses returned directly to an edge.
 	Txn []byte `protobuf:"bytes,15,opt,name=txn,proto3" json:"txn,omitempty"`
 	// Timestamp of the record in the response topic, in Unix ms. Set only in the history.
 	EndedMs       int64 `protobuf:"varint,16,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
@@ -4336,8 +4356,8 @@ type Redrive struct {
 	Discarded bool   `protobuf:"varint,3,opt,name=discarded,proto3" json:"discarded,omitempty"`
 	Author    string `protobuf:"bytes,4,opt,name=author,proto3" json:"author,omitempty"`
 	Reason    string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The brokers have acknowledged the redriven records. Until a Redrive with sent is written, they
-	// may or may not be in the log.
+	// True once the brokers have acknowledged the redriven records. Until a Redrive with this flag is
+	// written, it is unknown whether those records are in the log.
 	Sent          bool `protobuf:"varint,6,opt,name=sent,proto3" json:"sent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -80,7 +80,7 @@ type Portal struct {
 	// The caller's role: viewer, submitter, operator or admin. Empty if authentication is off, in
 	// which case every action is allowed.
 	Role string `protobuf:"bytes,9,opt,name=role,proto3" json:"role,omitempty"`
-	// The server's current time, for computing ages.
+	// The server's current time, from which the portal computes the age of transactions.
 	NowMs         int64 `protobuf:"varint,10,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -204,8 +204,8 @@ type ListActivityRequest struct {
 	PageSize int32 `protobuf:"varint,7,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// Number of matches to skip.
 	Skip int32 `protobuf:"varint,8,opt,name=skip,proto3" json:"skip,omitempty"`
-	// Ignore transactions newer than the one with this ID. Pass newest from the first response, so
-	// that pages do not shift as transactions arrive.
+	// Ignore transactions newer than the one with this ID. Pass the "newest" field of the first
+	// response, so that pages do not shift as transactions arrive.
 	NotAfter      string `protobuf:"bytes,9,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -541,7 +541,7 @@ func (x *TraceTransactionRequest) GetId() string {
 type TransactionTrace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// As in Activity, or "unknown" if the transaction was not found.
+	// The state as in Activity.state, or "unknown" if the transaction was not found.
 	State       string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	SubmittedMs int64  `protobuf:"varint,3,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	EndedMs     int64  `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
@@ -563,7 +563,7 @@ type TransactionTrace struct {
 	Truncated bool `protobuf:"varint,15,opt,name=truncated,proto3" json:"truncated,omitempty"`
 	// Name of the edge method that submitted the transaction.
 	Request string `protobuf:"bytes,16,opt,name=request,proto3" json:"request,omitempty"`
-	// As in Activity.
+	// Who submitted the transaction; see Activity.caller.
 	Caller string `protobuf:"bytes,17,opt,name=caller,proto3" json:"caller,omitempty"`
 	// A human-readable summary of the request, its caller and its outcome.
 	Summary       string `protobuf:"bytes,18,opt,name=summary,proto3" json:"summary,omitempty"`
@@ -738,24 +738,26 @@ type TracedStep struct {
 	Access string `protobuf:"bytes,5,opt,name=access,proto3" json:"access,omitempty"`
 	// Zero-based index of the step's visit.
 	Visit int32 `protobuf:"varint,6,opt,name=visit,proto3" json:"visit,omitempty"`
-	// The processor added the step to reserve or release a unique value.
+	// True if the processor added this step in order to reserve or release a unique value.
 	Added   bool            `protobuf:"varint,7,opt,name=added,proto3" json:"added,omitempty"`
 	Skipped bool            `protobuf:"varint,8,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	Payload *structpb.Value `protobuf:"bytes,9,opt,name=payload,proto3" json:"payload,omitempty"`
 	Result  *structpb.Value `protobuf:"bytes,10,opt,name=result,proto3" json:"result,omitempty"`
-	// The instance before the transaction, if the change feed has it. If several steps touch the same
-	// instance, only the last has before and after.
+	// The instance's state before the transaction, if it is still in the change feed. If several
+	// steps touch the same instance, the fields "before" and "after" are set only on the last of
+	// them.
 	Before *structpb.Value `protobuf:"bytes,11,opt,name=before,proto3" json:"before,omitempty"`
 	// The instance after the transaction.
 	After         *structpb.Value `protobuf:"bytes,12,opt,name=after,proto3" json:"after,omitempty"`
 	BeforeVersion uint64          `protobuf:"varint,13,opt,name=before_version,json=beforeVersion,proto3" json:"before_version,omitempty"`
 	AfterVersion  uint64          `protobuf:"varint,14,opt,name=after_version,json=afterVersion,proto3" json:"after_version,omitempty"`
 	Deleted       bool            `protobuf:"varint,15,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	// Human-readable differences between before and after.
+	// Human-readable differences between the fields "before" and "after".
 	Changes []string `protobuf:"bytes,16,rep,name=changes,proto3" json:"changes,omitempty"`
 	// The previous version was not found in the part of the change feed that was searched.
 	BeforeUnknown bool `protobuf:"varint,17,opt,name=before_unknown,json=beforeUnknown,proto3" json:"before_unknown,omitempty"`
-	// The instance was changed, and this step has its before and after.
+	// True if the transaction changed the instance, and this step carries the states before and after
+	// the change.
 	Changed bool `protobuf:"varint,18,opt,name=changed,proto3" json:"changed,omitempty"`
 	// One of "done", "skipped", "failed", "not run" and "without effect" (another step failed). A
 	// saga's step can also be "undone", "to be undone" or "kept" (it has no compensation). Empty
@@ -1057,7 +1059,7 @@ type PartitionThroughput struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Concern   string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	// Process records per bucket.
+	// Number of records in the process partition, per bucket.
 	Processed []uint32 `protobuf:"varint,3,rep,packed,name=processed,proto3" json:"processed,omitempty"`
 	// Changes per bucket.
 	Changes       []uint32 `protobuf:"varint,4,rep,packed,name=changes,proto3" json:"changes,omitempty"`

@@ -33,8 +33,8 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // ActivityService reports recent transactions, both open and ended, from a bounded in-memory index
-// of the log. The log is read while there are requests, and for a few minutes after the last one.
-// Timestamps are in Unix ms.
+// of the log. The service reads the log only while it is serving requests, and for a few minutes
+// after the last one. Timestamps are in Unix ms.
 type ActivityServiceClient interface {
 	// Describe the platform and the caller.
 	GetPortal(ctx context.Context, in *GetPortalRequest, opts ...grpc.CallOption) (*Portal, error)
@@ -122,8 +122,8 @@ func (c *activityServiceClient) GetThroughput(ctx context.Context, in *GetThroug
 // for forward compatibility.
 //
 // ActivityService reports recent transactions, both open and ended, from a bounded in-memory index
-// of the log. The log is read while there are requests, and for a few minutes after the last one.
-// Timestamps are in Unix ms.
+// of the log. The service reads the log only while it is serving requests, and for a few minutes
+// after the last one. Timestamps are in Unix ms.
 type ActivityServiceServer interface {
 	// Describe the platform and the caller.
 	GetPortal(context.Context, *GetPortalRequest) (*Portal, error)

@@ -34,7 +34,8 @@ const (
 	// The transaction was not found: it was never submitted, is in transit between two partitions,
 	// or its outcome has expired.
 	TransactionStatus_STATE_UNKNOWN TransactionStatus_State = 1
-	// The transaction holds or waits for locks, or is a retry that waits for the original request.
+	// The transaction holds or waits for locks, or it repeats an earlier request's idempotency key
+	// and waits for that request to end.
 	TransactionStatus_STATE_RUNNING TransactionStatus_State = 2
 	// The transaction waits for a timer.
 	TransactionStatus_STATE_DELAYED   TransactionStatus_State = 3
@@ -332,7 +333,8 @@ type TransactionStatus struct {
 	// Why the transaction was aborted or is stuck.
 	Error    *v1.Error `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	Attempts uint32    `protobuf:"varint,4,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// The serialized results of a committed transaction, indexed by step. Empty if steps is set.
+	// The serialized results of a committed transaction, indexed by step. Empty if the request set
+	// "steps", in which case the results are in the steps field.
 	Results []*v1.StepResult `protobuf:"bytes,5,rep,name=results,proto3" json:"results,omitempty"`
 	// The transaction's locks and waiting visits.
 	At []*WaitingTransaction `protobuf:"bytes,6,rep,name=at,proto3" json:"at,omitempty"`
@@ -421,8 +423,8 @@ func (x *TransactionStatus) GetSteps() []*v11.EventStep {
 	return nil
 }
 
-// WaitingTransaction is one lock or one waiting visit of a transaction. A transaction has an entry
-// for each.
+// WaitingTransaction describes one lock that a transaction holds, or one of its waiting visits. The
+// same transaction can therefore appear several times in a list.
 type WaitingTransaction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
@@ -443,7 +445,7 @@ type WaitingTransaction struct {
 	Commands    []string `protobuf:"bytes,11,rep,name=commands,proto3" json:"commands,omitempty"`
 	// For a saga that is being undone, the error that made it fail.
 	Reason string `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The write intent of an exclusive lock.
+	// For an exclusive lock, the write intent: the instance's value if the transaction commits.
 	Intent *structpb.Value `protobuf:"bytes,13,opt,name=intent,proto3" json:"intent,omitempty"`
 	// In the calling state, a description of the external call: its step, its start and its last
 	// error.

@@ -105,7 +105,7 @@ func (x *ListCallersResponse) GetCallers() []*CallerUse {
 	return nil
 }
 
-// CallerUse is the load from one caller on one edge.
+// CallerUse describes the load that one caller puts on one edge.
 type CallerUse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The caller, in the syntax of edge.callers in the platform file.

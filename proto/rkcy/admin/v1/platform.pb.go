@@ -234,7 +234,8 @@ func (x *VersionEntry) GetChanges() []string {
 
 type DiffVersionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The old version. Defaults to the version before to or, with a file, to the published version.
+	// The old version. Defaults to the predecessor of the new version or, if a file is given, to the
+	// published version.
 	From uint64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
 	// The new version. Defaults to the published version.
 	To uint64 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
@@ -1283,8 +1284,8 @@ type PartitionStatus struct {
 	Committed int64 `protobuf:"varint,3,opt,name=committed,proto3" json:"committed,omitempty"`
 	// The end offset.
 	End int64 `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"`
-	// Number of unprocessed records. Above 2,000, offsets are counted instead and exact is false,
-	// because aggregated records share an offset.
+	// Number of unprocessed records. If the lag exceeds 2,000, it is estimated from the offsets and
+	// "exact" is false. The estimate can be too low, because aggregated records share an offset.
 	Lag           int64 `protobuf:"varint,5,opt,name=lag,proto3" json:"lag,omitempty"`
 	Exact         bool  `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
 	Paused        bool  `protobuf:"varint,7,opt,name=paused,proto3" json:"paused,omitempty"`
@@ -1469,7 +1470,7 @@ type Member struct {
 	StartedMs   int64  `protobuf:"varint,6,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
 	// The latest configuration version that the process has acknowledged.
 	Version uint64 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
-	// The acknowledged phase of that version, if the change has several.
+	// If that version is rolled out in several phases, the phase that the process has acknowledged.
 	Phase string `protobuf:"bytes,8,opt,name=phase,proto3" json:"phase,omitempty"`
 	// The process has a live session with the brokers.
 	Alive         bool `protobuf:"varint,9,opt,name=alive,proto3" json:"alive,omitempty"`
@@ -1652,12 +1653,12 @@ func (x *ResolveTransactionRequest) GetReason() string {
 
 type ResolveTransactionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "committed", "aborted" or "nothing to resolve". A dry run has "would be committed",
+	// One of "committed", "aborted" and "nothing to resolve". A dry run returns "would be committed",
 	// "would be aborted" or "no outcome is recorded" instead of the first two.
 	Result string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
 	// The locks, waiting visits and idempotency record that the transaction had.
 	At []*WaitingTransaction `protobuf:"bytes,2,rep,name=at,proto3" json:"at,omitempty"`
-	// Findings in the logs that bear on the transaction's outcome.
+	// Human-readable findings from the logs that indicate whether the transaction committed.
 	Evidence      []string `protobuf:"bytes,3,rep,name=evidence,proto3" json:"evidence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2161,8 +2162,8 @@ type Activity struct {
 	Request string `protobuf:"bytes,11,opt,name=request,proto3" json:"request,omitempty"`
 	// The authenticated principal or, if authentication is off, the client's IP address.
 	Caller string `protobuf:"bytes,12,opt,name=caller,proto3" json:"caller,omitempty"`
-	// Set if the request's start time is too early: transactions that ended before this time are no
-	// longer in memory.
+	// Set in a stream if the requested start time is older than the in-memory index. Transactions
+	// that ended before this time are missing from the stream.
 	KnownSinceMs  int64 `protobuf:"varint,13,opt,name=known_since_ms,json=knownSinceMs,proto3" json:"known_since_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2703,8 +2704,8 @@ type DeadLetter struct {
 	Record *structpb.Value `protobuf:"bytes,10,opt,name=record,proto3" json:"record,omitempty"`
 	// What happened to the transaction, such as aborted or unreadable; see ListDeadLetters.
 	Disposition string `protobuf:"bytes,11,opt,name=disposition,proto3" json:"disposition,omitempty"`
-	// One of "redriven", "discarded" and "redriving" (started, and to be repeated if it was
-	// interrupted). Empty if no action has been taken.
+	// One of "redriven", "discarded" and "redriving" (a redrive has started; if it was interrupted,
+	// run it again). Empty if no action has been taken.
 	RedriveState  string `protobuf:"bytes,12,opt,name=redrive_state,json=redriveState,proto3" json:"redrive_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3740,7 +3741,7 @@ func (x *SkipRequest) GetReason() string {
 
 type SkipResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The first change in each partition on which the handler still fails.
+	// For each partition in which the handler is still failing, the first change that it fails on.
 	Failing       []*SkippableChange `protobuf:"bytes,1,rep,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4359,7 +4360,8 @@ type ListInstancesResponse struct {
 	Instances []*ListedInstance      `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The SQL statement that creates the index this list needs on a large table, if it is missing.
+	// If the query needs an index to stay fast on a large table and that index is missing, the SQL
+	// statement that creates it.
 	MissingIndex  string `protobuf:"bytes,3,opt,name=missing_index,json=missingIndex,proto3" json:"missing_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4539,7 +4541,7 @@ type InstanceView struct {
 	// The transaction that made the last change, if the change is still in the change feed.
 	TxnId  string `protobuf:"bytes,6,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Offset int64  `protobuf:"varint,7,opt,name=offset,proto3" json:"offset,omitempty"`
-	// Where committed was read: "feed" or "database".
+	// Where the committed state was read from: "feed" (the change feed) or "database".
 	Source        string                `protobuf:"bytes,8,opt,name=source,proto3" json:"source,omitempty"`
 	Holders       []*WaitingTransaction `protobuf:"bytes,9,rep,name=holders,proto3" json:"holders,omitempty"`
 	Queue         []*WaitingTransaction `protobuf:"bytes,10,rep,name=queue,proto3" json:"queue,omitempty"`
@@ -4866,7 +4868,7 @@ func (x *InstanceHistoryResponse) GetIncomplete() bool {
 
 type InstanceChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Offset in the storage topic of the change's generation.
+	// Offset of the change in the storage topic; "generation" identifies which storage topic.
 	Offset   int64           `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
 	TimeMs   int64           `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	TxnId    string          `protobuf:"bytes,3,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`

@@ -110,11 +110,11 @@ type PlatformServiceClient interface {
 	RetryTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
 	// Release the locks of a transaction whose marker or visit was lost.
 	//
-	// The result shows the locks and the evidence. If the response topic or the history has
-	// an outcome, that outcome is applied. Otherwise, choose commit or abort. A choice
-	// cancels the transaction first, requires every partition to have an owner, and is
-	// rejected if the evidence contradicts it. An idempotency key that still waits for the
-	// outcome is also released.
+	// The result shows the locks, and the evidence about the transaction's outcome that was found in
+	// the logs. If the response topic or the history records an outcome, that outcome is applied.
+	// Otherwise you must choose commit or abort. In that case the transaction is cancelled first,
+	// every partition must have an owner, and a choice that contradicts the evidence is rejected. If
+	// the transaction's idempotency key is still waiting for the outcome, it is released too.
 	ResolveTransaction(ctx context.Context, in *ResolveTransactionRequest, opts ...grpc.CallOption) (*ResolveTransactionResponse, error)
 	// List dead letters, newest first.
 	//
@@ -146,10 +146,10 @@ type PlatformServiceClient interface {
 	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
 	// repeat it.
 	Redrive(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
-	// Mark dead letters as not to be redriven.
+	// Discard dead letters, so that they are never redriven.
 	//
-	// Newer dead letters for the same instance no longer wait for them. The records remain
-	// until their retention expires. This cannot be undone.
+	// A discarded dead letter no longer delays the redrive of newer ones for the same instance. The
+	// records remain until their retention expires. This cannot be undone.
 	Discard(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
 	// List the schedules and their latest runs.
 	//
@@ -201,8 +201,8 @@ type PlatformServiceClient interface {
 	ListInstances(ctx context.Context, in *ListInstancesRequest, opts ...grpc.CallOption) (*ListInstancesResponse, error)
 	// Show an instance with its locks, waiters and database rows.
 	//
-	// The committed state is read from the change feed or, if the feed has no change past
-	// the applied offset, from the primary database.
+	// The committed state is read from the primary database, unless the change feed contains a newer
+	// change that the database has not applied yet.
 	ShowInstance(ctx context.Context, in *ShowInstanceRequest, opts ...grpc.CallOption) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(ctx context.Context, in *InstanceHistoryRequest, opts ...grpc.CallOption) (*InstanceHistoryResponse, error)
@@ -210,8 +210,8 @@ type PlatformServiceClient interface {
 	ReadRecords(ctx context.Context, in *ReadRecordsRequest, opts ...grpc.CallOption) (*ReadRecordsResponse, error)
 	// Follow the log and show each record as it is written.
 	//
-	// A Concern or key filter selects the transactions that touch it. Their later records
-	// are also shown, in whichever topic they appear.
+	// A Concern or key filter selects the transactions that touch that Concern or instance. All later
+	// records of those transactions are shown too, whichever topic they are in.
 	WatchRecords(ctx context.Context, in *WatchRecordsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchedRecord], error)
 }
 
@@ -561,11 +561,11 @@ type PlatformServiceServer interface {
 	RetryTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
 	// Release the locks of a transaction whose marker or visit was lost.
 	//
-	// The result shows the locks and the evidence. If the response topic or the history has
-	// an outcome, that outcome is applied. Otherwise, choose commit or abort. A choice
-	// cancels the transaction first, requires every partition to have an owner, and is
-	// rejected if the evidence contradicts it. An idempotency key that still waits for the
-	// outcome is also released.
+	// The result shows the locks, and the evidence about the transaction's outcome that was found in
+	// the logs. If the response topic or the history records an outcome, that outcome is applied.
+	// Otherwise you must choose commit or abort. In that case the transaction is cancelled first,
+	// every partition must have an owner, and a choice that contradicts the evidence is rejected. If
+	// the transaction's idempotency key is still waiting for the outcome, it is released too.
 	ResolveTransaction(context.Context, *ResolveTransactionRequest) (*ResolveTransactionResponse, error)
 	// List dead letters, newest first.
 	//
@@ -597,10 +597,10 @@ type PlatformServiceServer interface {
 	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
 	// repeat it.
 	Redrive(context.Context, *RedriveRequest) (*RedriveResponse, error)
-	// Mark dead letters as not to be redriven.
+	// Discard dead letters, so that they are never redriven.
 	//
-	// Newer dead letters for the same instance no longer wait for them. The records remain
-	// until their retention expires. This cannot be undone.
+	// A discarded dead letter no longer delays the redrive of newer ones for the same instance. The
+	// records remain until their retention expires. This cannot be undone.
 	Discard(context.Context, *RedriveRequest) (*RedriveResponse, error)
 	// List the schedules and their latest runs.
 	//
@@ -652,8 +652,8 @@ type PlatformServiceServer interface {
 	ListInstances(context.Context, *ListInstancesRequest) (*ListInstancesResponse, error)
 	// Show an instance with its locks, waiters and database rows.
 	//
-	// The committed state is read from the change feed or, if the feed has no change past
-	// the applied offset, from the primary database.
+	// The committed state is read from the primary database, unless the change feed contains a newer
+	// change that the database has not applied yet.
 	ShowInstance(context.Context, *ShowInstanceRequest) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error)
@@ -661,8 +661,8 @@ type PlatformServiceServer interface {
 	ReadRecords(context.Context, *ReadRecordsRequest) (*ReadRecordsResponse, error)
 	// Follow the log and show each record as it is written.
 	//
-	// A Concern or key filter selects the transactions that touch it. Their later records
-	// are also shown, in whichever topic they appear.
+	// A Concern or key filter selects the transactions that touch that Concern or instance. All later
+	// records of those transactions are shown too, whichever topic they are in.
 	WatchRecords(*WatchRecordsRequest, grpc.ServerStreamingServer[WatchedRecord]) error
 	mustEmbedUnimplementedPlatformServiceServer()
 }

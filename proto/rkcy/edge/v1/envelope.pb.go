@@ -591,8 +591,8 @@ func (*ClientFrame_Batch) isClientFrame_Kind() {}
 
 func (*ClientFrame_Cancel) isClientFrame_Kind() {}
 
-// Cancel stops waiting for a request or batch, which then responds with its progress so far. A
-// transaction that was already submitted continues.
+// Cancel tells the edge to stop waiting for a request or batch, and to respond at once with the
+// progress so far. A transaction that was already submitted continues to run.
 type Cancel struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -739,7 +739,8 @@ type ServerFrame_Batch struct {
 }
 
 type ServerFrame_Part struct {
-	// One message of a lasting stream. The stream ends with an Response that has no body.
+	// One message of a watch (see MethodOptions.lasting). The stream ends with a Response that has
+	// no body.
 	Part *Part `protobuf:"bytes,3,opt,name=part,proto3,oneof"`
 }
 

@@ -34,8 +34,8 @@ const (
 	// The transaction is in the log.
 	TransactionEvent_ACCEPTED TransactionEvent_Kind = 1
 	// A step has run. Its effect is provisional until the transaction commits; after a conflict,
-	// the steps run again in a new attempt. If the same processor also runs the next step, the step
-	// is reported with the outcome instead.
+	// the steps run again in a new attempt. If the same processor also runs the next step, this
+	// event is omitted and the step is reported as part of the outcome.
 	TransactionEvent_STEP_DONE TransactionEvent_Kind = 2
 	// The compensation of a saga's step has run.
 	TransactionEvent_STEP_UNDONE TransactionEvent_Kind = 3
@@ -275,7 +275,7 @@ type TransactionEvent struct {
 	Steps []*EventStep `protobuf:"bytes,6,rep,name=steps,proto3" json:"steps,omitempty"`
 	// Set for ABORTED and STUCK.
 	Error *v1.Error `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
-	// If this transaction repeats an earlier one, the ID of the original.
+	// If the request was a retry with a known idempotency key, the ID of the original transaction.
 	OriginalTxnId string `protobuf:"bytes,8,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

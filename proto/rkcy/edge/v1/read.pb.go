@@ -32,13 +32,13 @@ type Consistency int32
 const (
 	// Same as LINEARIZABLE.
 	Consistency_CONSISTENCY_UNSPECIFIED Consistency = 0
-	// Every transaction whose response any client had received when the read began. The read goes
-	// through the log.
+	// The read reflects every transaction whose response any client had received when the read began.
+	// It runs as a transaction through the log.
 	Consistency_CONSISTENCY_LINEARIZABLE Consistency = 1
-	// The transactions listed in the request, and every single-visit transaction whose response any
-	// client has received.
+	// The read reflects the transactions listed in the request, and every single-visit transaction
+	// whose response any client has received.
 	Consistency_CONSISTENCY_SESSION Consistency = 2
-	// A recent committed state, which may be slightly stale.
+	// The read returns a recent committed state, which may be slightly stale.
 	Consistency_CONSISTENCY_EVENTUAL Consistency = 3
 )
 
@@ -88,13 +88,13 @@ func (Consistency) EnumDescriptor() ([]byte, []int) {
 type ReadRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// At most 1000.
+	// Keys of the instances to read; at most 1000.
 	Keys        []string    `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	Consistency Consistency `protobuf:"varint,3,opt,name=consistency,proto3,enum=rkcy.edge.v1.Consistency" json:"consistency,omitempty"`
 	// IDs of up to 64 transactions that the read must reflect, from the rkcy-txn-id response header.
-	// A client that has more sends the latest 64. With a full list, an instance that any other
-	// transaction is about to change is read through the log, so the omitted transactions are
-	// reflected too. Valid only with SESSION.
+	// A client with more IDs sends the latest 64. The read still reflects the omitted transactions:
+	// if the list is full, any instance that an unlisted transaction is about to change is read
+	// through the log. Valid only with SESSION.
 	After []string `protobuf:"bytes,4,rep,name=after,proto3" json:"after,omitempty"`
 	// For an instance that another node owns, return UNAVAILABLE with the owner's addresses in the
 	// details, so that the client can contact the owner directly. By default, the edge forwards the
@@ -221,8 +221,8 @@ type ReadResult struct {
 	Instance *anypb.Any `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
 	// Set if the instance could not be read.
 	Error *v1.Error `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
-	// The read went through the log. At weaker consistency levels, this happens if the owner could
-	// not serve it.
+	// True if the read ran as a transaction through the log. With SESSION or EVENTUAL, this happens
+	// only if the instance's owner could not serve the read directly.
 	ThroughLog bool `protobuf:"varint,5,opt,name=through_log,json=throughLog,proto3" json:"through_log,omitempty"`
 	// ID of the node that served the read from its cache, if it is not the edge's node.
 	Node          string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
@@ -317,8 +317,8 @@ type ListRequest struct {
 	// next_page_token from the previous response. All other fields except page_size must be
 	// unchanged.
 	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// The request waits until the database reflects the transactions that this level requires.
-	// Default: SESSION if after is set, and EVENTUAL otherwise.
+	// The consistency level. The request waits until the database reflects the transactions that this
+	// level requires. Default: SESSION if the "after" field is set, and EVENTUAL otherwise.
 	Consistency Consistency `protobuf:"varint,6,opt,name=consistency,proto3,enum=rkcy.edge.v1.Consistency" json:"consistency,omitempty"`
 	// Transaction IDs, as in ReadRequest.after, but with no limit on their number.
 	After         []string `protobuf:"bytes,7,rep,name=after,proto3" json:"after,omitempty"`
@@ -407,11 +407,12 @@ func (x *ListRequest) GetAfter() []string {
 
 type ListResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The fields error, through_log and node are never set.
+	// The instances of this page. Their fields error, through_log and node are never set.
 	Instances []*ReadResult `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
 	// Token for the next page; empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// SQL for an index that this query needs to stay fast on a large table, if it is missing.
+	// If the query needs an index to stay fast on a large table and that index is missing, the SQL
+	// statement that creates it.
 	MissingIndex  string `protobuf:"bytes,3,opt,name=missing_index,json=missingIndex,proto3" json:"missing_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -175,8 +175,8 @@ func (x *TunnelRecord) GetSequence() uint64 {
 
 type TunnelSubmitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set in the first message, one per record. True if the record was rejected and will never be
-	// processed, so the edge must write it to the process topic.
+	// One flag per submitted record, set only in the first message of the stream. True if the record
+	// was rejected and will never be processed, so the edge must write it to the process topic.
 	Rejected []bool `protobuf:"varint,1,rep,packed,name=rejected,proto3" json:"rejected,omitempty"`
 	// Serialized responses for the edge.
 	Responses     [][]byte `protobuf:"bytes,2,rep,name=responses,proto3" json:"responses,omitempty"`

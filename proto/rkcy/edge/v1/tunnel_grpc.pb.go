@@ -32,8 +32,9 @@ const (
 //
 // TunnelService is the node-to-node service. It listens on a separate address.
 type TunnelServiceClient interface {
-	// Reads committed instances from the receiving processor's cache. Keys that it does not own fail;
-	// they are not forwarded. There is one result per key, split over as many messages as necessary.
+	// Reads committed instances from the receiving processor's cache. A key that the processor does
+	// not own gets an error; it is not forwarded. The stream returns one result per key, split over
+	// as many messages as necessary.
 	Read(ctx context.Context, in *TunnelReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelReadResponse], error)
 	// Reports the outcome of a transaction that the receiving edge submitted. The first message
 	// confirms that the edge knows the transaction, and a later one carries the response. If the edge
@@ -115,8 +116,9 @@ type TunnelService_SubmitClient = grpc.ServerStreamingClient[TunnelSubmitRespons
 //
 // TunnelService is the node-to-node service. It listens on a separate address.
 type TunnelServiceServer interface {
-	// Reads committed instances from the receiving processor's cache. Keys that it does not own fail;
-	// they are not forwarded. There is one result per key, split over as many messages as necessary.
+	// Reads committed instances from the receiving processor's cache. A key that the processor does
+	// not own gets an error; it is not forwarded. The stream returns one result per key, split over
+	// as many messages as necessary.
 	Read(*TunnelReadRequest, grpc.ServerStreamingServer[TunnelReadResponse]) error
 	// Reports the outcome of a transaction that the receiving edge submitted. The first message
 	// confirms that the edge knows the transaction, and a later one carries the response. If the edge

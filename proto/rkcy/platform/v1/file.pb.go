@@ -463,8 +463,8 @@ type Concern struct {
 	// share its load.
 	Partitions *int32     `protobuf:"varint,2,opt,name=partitions,def=4" json:"partitions,omitempty"`
 	Retention  *Retention `protobuf:"bytes,3,opt,name=retention" json:"retention,omitempty"`
-	// The Concern's change handlers. Changes are retained until they have processed them. An
-	// application adds the handlers that it defines.
+	// The Concern's change handlers. A change is retained until every handler has processed it.
+	// Handlers that the application defines are added to this list automatically.
 	ChangeHandlers []*ChangeHandler `protobuf:"bytes,4,rep,name=change_handlers,json=changeHandlers" json:"change_handlers,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -808,8 +808,8 @@ func (x *Target) GetRole() string {
 // Edge configures the addresses, limits and security of the edges.
 type Edge struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Number of partitions of the response topic. If there are more edges, some of them share a
-	// partition.
+	// Number of partitions of the response topic. If there are more edges than partitions, some edges
+	// share a partition.
 	Slots *int32 `protobuf:"varint,1,opt,name=slots,def=16" json:"slots,omitempty"`
 	// HTTP listen address, as host:port. Port 0 picks a free port.
 	Http *string `protobuf:"bytes,2,opt,name=http,def=127.0.0.1:11370" json:"http,omitempty"`
@@ -822,8 +822,8 @@ type Edge struct {
 	// Timeout for requests that have no deadline.
 	DefaultTimeout *string `protobuf:"bytes,6,opt,name=default_timeout,json=defaultTimeout,def=30s" json:"default_timeout,omitempty"`
 	// Origins from which browsers may make cross-origin requests, as scheme://host[:port], or "*" for
-	// any. An unauthenticated edge on loopback accepts only these hosts and its own machine's names
-	// in the Host header.
+	// any. If the edge listens on loopback without authentication, a request's Host header must also
+	// name one of these hosts or the local machine.
 	AllowedOrigins []string `protobuf:"bytes,7,rep,name=allowed_origins,json=allowedOrigins" json:"allowed_origins,omitempty"`
 	// Proxies whose X-Forwarded-For header is trusted, as addresses or CIDR ranges such as
 	// 10.0.0.0/8.
@@ -837,8 +837,8 @@ type Edge struct {
 	// Authenticates the callers of the edge and the portal. Without `keys` or `jwks`, every caller
 	// has full access.
 	Auth *Auth `protobuf:"bytes,12,opt,name=auth" json:"auth,omitempty"`
-	// What to do with a list that would scan most of a table of 100,000 rows or more: "reject" it, or
-	// run it and "report" the missing index in the log and the response.
+	// How to handle a list query that would scan most of a table of 100,000 rows or more. "reject"
+	// fails the query. "report" runs it, and names the missing index in the log and the response.
 	SlowLists *string `protobuf:"bytes,13,opt,name=slow_lists,json=slowLists,def=reject" json:"slow_lists,omitempty"`
 	// Per-caller limits. Edges use the published values, not their local file.
 	Callers       []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
@@ -1373,11 +1373,12 @@ type Processor struct {
 	// leaves. With "cooperative", partitions that do not move keep running. All processors must use
 	// the same protocol, so stop them all to change it.
 	Assignment *string `protobuf:"bytes,4,opt,name=assignment,def=eager" json:"assignment,omitempty"`
-	// Size of the filter that recognizes new idempotency keys other than UUIDv7s, per partition.
-	// Allow 3 bytes per key in the window; with less, more new keys wait for a database lookup.
+	// Size per partition of the Bloom filter that recognizes new idempotency keys without a database
+	// lookup. UUIDv7 keys normally do not need it. Allow 3 bytes for each key used within
+	// `idempotency_window`; a smaller filter causes more lookups.
 	IdempotencyFilterBytes *string `protobuf:"bytes,7,opt,name=idempotency_filter_bytes,json=idempotencyFilterBytes,def=4MiB" json:"idempotency_filter_bytes,omitempty"`
-	// How long a command handler may run. Until then it blocks all partitions of its worker. A visit
-	// that times out twice is dead-lettered.
+	// Maximum time that a command handler may run. A running handler blocks all partitions of its
+	// worker. A visit that times out twice is dead-lettered.
 	HandlerTimeout *string `protobuf:"bytes,14,opt,name=handler_timeout,json=handlerTimeout,def=30s" json:"handler_timeout,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1482,9 +1483,9 @@ type Schedule struct {
 	// A field of the request that is set to the run's planned time. It must be a
 	// google.protobuf.Timestamp or a string.
 	TimeField *string `protobuf:"bytes,6,opt,name=time_field,json=timeField" json:"time_field,omitempty"`
-	// What to do about times that were missed because no edge was running or the previous run had not
-	// ended: run "once" for the latest, run for "all" of them, or "skip" any that is more than a
-	// minute late.
+	// How to handle runs that were missed because no edge was running or the previous run had not
+	// ended. "once" runs only the latest missed one, "all" runs all of them, and "skip" drops any
+	// that is more than a minute late.
 	Missed        *string `protobuf:"bytes,7,opt,name=missed,def=once" json:"missed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1583,7 +1584,8 @@ type Events struct {
 	// URL of a Confluent schema registry, optionally with user:password@. Requires the protobuf
 	// format. Event types are registered there, and each value is prefixed with its schema ID.
 	SchemaRegistry *string `protobuf:"bytes,2,opt,name=schema_registry,json=schemaRegistry" json:"schema_registry,omitempty"`
-	// An application adds the topics that its event messages name.
+	// The topics to which events are published. Topics named by the application's event messages are
+	// added to this list automatically.
 	Topics        []*EventTopic `protobuf:"bytes,3,rep,name=topics" json:"topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1723,8 +1725,8 @@ type Source struct {
 	// The method to call with each record, such as shop.v1.ShopService/Deliver. The same rules apply
 	// as for a schedule's method.
 	Method *string `protobuf:"bytes,3,opt,name=method" json:"method,omitempty"`
-	// Encoding of the request in each record: "json" or binary "protobuf". A schema registry's prefix
-	// is removed.
+	// Encoding of the request in each record: "json" or binary "protobuf". If a record starts with a
+	// schema registry prefix, the prefix is ignored.
 	Format *string `protobuf:"bytes,4,opt,name=format,def=json" json:"format,omitempty"`
 	// Where a new source starts: "earliest" for all existing records, or "latest" for future records
 	// only.

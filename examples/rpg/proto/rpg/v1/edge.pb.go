@@ -26,7 +26,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// TradeMode is the kind of transaction.
+// TradeMode selects whether a trade runs as an isolated transaction or as a saga.
 type TradeMode int32
 
 const (

@@ -44,7 +44,7 @@ type RpgServiceClient interface {
 	// Changes the fields of a player that update_mask names. A JSON request without a mask changes
 	// the fields that it contains.
 	UpdatePlayer(ctx context.Context, in *UpdatePlayerRequest, opts ...grpc.CallOption) (*Player, error)
-	// Deletes a player without characters, and returns it.
+	// Deletes a player and returns it. The player must have no characters.
 	DeletePlayer(ctx context.Context, in *DeletePlayerRequest, opts ...grpc.CallOption) (*Player, error)
 	// Creates a character. Its player must exist and be below its character limit. The id is
 	// optional.
@@ -181,7 +181,7 @@ type RpgServiceServer interface {
 	// Changes the fields of a player that update_mask names. A JSON request without a mask changes
 	// the fields that it contains.
 	UpdatePlayer(context.Context, *UpdatePlayerRequest) (*Player, error)
-	// Deletes a player without characters, and returns it.
+	// Deletes a player and returns it. The player must have no characters.
 	DeletePlayer(context.Context, *DeletePlayerRequest) (*Player, error)
 	// Creates a character. Its player must exist and be below its character limit. The id is
 	// optional.

@@ -34,7 +34,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// The platform provides filtered lists: GET /v1/instances/order?filter=email="ann*"
+// ShopService is the shop's API. It needs no list methods, because the platform provides filtered
+// lists: GET /v1/instances/order?filter=email="ann*"
 type ShopServiceClient interface {
 	// Adds a product. The id is optional.
 	CreateProduct(ctx context.Context, in *CreateProductRequest, opts ...grpc.CallOption) (*Product, error)
@@ -135,7 +136,8 @@ func (c *shopServiceClient) MakeReport(ctx context.Context, in *MakeReportReques
 // All implementations must embed UnimplementedShopServiceServer
 // for forward compatibility.
 //
-// The platform provides filtered lists: GET /v1/instances/order?filter=email="ann*"
+// ShopService is the shop's API. It needs no list methods, because the platform provides filtered
+// lists: GET /v1/instances/order?filter=email="ann*"
 type ShopServiceServer interface {
 	// Adds a product. The id is optional.
 	CreateProduct(context.Context, *CreateProductRequest) (*Product, error)
