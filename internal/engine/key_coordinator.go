@@ -166,7 +166,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	case p.keys.bytes() > limit:
 		k.env.stats.Shed++
 		k.reject(p, v, txn.Errorf(errcode.ResourceExhausted,
-			"the partition has reached its limit of %d MiB of idempotency records that are waiting for their transactions or for the database; try again later", limit>>20))
+			"the partition has reached its limit: more than %d MiB of idempotency records are waiting for their transactions or for the database; try again later", limit>>20))
 		return nil
 	}
 	p.keys.running.Begin(&rkcyv1.IdempotencyRecord{
