@@ -319,7 +319,7 @@ func TestACLs(t *testing.T) {
 		t.Errorf("purge through an edge: %v", err)
 	}
 	g.as("admin")
-	g.want(t, 0, nil, "purge", "--concern", "character", "--kind", "error", "--older-than", "1ms", "--reason", "tidy")
+	g.want(t, 0, nil, "purge", "--concern", "character", "--kind", "dead-letter", "--older-than", "1ms", "--reason", "tidy")
 
 	// A client certificate also identifies a principal.
 	g.mutualTLS()
