@@ -49,7 +49,7 @@ func run(args []string) error {
 		}
 		return check(os.Stdout, list, flags.Arg(1), flags.Arg(2), flags.Args()[3:]...)
 	default:
-		return errors.New("usage: vulndb [-version VERSION] make DIR | check PROGRAM URL PATTERN...")
+		return errors.New("usage: vulndb [-version VERSION] make DIR | check PROGRAM URL PATTERN [PATTERN]")
 	}
 }
 
