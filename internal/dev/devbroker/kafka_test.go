@@ -178,7 +178,7 @@ func TestKafkaStartEndsWithItsContext(t *testing.T) {
 
 func TestKafkaRejectsInvalidConfig(t *testing.T) {
 	_, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Addr: "0.0.0.0:9092", Brokers: -1, HeapMB: 1})
-	for _, want := range []string{"loopback", "-1 brokers", "heap"} {
+	for _, want := range []string{"loopback", "the number of brokers is -1", "heap"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in %v", want, err)
 		}

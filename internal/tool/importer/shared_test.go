@@ -45,7 +45,7 @@ func TestSharedTables(t *testing.T) {
 	}
 	var out strings.Builder
 	cfg := Config{DSN: dsn, Dir: dir, Protos: "proto", Out: "hall.proto", Tables: []string{"seat", "venue"}, Choices: Choices{ReadOnly: []string{"seat.price", "venue"}}}
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "constraint lowest cannot be checked before the commit: CHECK (price >= lowest): the platform and other programs") {
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "constraint lowest cannot be checked before the commit: CHECK (price >= lowest): the constraint spans columns") {
 		t.Errorf("a constraint on columns of two owners: %v", err)
 	}
 	cfg.Accept = []string{"lowest"}
