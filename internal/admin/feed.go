@@ -169,7 +169,7 @@ func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int
 	defer admin.Close()
 	names := f.cfg.Router.Names()
 	tp := record.TopicPartition{Topic: names.StorageTopic(concern), Partition: record.PartitionFor([]byte(key), f.cfg.Router.Partitions(concern))}
-	positions, err := admin.GroupPositions(ctx, names.StorageGroup(concern, f.cfg.Databases[at].Target), []record.TopicPartition{tp})
+	positions, err := admin.GroupPositions(ctx, names.TargetGroup(f.cfg.Databases[at].Target), []record.TopicPartition{tp})
 	if err != nil {
 		return 0, kafkalog.Unavailable(err)
 	}

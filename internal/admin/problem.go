@@ -72,7 +72,7 @@ func (l *statusCollector) stallProblems() (problems []string) {
 // error in its offset metadata. The status already shows that error, so the stall would be
 // redundant.
 func (l *statusCollector) hasHandlerError(s *rkcyv1.Stall) bool {
-	return s.GetTarget() != "" && len(l.positions.handlerErrors[l.service.Router.Names().StorageGroup(s.GetConcern(), s.GetTarget())]) > 0
+	return s.GetTarget() != "" && len(l.positions.handlerErrors[l.service.Router.Names().HandlerGroup(s.GetConcern(), s.GetTarget())]) > 0
 }
 
 func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {

@@ -240,6 +240,8 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 	case *rkcyv1.ProcessRecord_Related:
 		e.What, e.Key = "related", k.Related.GetParent()
 		e.Text = relatedText(k.Related)
+	case *rkcyv1.ProcessRecord_Barrier:
+		e.What, e.Text = "barrier", "the worker confirms that all earlier markers have been applied"
 	case *rkcyv1.ProcessRecord_PositionRequest:
 		e.What, e.Text = "position", "a read requests the partition's position in the change feed"
 	default:
@@ -362,8 +364,6 @@ func (d *Decoder) state(e *Record, r record.Record) {
 		if c.GetWriter() != 0 {
 			e.Text += fmt.Sprintf(", journal %s[%d]@%d", c.GetJournalTopic(), c.GetJournalPartition(), c.GetJournalOffset())
 		}
-	case *rkcyv1.StateRecord_ReadEpoch:
-		e.What, e.Text = "read_epoch", fmt.Sprintf("the partition has reached read epoch %d", k.ReadEpoch.GetNumber())
 	case *rkcyv1.StateRecord_Deferred:
 		e.What, e.Text = "deferred", fmt.Sprintf("a message at offset %d waits for the next batch", k.Deferred.GetOffset())
 	case *rkcyv1.StateRecord_Related:

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -62,9 +63,9 @@ type Database struct {
 	// Address is the database's address without the password. If it is empty, the status also hides
 	// connection errors, which could reveal the address.
 	Address string
-	// Problems returns the target's entries for PlatformStatus.problems, or an error if the
-	// database is unreachable. If it is nil, the database is not checked.
-	Problems func(ctx context.Context, published *rkcyv1.PlatformConfig) ([]string, error)
+	// Check returns the target's position and its entries for PlatformStatus.problems, or an error if
+	// the database is unreachable. If it is nil, the database is not checked.
+	Check func(ctx context.Context, published *rkcyv1.PlatformConfig) (storage.Position, []string, error)
 }
 
 // Service implements adminv1.PlatformServiceServer. It is safe for concurrent use. Each call opens

@@ -44,7 +44,11 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		l.state, err = s.state(groupCtx)
 		return err
 	})
-	group.Go(func() error { return l.measure(groupCtx) })
+	var databases []databaseState
+	group.Go(func() error {
+		databases = s.checkDatabases(groupCtx)
+		return l.measure(groupCtx, databases)
+	})
 	group.Go(func() (err error) {
 		l.alive, err = registry.Alive(groupCtx, l.admin, names)
 		return err
@@ -74,7 +78,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	}
 	for _, t := range p.GetStorageTargets() {
 		for _, c := range p.GetConcerns() {
-			l.storage(out, c.GetName(), t)
+			l.storage(out, c, t)
 		}
 	}
 	for _, c := range p.GetSources() {
@@ -82,11 +86,13 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	}
 	for _, c := range p.GetConcerns() {
 		for _, own := range c.GetChangeHandlers() {
-			l.storage(out, c.GetName(), own.GetName())
+			l.storage(out, c, own.GetName())
 		}
 	}
 	out.Problems = append(out.Problems, l.stallProblems()...)
-	l.checkDatabases(ctx, p, out)
+	for _, d := range databases {
+		out.Databases, out.Problems = append(out.Databases, d.status), append(out.Problems, d.problems...)
+	}
 	return out, nil
 }
 
@@ -163,8 +169,9 @@ type positions struct {
 	lastSequence map[record.TopicPartition]uint64
 }
 
-// measure fills in l.positions, using as few broker requests as possible.
-func (l *statusCollector) measure(ctx context.Context) error {
+// measure fills in l.positions, using as few broker requests as possible. The positions of the
+// reachable databases take precedence over their group offsets, which do not reflect a restore.
+func (l *statusCollector) measure(ctx context.Context, databases []databaseState) error {
 	names := l.service.Router.Names()
 	groups := []string{names.ProcessGroup()}
 	handlers := map[string]bool{}
@@ -178,11 +185,13 @@ func (l *statusCollector) measure(ctx context.Context) error {
 		usable := l.usable(names.StorageTopic(c.GetName()), c.GetPartitions())
 		readers := topology.Readers(l.service.Router.Config(), c)
 		for _, t := range readers {
-			group := names.StorageGroup(c.GetName(), t)
+			group := names.ReaderGroup(c, t)
+			if _, known := handlers[group]; !known {
+				groups = append(groups, group)
+			}
 			handlers[group] = topology.ChangeHandlerOf(c, t) != nil
-			groups = append(groups, group)
 			if usable {
-				of[group] = storage
+				of[group] = append(of[group], storage...)
 			}
 		}
 		if usable && len(readers) > 0 {
@@ -215,6 +224,7 @@ func (l *statusCollector) measure(ctx context.Context) error {
 			return kafkalog.Unavailable(err)
 		}
 	}
+	l.useDatabases(databases)
 	if len(all) == 0 {
 		return nil
 	}
@@ -281,6 +291,8 @@ func (l *statusCollector) close() {
 func (l *statusCollector) missingTopics() (problems []string) {
 	for _, spec := range topology.Topics(l.service.Router.Config()) {
 		switch n, exists := l.topics[spec.Name]; {
+		case !exists && topology.IsIrreplaceable(spec.Name):
+			problems = append(problems, Problem(fmt.Sprintf("topic %s does not exist", spec.Name), "stop all processes and run "+l.service.command("recover")))
 		case !exists:
 			problems = append(problems, Problem(fmt.Sprintf("topic %s does not exist", spec.Name), l.service.command("platform update")+" creates it"))
 		case n == 0:
@@ -397,13 +409,13 @@ func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners
 	}
 }
 
-func (l *statusCollector) storage(s *adminv1.PlatformStatus, concern, target string) {
-	router := l.service.Router
+func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernConfig, target string) {
+	router, concern := l.service.Router, c.GetName()
 	names := router.Names()
 	topic, n := names.StorageTopic(concern), router.Partitions(concern)
 	out := &adminv1.StorageStatus{Concern: concern, Target: target, Exact: true, Paused: l.state.TargetPaused(target) != nil}
 	s.Storage = append(s.Storage, out)
-	group := names.StorageGroup(concern, target)
+	group := names.ReaderGroup(c, target)
 	out.Members = l.members(group)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
 		format := "no storage worker is writing changes of %s to storage target %s"
@@ -450,34 +462,4 @@ func (l *statusCollector) source(s *adminv1.PlatformStatus, c *platformv1.Source
 		out.Lag += lag
 		out.Exact = out.GetExact() && exact
 	}
-}
-
-// checkDatabases checks all storage targets concurrently, and adds their states and problems to
-// out.
-func (l *statusCollector) checkDatabases(ctx context.Context, published *rkcyv1.PlatformConfig, out *adminv1.PlatformStatus) {
-	problems := make([][]string, len(l.service.Databases))
-	var group sync.WaitGroup
-	for i, d := range l.service.Databases {
-		own := &adminv1.DatabaseStatus{Target: d.Target, Address: d.Address, State: "not checked"}
-		out.Databases = append(out.Databases, own)
-		if d.Problems == nil {
-			continue
-		}
-		group.Go(func() {
-			var err error
-			if problems[i], err = d.Problems(ctx, published); err == nil {
-				own.State = "reachable"
-				return
-			}
-			own.State = "unreachable"
-			problem := fmt.Sprintf("the database of storage target %s is unreachable", d.Target)
-			if d.Address != "" {
-				own.Error = err.Error()
-				problem += ": " + own.GetError()
-			}
-			problems[i] = append(problems[i], Problem(problem, "start the database, or correct its address"))
-		})
-	}
-	group.Wait()
-	out.Problems = slices.Concat(append([][]string{out.GetProblems()}, problems...)...)
 }

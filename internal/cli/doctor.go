@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -53,6 +54,8 @@ type doctor struct {
 	log      kafka.Config
 	dataDir  string
 	findings []finding
+	// published is nil if the published version could not be read.
+	published *rkcyv1.PlatformConfig
 }
 
 func (d *doctor) add(check, result, remedy, format string, args ...any) {
@@ -165,10 +168,31 @@ func (d *doctor) brokers(ctx context.Context) {
 		d.add("published version", checkFailed, remedy, "%v", err)
 		return
 	}
-	d.checkVersion(ctx, version)
+	d.published = version.GetConfig()
+	if d.checkLogTopics(ctx, admin) {
+		d.checkVersion(ctx, version)
+	}
 	d.replication(ctx, admin, version.GetConfig(), n)
 	d.settings(ctx, admin, version.GetConfig())
 	d.checkProcesses(ctx, version)
+}
+
+// checkLogTopics reports whether all topics exist that "platform update" cannot recreate.
+func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin) bool {
+	const check = "topics"
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		d.add(check, checkFailed, "", "%v", err)
+		return false
+	}
+	complete := true
+	for _, spec := range topology.Topics(d.published) {
+		if _, exists := topics[spec.Name]; !exists && topology.IsIrreplaceable(spec.Name) {
+			complete = false
+			d.add(check, checkFailed, fmt.Sprintf("stop all processes and run \"%s recover\"", d.app.Name), "topic %s does not exist, and an empty one cannot replace it", spec.Name)
+		}
+	}
+	return complete
 }
 
 // checkVersion compares the published version with the file and the application.
@@ -329,7 +353,8 @@ func (d *doctor) checkProcesses(ctx context.Context, version *rkcyv1.PlatformVer
 	}
 }
 
-// database checks that a target is reachable, has the expected schema and has no rejected rows.
+// database checks that a target is reachable, has the expected schema, matches the log and has no
+// rejected rows.
 func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	check := "storage target " + t.GetName()
 	if t.GetDsn() == "" {
@@ -347,6 +372,9 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	err = db.CheckSchema(ctx)
 	switch {
 	case err == nil:
+		if !d.checkPosition(ctx, check, db) {
+			return
+		}
 		rejected, err := db.RejectedRows(ctx)
 		switch {
 		case err != nil:
@@ -363,4 +391,27 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	default:
 		d.add(check, checkFailed, d.app.Name+" db migrate", "%v", err)
 	}
+}
+
+// checkPosition reports whether a database can continue with the log, and adds a finding if not. If
+// the brokers are unavailable, it finds only a divergence that a storage worker has recorded.
+func (d *doctor) checkPosition(ctx context.Context, check string, db *pg.Target) bool {
+	at, err := db.Position(ctx)
+	if err != nil {
+		d.add(check, checkFailed, "", "%v", err)
+		return false
+	}
+	if d.published == nil {
+		err = at.Check(at.Log)
+	} else {
+		err = writer.Check(ctx, d.log, d.published, at)
+	}
+	switch {
+	case txn.CodeOf(err) == errcode.FailedPrecondition:
+		cause, remedy, _ := strings.Cut(txn.AsError(err).Message, "; ")
+		d.add(check, checkFailed, remedy, "%s", cause)
+	case err != nil:
+		d.add(check, checkFailed, "", "cannot compare the database with the log: %v", err)
+	}
+	return err == nil
 }

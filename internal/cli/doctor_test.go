@@ -7,7 +7,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -101,4 +104,44 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 		}
 	}
 	expect(doctor(s, left), "embedded data", "warning", "still running", fmt.Sprint(os.Getpid()))
+
+	// The database belongs to another platform, belongs to another log, or has diverged from this one.
+	s.want(t, 0, nil, "db", "migrate")
+	expect(doctor(s, empty), "storage target main", "ok: reachable")
+	version, err := registry.Current(t.Context(), kafka.Config{Bootstrap: s.kafka}, cfg.Names())
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := pgx.Connect(t.Context(), s.postgres)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close(t.Context()) }()
+	published := version.GetConfig()
+	for _, c := range []struct{ platform, log, diverged, want string }{
+		{"other", "1", "", "failed: the database belongs to platform other"},
+		{published.GetName(), "1", "", "failed: the database was written from log 1,"},
+		{published.GetName(), published.GetLogId(), `a report is missing; run "recover"`, "failed: the database has diverged from the log: a report is missing ►"},
+	} {
+		_, err := conn.Exec(t.Context(), `INSERT INTO rkcy_position (platform, environment, log_id, read_epoch, diverged) VALUES ($1, $2, $3, 0, $4)
+ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUDED.log_id, diverged = EXCLUDED.diverged`, c.platform, published.GetEnvironment(), c.log, c.diverged)
+		if err != nil {
+			t.Fatal(err)
+		}
+		expect(doctor(s, empty), "storage target main", c.want, `run "recover`)
+	}
+
+	// A deleted topic of the log cannot be recreated.
+	epochs := cfg.Names().EpochTopic()
+	if err := admin.DeleteTopics(t.Context(), []string{epochs}); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the topic is deleted", func() error {
+		topics, err := admin.Topics(t.Context())
+		if _, exists := topics[epochs]; exists {
+			return fmt.Errorf("%s still exists", epochs)
+		}
+		return err
+	})
+	expect(doctor(s, empty), "topics", "failed: topic "+epochs+" does not exist", `► stop all processes and run "game recover"`)
 }

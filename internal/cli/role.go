@@ -58,8 +58,8 @@ func (f *roleFlags) addSession(cmd *cobra.Command) {
 	cmd.Flags().DurationVar(&f.run.session, "session-timeout", defaults.SessionTimeout, "how long this process may go without sending a heartbeat to Kafka before other processes take over its partitions")
 }
 
-func (f *roleFlags) addConcerns(cmd *cobra.Command, app node.Application) {
-	cmd.Flags().StringSliceVar(&f.concerns, "concern", nil, "work only on this Concern instead of on all Concerns (repeatable)")
+func (f *roleFlags) addConcerns(cmd *cobra.Command, app node.Application, usage string) {
+	cmd.Flags().StringSliceVar(&f.concerns, "concern", nil, usage+" (repeatable)")
 	completeConcerns(cmd, app)
 }
 
@@ -116,7 +116,7 @@ func newProcess(app node.Application) *cobra.Command {
 		},
 	}
 	f.add(cmd, app)
-	f.addConcerns(cmd, app)
+	f.addConcerns(cmd, app, "work only on this Concern instead of on all Concerns")
 	f.addSession(cmd)
 	return cmd
 }
@@ -126,15 +126,15 @@ func newStorage(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     roleStorage,
 		Short:   "Run storage workers, which write committed changes to the databases",
-		Long:    "Run storage workers, which write committed changes to the databases." + roleHelp,
-		Example: fmt.Sprintf("  %[1]s storage\n  %[1]s storage --target main --concern %[2]s", app.Name, firstConcern(app)),
+		Long:    "Run storage workers, which write committed changes to the databases.\n\nOne worker at a time writes all Concerns to a storage target, and the others stand by." + roleHelp,
+		Example: fmt.Sprintf("  %[1]s storage\n  %[1]s storage --target main", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return runRole(cmd, app, f, roleStorage, node.Roles{Storage: true})
 		},
 	}
 	f.add(cmd, app)
-	f.addConcerns(cmd, app)
+	f.addConcerns(cmd, app, "run only the change handlers of this Concern; the databases still get all Concerns")
 	cmd.Flags().StringSliceVar(&f.targets, "target", nil, "write only to this storage target (repeatable)")
 	completeTargets(cmd, app, &f.run.file)
 	f.addSession(cmd)

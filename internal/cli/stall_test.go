@@ -7,14 +7,18 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // blockedCharacters maps the id of a character to a channel that its Fund handler waits for.
@@ -90,6 +94,30 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 		{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("h"), Value: []byte{0xff}, Sequence: 1 << 60},
 		{Topic: names.StorageTopic("character"), Partition: 0, Key: []byte("c"), Value: []byte{}, Sequence: 7},
 	}).Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	// The storage worker waits only for reported changes, so report them in the name of the owner.
+	reader, err := kafka.NewReader(kafka.Config{Bootstrap: s.kafka})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	var owner *rkcyv1.PartitionReport
+	_, err = reader.ReadTo(t.Context(), record.TopicPartition{Topic: names.EpochTopic()}, 0, func(r record.Record) error {
+		report := &rkcyv1.EpochReport{}
+		err := proto.Unmarshal(r.Value, report)
+		for _, p := range report.GetPartitions() {
+			if p.GetConcern() == "character" && p.GetPartition() == 0 {
+				owner = p
+			}
+		}
+		return err
+	})
+	if err != nil || owner == nil {
+		t.Fatalf("the last report of character[0] is %v, %v", owner, err)
+	}
+	owner.Changes = 7
+	if _, err := processor.WriteReport(t.Context(), producer, names.EpochTopic(), &rkcyv1.EpochReport{Partitions: []*rkcyv1.PartitionReport{owner}}); err != nil {
 		t.Fatal(err)
 	}
 	s.awaitStatus(t, 1, "storage target main of character is stalled (reader_stopped", "change number 1,", "runbook partition-stalled")

@@ -1,6 +1,9 @@
 package engine
 
-import "github.com/rocketcycle/rocketcycle/internal/record"
+import (
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
 
 // Batch is the output of an engine. It is committed atomically, as one record of the journal.
 type Batch struct {
@@ -12,6 +15,10 @@ type Batch struct {
 	// Offset is the end offset of the journal before this batch is appended. The caller sets it
 	// before calling Marshal.
 	Offset int64
+
+	// Report, if not nil, goes to the epoch topic once the Messages of this and all earlier batches
+	// are acknowledged. It is not part of the journal record, because the next owner makes its own.
+	Report *rkcyv1.EpochReport
 
 	// StateRecords go to the state topics. Only a checkpoint batch has any.
 	StateRecords []record.Record
@@ -53,8 +60,8 @@ type Reply struct {
 	Value []byte
 }
 
-// IsEmpty reports whether the batch needs no record in the journal. It can still have submissions
-// and state records.
+// IsEmpty reports whether the batch needs no record in the journal. It can still have submissions,
+// state records and a report.
 func (b *Batch) IsEmpty() bool { return len(b.parts) == 0 }
 
 // position records how far a partition's input and output had advanced at the end of a batch.

@@ -125,6 +125,8 @@ type Bid struct {
 	// the error from that write or from Decide.
 	Offset int64
 	Err    error
+	// ReportOffset is the offset of the bid's TakeoverReport in the epoch topic.
+	ReportOffset int64
 }
 
 // Decide returns nil if the bid, which was acknowledged at b.Offset, has won. scan reads a range of
@@ -183,6 +185,7 @@ func (p *partition) beginEpoch(b *Bid) {
 	p.epoch, p.checkpoints.storageEnd = b.First.Epoch, b.First.StorageEnd
 	p.checkpoints.last, p.checkpoints.offset, p.checkpoints.suspectsSequence = b.First, b.Offset, 0
 	p.suspects.crashes, p.suspects.list = b.First.Crashes, slices.Clone(b.First.suspects)
+	p.reports.first, p.reports.last = b.First, nil
 	p.state.CountCheckpoint()
 }
 

@@ -25,6 +25,8 @@ type Concern struct {
 	Commands   *CommandSet
 	Topics     Topics
 	Generation uint32
+	// Partitions is the number of partitions in the generation.
+	Partitions int32
 	// Retired is nil for the current generation.
 	Retired *Retirement
 	// Parent is true if another Concern has a relation with this one as its parent. It need not be

@@ -106,8 +106,8 @@ func (d *dispatcher) process(m *message) {
 		return
 	}
 	d.enter(m)
-	if !d.env.cfg.readEpochsOff {
-		d.out.observeReadEpoch(max(m.visit.GetReadEpoch(), m.marker.GetReadEpoch()))
+	if m.err == nil && !d.env.cfg.readEpochsOff {
+		d.out.observeReadEpoch(m.readEpoch())
 	}
 	wait := d.out.mustPause() || len(p.deferred) > 0
 	switch {
@@ -197,6 +197,8 @@ func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done boo
 		d.parents.apply(p, k.Related)
 	case *rkcyv1.ProcessRecord_PositionRequest:
 		d.out.replyPosition(p, k.PositionRequest)
+	case *rkcyv1.ProcessRecord_Barrier:
+		p.reports.barrier = max(p.reports.barrier, k.Barrier.GetOffset())
 	}
 	return true
 }

@@ -116,6 +116,7 @@ func (e *Engine) closeViews() {
 func (e *Engine) Adopt(b *Bid) {
 	p := b.restorer.p
 	p.beginEpoch(b)
+	e.out.beginAfter(b.ReportOffset)
 	e.guard(func() { b.restorer.finish(e, b.First.Next) })
 	if p.suspects.crashes >= recordAfterCrashes {
 		e.env.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",

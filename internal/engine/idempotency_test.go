@@ -29,6 +29,7 @@ func wantRepeat(t *testing.T, s, first *simTxn) {
 	}
 	want := proto.CloneOf(first.response)
 	want.TxnId, want.OriginalTxnId = s.id[:], first.id[:]
+	want.ReadEpoch = max(want.GetReadEpoch(), s.response.GetReadEpoch()) // a later response may have a later read epoch
 	if !proto.Equal(s.response, want) {
 		t.Errorf("response = %v, want %v", s.response, want)
 	}

@@ -268,6 +268,7 @@ func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) 
 	if p := k.env.partitions[tpOf(coordinator)]; p != nil && k.complete(p, key, r) {
 		return
 	}
+	r.ReadEpoch = k.out.readEpoch // a database must not get the idempotency record before the changes
 	o := &rkcyv1.Outcome{Key: key, Response: r}
 	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: o}})
 }
@@ -326,7 +327,8 @@ func (k *keyCoordinator) finishBlock(p *partition) {
 		return
 	}
 	p.changes++
-	k.out.effects.Changes = append(k.out.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, block))
+	k.out.effects.Changes = append(k.out.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, k.out.readEpoch, block))
+	k.out.reports.wanted = k.out.readEpoch + 1
 	if !k.env.cfg.keyBoundsOff {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
 	}
@@ -345,10 +347,10 @@ func mayBeLarge(r *rkcyv1.Response) bool {
 // blockRecord returns the storage record for a block of idempotency records. Its key starts with
 // NUL, so it cannot collide with an instance key. The key includes the sequence number because the
 // keys within an aggregated record must be distinct.
-func blockRecord(topic string, partition int32, number uint64, block *rkcyv1.IdempotencyBlock) record.Record {
+func blockRecord(topic string, partition int32, number, readEpoch uint64, block *rkcyv1.IdempotencyBlock) record.Record {
 	return record.Record{
 		Topic: topic, Partition: partition, Sequence: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),
-		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block})),
+		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block, ReadEpoch: readEpoch})),
 	}
 }
 

@@ -24,8 +24,10 @@ import (
 // Move describes the repartitioning of a Concern from one set of topics to another.
 type Move struct {
 	Concern string
-	From    Topics
-	To      Topics
+	// Generation is the generation of From.
+	Generation uint32
+	From       Topics
+	To         Topics
 	// Partitions is the partition count of the new topics, and FromPartitions the count of the old
 	// ones.
 	Partitions, FromPartitions int32
@@ -96,7 +98,7 @@ func (m *Mover) Change(r record.Record) error {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 	}
 	if block := c.GetIdempotency(); block != nil {
-		return m.moveBlock(block)
+		return m.moveBlock(block, c.GetReadEpoch())
 	}
 	old, known := m.changes[c.GetKey()]
 	if !known {
@@ -163,9 +165,25 @@ func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Recor
 	return out
 }
 
+// Report returns the last report of the old partitions, given their final positions in order. It
+// must be in the epoch topic before the new generation is published.
+func (m *Mover) Report(settled []Settled) *rkcyv1.EpochReport {
+	r := &rkcyv1.EpochReport{Closes: true}
+	for i := range m.move.FromPartitions {
+		s := settled[i]
+		r.Partitions = append(r.Partitions, &rkcyv1.PartitionReport{
+			Concern: m.move.Concern, Generation: m.move.Generation, Partition: i, Count: m.move.FromPartitions,
+			Epoch: s.Epoch, Start: s.Changes, Changes: s.Changes, Locked: m.parts[i].state.p.hasSavedLocks(), Released: true,
+		})
+	}
+	return r
+}
+
 // Settled is the final position of a process partition after its owner has stopped and its journal
 // has been recovered.
 type Settled struct {
+	// Epoch is the ownership epoch that the recovery has begun.
+	Epoch uint64
 	// Next is the offset of the next process record.
 	Next int64
 	// Changes is the sequence number of the last change.
@@ -183,7 +201,7 @@ type Moved struct {
 func (m *Mover) Records() ([]record.Record, Moved, error) {
 	var out []record.Record
 	var n Moved
-	seq, readEpoch := uint64(0), uint64(0)
+	seq := uint64(0)
 	bounds := &rkcyv1.IdempotencyBounds{}
 	var waiting []*rkcyv1.SuspendedVisit
 	var deferred []record.Record
@@ -226,8 +244,6 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, rec) // the transaction may arrive at any partition
-			case *rkcyv1.StateRecord_ReadEpoch:
-				readEpoch = max(readEpoch, k.ReadEpoch.GetNumber())
 			default:
 				err = fmt.Errorf("unknown kind of state record: %T", k)
 			}
@@ -238,11 +254,6 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 	}
 	if proto.Size(bounds) > 0 {
 		if err := everywhere(statelog.KeyIdempotencyBounds, boundsRecord(bounds)); err != nil {
-			return nil, n, err
-		}
-	}
-	if readEpoch > 0 {
-		if err := everywhere(statelog.KeyReadEpoch, readEpochRecord(readEpoch)); err != nil {
 			return nil, n, err
 		}
 	}
@@ -324,7 +335,7 @@ func (m *Mover) errGap(partition int, g *gap) error {
 }
 
 // moveBlock distributes the records of an unflushed block over the new partitions.
-func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
+func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock, readEpoch uint64) error {
 	records, err := idempotency.Entries(block)
 	if err != nil {
 		return fmt.Errorf("storage topic %s: %w", m.move.From.Storage, err)
@@ -342,7 +353,7 @@ func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
 		m.numbers[i]++
 		// Reuse the block's original time. Each idempotency key is then indexed as before, so the
 		// old partition's idempotency bounds still cover that key.
-		r := blockRecord(m.move.To.Storage, i, m.numbers[i], builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
+		r := blockRecord(m.move.To.Storage, i, m.numbers[i], readEpoch, builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
 		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)
 		if err := m.grow(int64(len(r.Value))); err != nil {

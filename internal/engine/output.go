@@ -35,6 +35,7 @@ type output struct {
 	// readEpoch is the highest read epoch that the engine has seen. The engine decides transactions
 	// in this read epoch.
 	readEpoch uint64
+	reports   epochReports
 	outbound  outbound
 }
 
@@ -112,9 +113,7 @@ func (o *output) respond(v *rkcyv1.Visit, r *rkcyv1.Response) {
 func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transaction) {
 	cfg := &o.env.cfg
 	r.Edge = to.GetEdge()
-	if r.GetPartition() == nil {
-		r.ReadEpoch = o.readEpoch
-	}
+	r.ReadEpoch = o.readEpoch
 	var rawTxn []byte
 	switch m := o.env.current; {
 	case t == nil || !cfg.History:
@@ -138,7 +137,7 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transac
 // write applies a committed change to its instance, and emits it. readEpoch is the read epoch in
 // which the commit was decided.
 func (o *output) write(p *partition, change *rkcyv1.Change, readEpoch uint64) {
-	change.ReadEpoch = readEpoch
+	change.ReadEpoch, o.reports.wanted = readEpoch, o.readEpoch+1
 	p.relations.Written(change.GetKey())
 	p.changes++
 	p.instances.Write(change.GetKey(), change.GetAfter(), p.changes, o.number)

@@ -55,6 +55,7 @@ type partition struct {
 	deferred []*deferredMessage
 
 	checkpoints checkpointState
+	reports     partitionReports
 	suspects    suspectList
 }
 

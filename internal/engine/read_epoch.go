@@ -1,44 +1,184 @@
 package engine
 
 import (
-	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Read epochs divide the transactions of a platform into numbered groups, to make consistent
-// snapshots possible. Each transaction is decided in one read epoch, which is never earlier than
-// that of any transaction whose effects it has read or overwritten. Workers guarantee this as a
-// Lamport clock would: every message carries the highest read epoch that its sender has seen. A
-// snapshot begins a new read epoch in all partitions, and consists of the changes from all earlier
-// read epochs.
+// Read epochs divide the transactions of a platform into numbered groups, so that a database can
+// apply whole groups and is always consistent. Each transaction is decided in one read epoch, which
+// is never earlier than that of any transaction whose effects it has read or overwritten. Workers
+// guarantee this as a Lamport clock would: every message carries the highest read epoch that its
+// sender has seen. The numbers are offsets of the epoch topic, in which the workers report the read
+// epochs that they have closed. See docs/design/read-epochs.md.
 
-func readEpochRecord(epoch uint64) *rkcyv1.StateRecord {
-	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_ReadEpoch{ReadEpoch: &rkcyv1.ReadEpoch{Number: epoch}}}
+// EpochLog is a worker's knowledge of the epoch topic.
+type EpochLog struct {
+	// Next is the offset after the last report that the worker has read or written.
+	Next int64
+	// Closed is the offset after the last such report with rkcyv1.EpochReport.Closes.
+	Closed int64
+	// Wanted is the highest read epoch that those reports ask for.
+	Wanted uint64
 }
 
-// observeReadEpoch advances the engine's read epoch, and persists it for the next owners of its partitions.
-func (o *output) observeReadEpoch(epoch uint64) {
-	if epoch <= o.readEpoch {
+// Add updates l with the report at the given offset.
+func (l *EpochLog) Add(offset int64, r *rkcyv1.EpochReport) {
+	l.Next, l.Wanted = max(l.Next, offset+1), max(l.Wanted, r.GetWanted())
+	if r.GetReadEpoch() == 0 { // a takeover: the previous owners may have had changes in any read epoch
+		l.Wanted = max(l.Wanted, uint64(offset+1)) //nolint:gosec // an offset is not negative
+	}
+	if r.GetCloses() {
+		l.Closed = max(l.Closed, offset+1)
+	}
+}
+
+// epochReports tracks the reports of an engine.
+type epochReports struct {
+	// log is Input.EpochLog, until the batch being built is finished. It is nil if that batch may
+	// not have a report.
+	log *EpochLog
+	// wanted is the read epoch after the one in which the engine last emitted a change.
+	wanted uint64
+	// last is the last report, or nil.
+	last *rkcyv1.EpochReport
+}
+
+// partitionReports tracks the reports of one partition.
+type partitionReports struct {
+	// first is the checkpoint that began the current ownership epoch.
+	first Checkpoint
+	// last is the partition's last report in that epoch, or nil.
+	last *rkcyv1.PartitionReport
+	// sentBarrier and barrier are the offsets in the last barrier that was sent to the partition, and
+	// in the last one that it has processed.
+	sentBarrier, barrier int64
+}
+
+// readEpoch returns the read epoch that the sender of a message had reached, or 0 if the message
+// conveys no effect of a transaction.
+func (m *message) readEpoch() uint64 {
+	return max(m.visit.GetReadEpoch(), m.marker.GetReadEpoch(), m.other.GetRelated().GetReadEpoch(), m.other.GetOutcome().GetResponse().GetReadEpoch())
+}
+
+// observeReadEpoch advances the engine's read epoch.
+func (o *output) observeReadEpoch(epoch uint64) { o.readEpoch = max(o.readEpoch, epoch) }
+
+// beginAfter moves the engine to a read epoch beyond the takeover report at the given offset. No
+// previous owner has committed anything in such an epoch, so read epochs need not be persisted.
+func (o *output) beginAfter(offset int64) {
+	o.observeReadEpoch(uint64(offset + 1)) //nolint:gosec // an offset is not negative
+}
+
+// report closes the current read epoch if any worker has changes in it, and returns a report unless
+// nothing has changed since the last one. It must be called after the last change of a batch.
+func (o *output) report() *rkcyv1.EpochReport {
+	s := &o.reports
+	log := s.log
+	if s.log = nil; log == nil {
+		return nil
+	}
+	wanted := max(s.wanted, log.Wanted)
+	if wanted > o.readEpoch {
+		o.observeReadEpoch(uint64(log.Next)) //nolint:gosec // an offset is not negative
+	}
+	// If the topic is too short to reach the wanted epoch, this report extends it for the next one.
+	due := wanted > s.last.GetReadEpoch()
+	var reported []*partition
+	for _, p := range o.env.sorted {
+		if p.concern.Retired == nil {
+			o.sendBarrier(p, log.Closed)
+			reported, due = append(reported, p), due || p.needsReport()
+		}
+	}
+	if !due || len(reported) == 0 {
+		return nil
+	}
+	r := &rkcyv1.EpochReport{ReadEpoch: o.readEpoch, Wanted: s.wanted, Closes: o.readEpoch > s.last.GetReadEpoch(), TimeMs: o.env.nowMs}
+	for _, p := range reported {
+		p.reports.last = p.report()
+		r.Partitions = append(r.Partitions, p.reports.last)
+	}
+	s.last = r
+	return r
+}
+
+// sendBarrier sends a barrier to a partition with locks. The reports before the given offset were
+// written after their senders' markers, so the barrier follows all those markers in the log.
+func (o *output) sendBarrier(p *partition, offset int64) {
+	if p.locks.Holders() == 0 || offset <= p.reports.sentBarrier {
 		return
 	}
-	o.readEpoch = epoch
-	for _, p := range o.env.sorted {
-		p.saveReadEpoch(epoch)
+	p.reports.sentBarrier, p.touched = offset, true
+	o.send(p.tp.Topic, p.tp.Partition, nil, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: offset}}})
+}
+
+// needsReport reports whether the partition has made progress that its last report does not show.
+func (p *partition) needsReport() bool {
+	last := p.reports.last
+	return last == nil || p.changes > last.GetChanges() || last.GetLocked() && (p.locks.Holders() == 0 || p.reports.barrier > last.GetBarrier())
+}
+
+func (p *partition) report() *rkcyv1.PartitionReport {
+	r := partitionReport(p.concern, p.tp.Partition, p.reports.first)
+	r.Changes, r.Locked, r.Barrier = p.changes, p.locks.Holders() > 0, p.reports.barrier
+	return r
+}
+
+// partitionReport returns the report of a partition at the beginning of an ownership epoch.
+func partitionReport(c *Concern, partition int32, first Checkpoint) *rkcyv1.PartitionReport {
+	return &rkcyv1.PartitionReport{
+		Concern: c.Name(), Generation: c.Generation, Partition: partition, Count: c.Partitions,
+		Epoch: first.Epoch, Writer: first.Writer, Start: first.Changes, Changes: first.Changes,
 	}
 }
 
-func (p *partition) saveReadEpoch(epoch uint64) {
-	if p.concern.Retired == nil && epoch > p.state.Get(statelog.KeyReadEpoch).GetReadEpoch().GetNumber() {
-		p.state.Set(statelog.KeyReadEpoch, readEpochRecord(epoch))
+// TakeoverReport returns the report that must be in the epoch topic before winning bids are adopted,
+// or nil if none is needed. A bid without a journal is reported as released, and must not be
+// adopted. After writing the report, the caller sets the ReportOffset of each bid.
+func TakeoverReport(bids []*Bid) *rkcyv1.EpochReport {
+	r := &rkcyv1.EpochReport{Closes: true}
+	for _, b := range bids {
+		if p := b.restorer.p; p.concern.Retired == nil {
+			own := partitionReport(p.concern, p.tp.Partition, b.First)
+			own.Locked, own.Released = p.hasSavedLocks(), b.First.Writer == 0
+			r.Partitions = append(r.Partitions, own)
+		}
 	}
+	if len(r.GetPartitions()) == 0 {
+		return nil
+	}
+	return r
 }
 
-// replyPosition handles a position request. It advances the engine to the request's read epoch, and
-// responds with the previous read epoch and the sequence number of the partition's last change.
+// hasSavedLocks reports whether the state records of a partition that is being restored include a lock.
+func (p *partition) hasSavedLocks() bool {
+	for _, key := range p.state.Keys() {
+		if p.state.Get(key).GetLock() != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// ReleaseReport returns the report for partitions that are being released, or nil if none is needed.
+// It has the same preconditions as FinalCheckpoints.
+func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.EpochReport {
+	r := &rkcyv1.EpochReport{ReadEpoch: e.out.readEpoch, Wanted: e.out.reports.wanted, Closes: true, TimeMs: e.env.nowMs}
+	for _, tp := range tps {
+		if p := e.env.partitions[tp]; p != nil && p.concern.Retired == nil && e.violation == nil {
+			own := p.report()
+			own.Released = true
+			r.Partitions = append(r.Partitions, own)
+		}
+	}
+	if len(r.GetPartitions()) == 0 {
+		return nil
+	}
+	return r
+}
+
+// replyPosition responds to a position request with the sequence number of the partition's last change.
 func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
-	previous := o.readEpoch
-	o.observeReadEpoch(r.GetReadEpoch())
-	o.reply(r.GetReplyTo(), &rkcyv1.Response{
-		TxnId: r.GetId(), Partition: p.self, Changes: p.changes, ReadEpoch: previous, LocksResolved: p.locks.Holders() == 0,
-	}, nil)
+	o.reply(r.GetReplyTo(), &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.changes}, nil)
 }

@@ -28,7 +28,7 @@ import (
 //     new state records to AddState.
 //  3. Call SetApplied, and pass the storage records after the applied offset to AddChange.
 //  4. Write the checkpoint of a Bid, and Decide the bid.
-//  5. Pass a winning bid to Engine.Adopt.
+//  5. If the bid has won, write its TakeoverReport, and pass the bid to Engine.Adopt.
 //
 // A Restorer is independent of any engine until step 5, which takes no time per instance.
 type Restorer struct {
@@ -100,6 +100,9 @@ func (r *Restorer) CheckChanges(committed uint64) error {
 	return nil
 }
 
+// Changes returns the sequence number of the last change that was applied or added.
+func (r *Restorer) Changes() uint64 { return r.p.changes }
+
 // Bid returns a bid for the epoch that begins with the given checkpoint; see Checkpoint.Successor.
 func (r *Restorer) Bid(first Checkpoint) *Bid {
 	return &Bid{Partition: r.p.tp, State: r.p.stateTP(), First: first, ReadOffset: r.state.Next(), restorer: r}
@@ -142,7 +145,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 		}
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
-	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_ReadEpoch:
+	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot:
 	case *rkcyv1.StateRecord_Deferred:
 	case *rkcyv1.StateRecord_Related:
 		err = txnplan.CheckKey(k.Related.GetParent())
@@ -206,11 +209,8 @@ func (r *Restorer) finish(e *Engine, next int64) {
 			e.dispatcher.restoreDeferred(p, k.Deferred)
 		case *rkcyv1.StateRecord_Related:
 			p.restoreRelated(k.Related)
-		case *rkcyv1.StateRecord_ReadEpoch:
-			e.out.observeReadEpoch(k.ReadEpoch.GetNumber())
 		}
 	}
-	p.saveReadEpoch(e.out.readEpoch)
 	p.keys.completed.Start(p.state.Get(statelog.KeyIdempotencyBounds).GetIdempotencyBounds(), e.env.cfg.IdempotencyFilterBytes)
 	slices.SortFunc(visits, func(a, b *rkcyv1.SuspendedVisit) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
 	for _, s := range visits {

@@ -48,6 +48,8 @@ func rerouted(r record.Record, concern, topic string, partitions int32) []record
 			return one(string(r.Key))
 		}
 		return one(key)
+	case *rkcyv1.ProcessRecord_Barrier: // it says nothing about the markers in other old partitions
+		return nil
 	case *rkcyv1.ProcessRecord_Outcome:
 		return one(protocol.CoordinatorKey(k.Outcome.GetKey()))
 	case *rkcyv1.ProcessRecord_Related:

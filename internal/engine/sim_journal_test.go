@@ -5,6 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // journaled is a record of a journal.
@@ -25,9 +26,10 @@ type simOutbox struct {
 type simItem struct {
 	record.Record
 	response bool
-	bulk     bool   // goes to a state or storage topic, so responses need not wait for it
-	batch    *Batch // the batch that ends here
-	from     int64  // journal offset after that batch
+	bulk     bool                // goes to a state or storage topic, so responses need not wait for it
+	report   *rkcyv1.EpochReport // goes to the epoch topic, after all earlier messages
+	batch    *Batch              // the batch that ends here
+	from     int64               // journal offset after that batch
 	last     map[record.TopicPartition]int64
 }
 
@@ -107,6 +109,11 @@ func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 	for _, r := range b.Responses {
 		w.out.items = append(w.out.items, simItem{Record: r, response: true, last: last})
 	}
+	if b.Report != nil && cl.sim.bugs.earlyReports {
+		cl.report(b.Report)
+	} else if b.Report != nil {
+		w.out.items = append(w.out.items, simItem{Record: record.Record{Topic: "epoch"}, response: true, report: b.Report})
+	}
 	w.out.items = append(w.out.items, simItem{batch: b, from: w.next, last: last})
 }
 
@@ -136,6 +143,8 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 				cl.arrived(w, item)
 			}
 		case item.response && o.broken:
+		case item.report != nil:
+			cl.lateReports = append(cl.lateReports, item.report)
 		case n > 0 && cl.sim.rng.IntN(40) == 0:
 			cl.sim.say("%s[%d] could not be written; later records may arrive", item.Topic, item.Partition)
 			o.broken = true
@@ -195,6 +204,9 @@ func (cl *simCluster) rebalance(all bool) {
 func (cl *simCluster) release(w *simWorker) {
 	if cl.flush(w) {
 		cl.writeCheckpoints(w, w.engine.FinalCheckpoints(w.owns))
+		if r := w.engine.ReleaseReport(w.owns); r != nil {
+			cl.lateReports = append(cl.lateReports, r)
+		}
 		cl.sim.say("partitions released gracefully")
 	}
 }
@@ -285,7 +297,12 @@ func (cl *simCluster) adopt(w *simWorker, calm bool) {
 		if unread := cl.sim.brokers.read(p.tp, b.First.Next); len(unread) > 0 {
 			p.backlog = unread[len(unread)-1].Offset + 1
 		}
+		if report := TakeoverReport([]*Bid{b}); report != nil {
+			b.ReportOffset = cl.report(report)
+			w.epochs.Add(b.ReportOffset, report)
+		}
 		p.beginEpoch(b)
+		w.engine.out.beginAfter(b.ReportOffset)
 		r.restorer.finish(w.engine, b.First.Next)
 		return true
 	})
@@ -395,10 +412,10 @@ func (cl *simCluster) readState(r *Restorer) {
 }
 
 // liveState counts the state records of a partition, except the kinds that remain when it is idle:
-// sequence numbers, the read epoch and idempotency bounds.
+// sequence numbers and idempotency bounds.
 func liveState(p *partition) (n int) {
 	for _, key := range p.state.Keys() {
-		if key[0] != statelog.KindReceived && key != statelog.KeyReadEpoch && key != statelog.KeyIdempotencyBounds {
+		if key[0] != statelog.KindReceived && key != statelog.KeyIdempotencyBounds {
 			n++
 		}
 	}

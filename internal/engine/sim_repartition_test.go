@@ -21,8 +21,6 @@ type simMoving struct {
 	retired     map[string]string // process topic -> Concern
 	// former lists the retired generations of each Concern, oldest first.
 	former map[string][]simFormer
-	// copied maps each new storage partition to the offset after the moved changes.
-	copied map[record.TopicPartition]int64
 	moves  int
 	// forget names a kind of state to omit from a move, to show that the checks notice.
 	forget string
@@ -31,7 +29,6 @@ type simMoving struct {
 type simFormer struct {
 	process, storage string
 	count            int32
-	ends             []int64
 	state            string
 	processEnds      []int64
 }
@@ -39,7 +36,7 @@ type simFormer struct {
 func (s *sim) move() {
 	s.moving.on = true
 	s.moving.generations, s.moving.counts, s.moving.retired = map[string]int{}, map[string]int32{}, map[string]string{}
-	s.moving.former, s.moving.copied = map[string][]simFormer{}, map[record.TopicPartition]int64{}
+	s.moving.former = map[string][]simFormer{}
 }
 
 func (s *sim) suffix(concern string) string {
@@ -57,28 +54,6 @@ func (s *sim) count(concern string) int32 {
 		return n
 	}
 	return s.partitions
-}
-
-func (s *sim) countOf(storage, concern string) int32 {
-	for _, f := range s.moving.former[concern] {
-		if f.storage == storage {
-			return f.count
-		}
-	}
-	return s.count(concern)
-}
-
-// persisting returns the oldest storage topic of a Concern that the database has not fully applied,
-// and whether it is the current one.
-func (db *simDatabase) persisting(concern string) (string, bool) {
-	for _, f := range db.sim.moving.former[concern] {
-		for i, end := range f.ends {
-			if db.applied[record.TopicPartition{Topic: f.storage, Partition: int32(i)}].Next < end {
-				return f.storage, false
-			}
-		}
-	}
-	return "storage." + concern + db.sim.suffix(concern), true
 }
 
 // dealRetired assigns the partitions of retired process topics to workers.
@@ -124,7 +99,7 @@ func (s *sim) repartition() {
 		applied[i] = s.database.applied[at(old.storage, i)]
 	}
 	recovered := s.recoverAll()
-	m := NewMover(Move{Concern: c, From: from.Topics, To: to, Partitions: partitions, FromPartitions: old.count}, applied)
+	m := NewMover(Move{Concern: c, Generation: from.Generation, From: from.Topics, To: to, Partitions: partitions, FromPartitions: old.count}, applied)
 	for i := range old.count {
 		process := at(old.process, i)
 		for _, r := range s.brokers.read(at(from.Topics.State, i), 0) {
@@ -154,16 +129,22 @@ func (s *sim) repartition() {
 	}
 	records, _, err := m.Records()
 	s.must(err)
-	old.ends = m.StorageEnds()
 	s.say("%s moves from %d to %d partitions: %d records", c, old.count, partitions, len(records))
 	s.brokers.append(m.Checkpoints(s.brokers.append(records)))
-	for i := range partitions {
-		s.moving.copied[at(to.Storage, i)] = s.brokers.end(at(to.Storage, i))
+	var settled []Settled
+	for i := range old.count {
+		final := recovered[at(old.process, i)]
+		settled = append(settled, Settled{Epoch: final.Epoch, Changes: final.Changes})
 	}
+	report := m.Report(settled)
+	for _, p := range report.GetPartitions() {
+		p.Locked = p.GetLocked() && s.moving.forget != "locks in the report"
+	}
+	s.cluster.report(report)
 	s.moving.counts[c] = partitions
 	s.moving.former[c] = append(s.moving.former[c], old)
 	s.moving.moves++
-	s.served[to.Process] = &Concern{Commands: from.Commands, Topics: to, Generation: uint32(s.moving.generations[c])} //nolint:gosec // the value is too small to overflow
+	s.served[to.Process] = &Concern{Commands: from.Commands, Topics: to, Partitions: partitions, Generation: uint32(s.moving.generations[c])} //nolint:gosec // the value is too small to overflow
 	for _, f := range s.moving.former[c] {
 		s.served[f.process] = &Concern{
 			Commands: from.Commands, Topics: Topics{Process: f.process, State: f.state, Journal: "journal." + f.process}, Retired: &Retirement{c, to.Process, partitions, f.processEnds},
@@ -258,7 +239,7 @@ func TestSimulationRepartition(t *testing.T) {
 // The simulation must fail if a move omits any kind of state.
 func TestSimulationRepartitionFinds(t *testing.T) {
 	t.Parallel()
-	for _, forget := range []string{"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges"} {
+	for _, forget := range []string{"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges", "locks in the report"} {
 		found := false
 		for seed := uint64(1); seed <= 100 && !found; seed++ {
 			_, err := runMoving(t, seed, forget)

@@ -284,13 +284,13 @@ type simPositionRequest struct {
 	response *rkcyv1.Response
 }
 
-// requestPosition begins a new read epoch in one partition. Messages propagate it to the others.
+// requestPosition requests the position of a random partition.
 func (ed *simEdge) requestPosition() {
 	c := simConcerns[ed.sim.rng.IntN(len(simConcerns))]
 	tp := record.TopicPartition{Topic: ed.sim.topic(c), Partition: ed.sim.rng.Int32N(ed.sim.count(c))}
 	ed.positionRequests = append(ed.positionRequests, simPositionRequest{tp: tp, clock: ed.sim.clock})
-	readEpoch := uint64(len(ed.positionRequests))
-	request := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), readEpoch), ReplyTo: &rkcyv1.ReplyTo{}, ReadEpoch: readEpoch}
+	n := uint64(len(ed.positionRequests))
+	request := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), n), ReplyTo: &rkcyv1.ReplyTo{}}
 	ed.give(record.Record{Topic: tp.Topic, Partition: tp.Partition, Value: ed.sim.marshal(&rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request},
 	})})
@@ -307,9 +307,6 @@ func (ch *simChecker) checkPosition(r record.Record, c *rkcyv1.Change) {
 		id := txn.ID(c.GetTxnId())
 		if x := ch.sim.edge.txns[id]; x.responses > 0 && x.responseClock < request.clock {
 			ch.sim.fail("position %d lacks a change of %v, which was acknowledged before the request", i+1, id)
-		}
-		if c.GetReadEpoch() <= uint64(i) && (request.response.GetLocksResolved() || ch.sim.bugs.positionsIgnoreLocks) {
-			ch.sim.fail("position %d lacks a change of %v, which belongs to an earlier read epoch", i+1, id)
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -127,7 +128,7 @@ type simEdge struct {
 	reluctant map[txn.ID]errcode.Code
 	// retried counts the retries of each stuck saga.
 	retried map[txn.ID]int
-	// positionRequests lists the position requests sent so far. Request i started read epoch i+1.
+	// positionRequests lists the position requests sent so far.
 	positionRequests []simPositionRequest
 	// knownReadEpoch is the highest read epoch in a response.
 	knownReadEpoch uint64
@@ -149,6 +150,11 @@ type simCluster struct {
 	stateRecords int
 	// stats is the sum over the discarded engines.
 	stats Stats
+	// lateReports holds the epoch reports that are on their way to the log.
+	lateReports []*rkcyv1.EpochReport
+	// If slowSender is true, the first worker delivers its effects only in the last fifth of each
+	// slowSenderPeriod, so that barriers have time to overtake its markers.
+	slowSender bool
 }
 
 // simBrokers models Kafka.
@@ -165,6 +171,8 @@ type simBrokers struct {
 	offsets map[record.TopicPartition]Checkpoint
 	// writers counts the writer ids in use.
 	writers uint64
+	// reports is the epoch topic.
+	reports []*rkcyv1.EpochReport
 }
 
 // simDatabase models the primary storage target and its writer.
@@ -175,6 +183,7 @@ type simDatabase struct {
 	applied map[record.TopicPartition]record.AppliedOffset
 	// unreadable is a Concern whose instances cannot be loaded.
 	unreadable string
+	writer     simWriter
 }
 
 // simChecker records what was committed, and verifies the guarantees.
@@ -185,6 +194,8 @@ type simChecker struct {
 	// feed lists the committed changes of each storage partition.
 	feed  map[record.TopicPartition][]*rkcyv1.Change
 	parts map[txn.ID]*simPart
+	// frontier follows the epoch topic without delay, as the fastest possible storage worker would.
+	frontier *frontier.Frontier
 	// directReads counts the checked direct reads that returned a value, and directWaits those that waited.
 	directReads, directWaits int
 }
@@ -195,7 +206,9 @@ type simBugs struct {
 	sealOff, orderOff, numbersOff, gapsOff, requestsOff  bool
 	earlyResponses, earlyCalls, forgetful                bool
 	readsPastLocks, readsPastCommits, overtakingOff      bool
-	readEpochsOff, positionsIgnoreLocks                  bool
+	readEpochsOff                                        bool
+	// These weaken the epoch reports; see simCluster.report.
+	reportsIgnoreLocks, earlyReports, earlyBarriers bool
 	// If acceptedOff is true, accepted work is submitted as an ordinary transaction, so it is not
 	// retried.
 	acceptedOff bool
@@ -235,6 +248,8 @@ type simWorker struct {
 	writer  uint64
 	next    int64
 	out     *simOutbox
+	// epochs is its knowledge of the epoch topic.
+	epochs EpochLog
 }
 
 type simRestore struct {
@@ -323,6 +338,7 @@ func newSim(t *testing.T, seed uint64) *sim {
 	}
 	s.database = simDatabase{sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[record.TopicPartition]record.AppliedOffset{}}
 	s.checker = simChecker{sim: s, history: map[string][]state{}, feed: map[record.TopicPartition][]*rkcyv1.Change{}, parts: map[txn.ID]*simPart{}}
+	s.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
 	s.partitions = int32(1 + s.rng.IntN(3))
 	s.edge.keys = 1 + s.rng.IntN(5)
 	s.cluster.stateRecords = 20 + s.rng.IntN(60)
@@ -336,7 +352,7 @@ func newSim(t *testing.T, seed uint64) *sim {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.served[processTopic(c)] = &Concern{Commands: set, Topics: Topics{
+		s.served[processTopic(c)] = &Concern{Commands: set, Partitions: s.partitions, Topics: Topics{
 			Process: processTopic(c), State: "state." + c, Storage: "storage." + c, DeadLetter: "error." + c, Journal: "journal." + c,
 		}}
 		for k := range s.edge.keys {
@@ -442,6 +458,7 @@ func (ch *simChecker) remember(r record.Record) {
 	concern, _, _ := strings.Cut(strings.TrimPrefix(r.Topic, "storage."), ".")
 	c := &rkcyv1.Change{}
 	ch.sim.unmarshal(r.Value, c)
+	ch.checkReadEpoch(c)
 	if c.GetIdempotency() != nil {
 		return
 	}
@@ -472,7 +489,7 @@ func (ch *simChecker) remember(r record.Record) {
 		ch.parts[part.id] = part
 		st.by = part.id
 	} else if x != nil {
-		if x.wrote && x.readEpoch != c.GetReadEpoch() {
+		if x.wrote && x.readEpoch != c.GetReadEpoch() && !ch.sim.table { // a table does not mark its sagas
 			ch.sim.fail("%v has changes in two read epochs", x.id)
 		}
 		x.readEpoch, x.wrote = c.GetReadEpoch(), true
@@ -658,9 +675,10 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	if e.tick(); cl.died(w) {
 		return true
 	}
+	cl.permitReport(w, calm)
 	b := e.finish(calm || cl.sim.rng.IntN(4) == 0)
 	b.Submissions, w.taken = w.taken, nil
-	if b.IsEmpty() && len(b.StateRecords) == 0 {
+	if b.IsEmpty() && len(b.StateRecords) == 0 && b.Report == nil {
 		e.commit()
 		cl.sim.edge.acknowledge(b)
 		return false
@@ -672,49 +690,6 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 		cl.sim.say("a commit is under way")
 	}
 	return true
-}
-
-// persist models the storage worker: it applies some or all of the pending changes of each
-// partition.
-func (db *simDatabase) persist(all bool) {
-	for _, c := range simConcerns {
-		storage, last := db.persisting(c)
-		for p := range db.sim.countOf(storage, c) {
-			tp := record.TopicPartition{Topic: storage, Partition: p}
-			records := db.sim.brokers.read(tp, db.applied[tp].Next)
-			if !all && len(records) > 0 {
-				records = records[:db.sim.rng.IntN(len(records)+1)]
-			}
-			var numbers record.Sequence
-			numbers.Begin(db.applied[tp].Number)
-			for _, r := range records {
-				if !numbers.Take(&r) {
-					continue
-				}
-				change := &rkcyv1.Change{}
-				db.sim.unmarshal(r.Value, change)
-				if change.GetIdempotency() != nil {
-					db.storeKeys(tp, change)
-					db.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
-					continue
-				}
-				at := c + "/" + change.GetKey()
-				got, before := change.GetAfter().GetVersion(), db.rows[at].GetVersion()
-				again := got == 1 && db.sim.edge.txns[txn.ID(change.GetTxnId())].uses(txn.CommandDelete)
-				if got != 0 && got != before+1 && !again && r.Offset >= db.sim.moving.copied[tp] {
-					db.sim.fail("%s: version %d follows %d", at, got, before)
-				}
-				db.rows[at] = change.GetAfter()
-				db.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
-			}
-			for _, w := range db.sim.cluster.workers {
-				if !last {
-					break
-				}
-				w.engine.advance(record.TopicPartition{Topic: db.sim.topic(c), Partition: p}, db.applied[tp].Number)
-			}
-		}
-	}
 }
 
 func (s *sim) run(events int) {
@@ -730,7 +705,9 @@ func (s *sim) run(events int) {
 			w := s.cluster.workers[s.rng.IntN(len(s.cluster.workers))]
 			s.cluster.adopt(w, false)
 			s.cluster.batch(w, false)
-			s.cluster.deliver(w.out, w, 1+s.rng.IntN(12))
+			if !s.cluster.slowSender || w != s.cluster.workers[0] || s.clock%slowSenderPeriod >= slowSenderPeriod*4/5 {
+				s.cluster.deliver(w.out, w, 1+s.rng.IntN(12))
+			}
 			if len(s.cluster.zombies) > 0 {
 				s.cluster.deliver(s.cluster.zombies[s.rng.IntN(len(s.cluster.zombies))], nil, 1+s.rng.IntN(6))
 			}
@@ -748,6 +725,7 @@ func (s *sim) run(events int) {
 			s.cluster.changeJournal(s.cluster.workers[s.rng.IntN(len(s.cluster.workers))])
 		}
 		s.cluster.stray(false)
+		s.cluster.landReports(s.rng.IntN(2))
 		if s.clock%50 == 49 {
 			s.edge.redriveAgain()
 		}
@@ -773,9 +751,7 @@ func (s *sim) run(events int) {
 	}
 	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.idempotency.customWindow) // let cancels and idempotency keys expire
 	s.rest()
-	for range 1 + len(s.moving.retired) {
-		s.database.persist(true)
-	}
+	s.database.persist(true)
 }
 
 // rest runs all workers until they are idle and no timer is scheduled.
@@ -789,6 +765,7 @@ func (s *sim) rest() {
 		s.clock++
 		s.now = s.now.Add(time.Second)
 		s.skipIdleTime()
+		s.cluster.landReports(-1)
 		for _, w := range s.cluster.workers {
 			busy = busy || len(w.restoring) > 0
 			s.cluster.deliver(w.out, w, -1)
@@ -798,6 +775,7 @@ func (s *sim) rest() {
 				busy = busy || p.timers.Next() != nil
 			}
 		}
+		busy = busy || len(s.cluster.lateReports) > 0
 		if (end-s.clock)%50 == 0 {
 			s.database.persist(true) // delayed transactions wait while too many changes are unflushed
 		}

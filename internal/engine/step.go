@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
@@ -36,6 +37,10 @@ type Input struct {
 	// rebuilds a partition's Bloom filter of idempotency keys.
 	KeyScan *KeyScan
 
+	// EpochLog, if not nil, allows the batch being built to end with a report. The caller limits the
+	// rate of reports by leaving it nil.
+	EpochLog *EpochLog
+
 	// Config is the current set of config instances for handlers. Pass it with every Step.
 	Config *concern.ConfigSet
 	// Fenced is the set of edges whose new transactions are rejected. Pass it with every Step.
@@ -62,7 +67,7 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 	d := e.dispatcher
 	e.guard(func() {
 		e.syncDatabase(&in)
-		d.fenced = in.Fenced
+		d.fenced, e.out.reports.log = in.Fenced, cmp.Or(in.EpochLog, e.out.reports.log)
 		d.enqueue(in.Records, in.Submissions)
 		e.loader.load(e.missing(d.queue))
 		e.begin(in.Now(), in.Config)
@@ -169,7 +174,7 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	for _, p := range env.sorted {
 		e.keys.flush(p)
 	}
-	b := &Batch{Checkpoint: checkpoint && len(env.sorted) > 0}
+	b := &Batch{Checkpoint: checkpoint && len(env.sorted) > 0, Report: e.out.report()}
 	f := flight{number: e.out.number, calls: e.out.effects.calls}
 	for _, p := range env.sorted {
 		// Commit a batch with a snapshot even if the partition is unchanged. A successful commit

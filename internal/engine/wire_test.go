@@ -25,13 +25,13 @@ var recordNew = flag.Bool("record", false, "add missing recordings to testdata/w
 
 const wireDir = "testdata/wire"
 
-// wireMessages returns every message type that is written to a topic, by the name of its recording.
-// A message with a kind oneof appears once for each kind.
+// wireMessages returns every message type that is written to a topic or a database, by the name of its
+// recording. A message with a kind oneof appears once for each kind.
 func wireMessages() map[string]proto.Message {
 	out := map[string]proto.Message{
 		"change": &rkcyv1.Change{}, "response": &rkcyv1.Response{}, "dead_letter": &rkcyv1.DeadLetter{},
 		"version": &rkcyv1.PlatformVersion{}, "config": &rkcyv1.ConfigVersion{}, "commit": &rkcyv1.Commit{}, "aggregated": &rkcyv1.AggregatedRecord{},
-		"unique": &rkcyv1.UniqueEntry{}, "update": &rkcyv1.UpdatePayload{},
+		"unique": &rkcyv1.UniqueEntry{}, "update": &rkcyv1.UpdatePayload{}, "epoch_report": &rkcyv1.EpochReport{}, "frontier": &rkcyv1.Frontier{},
 	}
 	for prefix, m := range map[string]proto.Message{
 		"process": &rkcyv1.ProcessRecord{}, "state": &rkcyv1.StateRecord{}, "platform": &rkcyv1.PlatformRecord{},

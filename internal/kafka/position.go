@@ -1,7 +1,7 @@
 package kafka
 
 import (
-	"strconv"
+	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -20,17 +20,30 @@ func (at Position) Done() int64 {
 	return at.Offset
 }
 
-// AppliedPosition returns the position that a group commits to publish an applied offset.
-func AppliedPosition(a record.AppliedOffset) Position {
-	return Position{Offset: a.Next, Metadata: strconv.FormatUint(a.Number, 10)}
+// AppliedPosition returns the position that a group commits to publish an applied offset, which its
+// database had at the given read epoch.
+func AppliedPosition(a record.AppliedOffset, readEpoch uint64) Position {
+	return Position{Offset: a.Next, Metadata: fmt.Sprint(a.Number, " ", readEpoch)}
 }
 
-// AppliedOffset is the inverse of AppliedPosition. It returns the zero value if the offset is
-// missing or was reset.
+// AppliedOffset returns the applied offset that was passed to AppliedPosition. It returns the zero
+// value if the offset is missing or was reset.
 func (at Position) AppliedOffset() record.AppliedOffset {
-	number, err := strconv.ParseUint(at.Metadata, 10, 64)
-	if err != nil || !at.IsGenuine() {
-		return record.AppliedOffset{}
+	a, _ := at.applied()
+	return a
+}
+
+// ReadEpoch returns the read epoch that was passed to AppliedPosition, or 0 if the offset is missing
+// or was reset.
+func (at Position) ReadEpoch() uint64 {
+	_, readEpoch := at.applied()
+	return readEpoch
+}
+
+func (at Position) applied() (a record.AppliedOffset, readEpoch uint64) {
+	if _, err := fmt.Sscan(at.Metadata, &a.Number, &readEpoch); err != nil || !at.IsGenuine() {
+		return record.AppliedOffset{}, 0
 	}
-	return record.AppliedOffset{Next: at.Offset, Number: number}
+	a.Next = at.Offset
+	return a, readEpoch
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -23,7 +24,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -48,8 +48,8 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 			},
 		}
 		if db != nil {
-			d.Problems = func(ctx context.Context, published *rkcyv1.PlatformConfig) ([]string, error) {
-				return a.databaseProblems(ctx, t, db, published)
+			d.Check = func(ctx context.Context, published *rkcyv1.PlatformConfig) (storage.Position, []string, error) {
+				return a.checkDatabase(ctx, log, t.GetName(), db, published)
 			}
 		}
 		c.Databases = append(c.Databases, d)
@@ -97,7 +97,7 @@ func (a Application) Types() admin.Types {
 const (
 	// maxRejectedShown limits the number of rows that RejectedRowsText lists.
 	maxRejectedShown = 3
-	// databaseTimeout bounds the queries of databaseProblems.
+	// databaseTimeout bounds the queries of checkDatabase.
 	databaseTimeout = 3 * time.Second
 )
 
@@ -117,26 +117,28 @@ func RejectedRowsText(target string, rows []storage.RejectedRow) string {
 	return fmt.Sprintf("storage target %s has rejected rows: %s", target, strings.Join(names, "; "))
 }
 
-// databaseProblems reports the rows that a database has rejected. For the primary, it also reports
-// the retired generations whose changes the database has not fully applied.
-func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target, db Target, published *rkcyv1.PlatformConfig) (problems []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, databaseTimeout)
+// checkDatabase returns the position of a database, and reports its rejected rows and any mismatch
+// with the log.
+func (a Application) checkDatabase(ctx context.Context, log kafka.Config, name string, db Target, published *rkcyv1.PlatformConfig) (at storage.Position, problems []string, err error) {
+	limited, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
-	rows, err := db.RejectedRows(ctx)
-	if len(rows) > 0 {
-		problems = append(problems, admin.Problem(RejectedRowsText(t.GetName(), rows), fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", a.Name)))
-	}
-	if err == nil && t.GetRole() == platformfile.RolePrimary {
-		var missing []string
-		if missing, err = appliedOffsets(db).Missing(ctx, t.GetName(), published); len(missing) > 0 {
-			problems = append(problems, admin.Problem(fmt.Sprintf("processors whose primary is storage target %s are waiting for it to apply %s, because another target was the primary during a repartition",
-				t.GetName(), strings.Join(missing, ", ")), "run its storage workers until they have caught up"))
-		}
+	rows, err := db.RejectedRows(limited)
+	if err == nil {
+		at, err = db.Position(limited)
 	}
 	if err != nil {
-		return problems, errors.New(pg.Redact(err.Error()))
+		return at, nil, errors.New(pg.Redact(err.Error()))
 	}
-	return problems, nil
+	if len(rows) > 0 {
+		problems = append(problems, admin.Problem(RejectedRowsText(name, rows), fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", a.Name)))
+	}
+	limited, cancel = context.WithTimeout(ctx, 2*databaseTimeout)
+	defer cancel()
+	if err := writer.Check(limited, log, published, at); txn.CodeOf(err) == errcode.FailedPrecondition {
+		cause, remedy, _ := strings.Cut(txn.AsError(err).Message, "; ")
+		problems = append(problems, admin.Problem("storage target "+name+": "+cause, remedy))
+	}
+	return at, problems, nil
 }
 
 // maxFeed limits the number of offsets that one API request reads from a storage partition. Each

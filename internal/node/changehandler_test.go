@@ -106,7 +106,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	group := topology.NewNames(version.GetConfig()).StorageGroup("character", "mails")
+	group := topology.NewNames(version.GetConfig()).HandlerGroup("character", "mails")
 	eventually(t, "it has stopped", func() bool {
 		groups, err := admin.DescribeGroups(t.Context(), []string{group})
 		return err == nil && len(groups[group].Members) == 0
@@ -196,7 +196,7 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	worker := n.Maintenance(admin, router)
 	eventually(t, "the change handler has committed offsets", func() bool {
 		worker.Round(t.Context(), 1)
-		at, err := admin.GroupOffsets(t.Context(), names.StorageGroup("player", "search"), tps)
+		at, err := admin.GroupOffsets(t.Context(), names.HandlerGroup("player", "search"), tps)
 		return err == nil && at[tps[0]] == 0 && at[tps[1]] == 0
 	})
 }

@@ -36,8 +36,9 @@ type Config struct {
 	// Platform is the platform file, with the addresses of all servers.
 	Platform platformfile.Config
 	Roles    Roles
-	// Concerns names the Concerns that the node's processor and storage workers serve. The index
-	// Concerns of their unique fields are included. Empty means all.
+	// Concerns names the Concerns that the node's processor and change handlers serve. The index
+	// Concerns of their unique fields are included. Empty means all. A storage worker always writes
+	// all Concerns.
 	Concerns []string
 	// Targets names the storage targets that the node's storage workers write to. Empty means all.
 	Targets []string
@@ -134,6 +135,8 @@ type Target interface {
 	query.Target
 	processor.Loader
 	processor.Follower
+	// Bind makes reads fail if the database belongs to another log, or has diverged from this one.
+	Bind(log storage.Log)
 	// CheckSchema returns an error if the tables do not match the mappings. The code is
 	// errcode.Unavailable if the database is unreachable.
 	CheckSchema(ctx context.Context) error

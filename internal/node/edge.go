@@ -28,7 +28,7 @@ import (
 // newEdge creates the server of the edge and its services.
 func (n *Node) newEdge() (err error) {
 	n.database = &query.Database{
-		Target: n.targets[n.cfg.Platform.Primary().GetName()], Log: n.cfg.log(), Client: n.runner.Client,
+		Target: n.targets[n.cfg.Platform.Primary().GetName()], Client: n.runner.Client,
 		Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) {
 			v, changed := n.versions.Current()
 			return v.GetConfig(), changed

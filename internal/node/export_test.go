@@ -3,9 +3,7 @@ package node
 import (
 	"context"
 	"testing"
-	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/maintenance"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -14,7 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -22,9 +19,6 @@ import (
 func (n *Node) Maintenance(admin *kafka.Admin, router *topology.Router) *maintenance.Worker {
 	return maintenance.New(n.maintenanceConfig(router), admin)
 }
-
-// AppliedOffsets exposes appliedOffsets.
-func AppliedOffsets(t storage.Target) generation.AppliedOffsets { return appliedOffsets(t) }
 
 // RepartitionWithin runs a repartition that may copy at most maxBytes per Concern to the new
 // partitions.
@@ -51,9 +45,6 @@ func (n *Node) Knows(member string, version uint64) bool {
 	s := n.member.State()
 	return s.Has(member) && s.Current.GetVersion() >= version
 }
-
-// SetRecheckInterval sets generation.Follower.RecheckInterval. It must be called before Run.
-func (n *Node) SetRecheckInterval(d time.Duration) { n.storage.recheckInterval = d }
 
 // ProgressWatch returns a function that samples the group offsets once and returns the stalls
 // found. The node must not be running.

@@ -1,8 +1,6 @@
 package node_test
 
 import (
-	"context"
-	"log/slog"
 	"testing"
 	"time"
 
@@ -81,7 +79,7 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 		for i := range c.GetRetired()[0].GetPartitions() {
 			tps = append(tps, record.TopicPartition{Topic: feed(concern), Partition: i})
 		}
-		at, err := admin.GroupOffsets(t.Context(), names.StorageGroup(concern, "main"), tps)
+		at, err := admin.GroupOffsets(t.Context(), names.TargetGroup("main"), tps)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -108,7 +106,7 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	}
 	eventually(t, "the target has passed the first generation", func() bool { return known("player") && known("character") })
 	stop()
-	forgetOffsets(t, w.stream.Bootstrap, names.StorageGroup("player", "main"), feed("player"), 2)
+	forgetOffsets(t, w.stream.Bootstrap, names.TargetGroup("main"), feed("player"), 2)
 
 	// Write to a retired process topic, as an outdated edge would. However old the topics are, they
 	// must be kept until a processor has forwarded that record.
@@ -130,32 +128,11 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	}
 
 	// A storage process recommits the offsets when it starts.
-	_, stop = w.start(t, node.Roles{Storage: true})
+	w.start(t, node.Roles{Storage: true})
 	eventually(t, "a starting worker recommits its offsets", func() bool { return known("player") })
-	stop()
 
-	// A running storage process periodically checks the offsets, and recommits them if they are
-	// missing.
-	again, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Storage: true}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
-	if err != nil {
-		t.Fatal(err)
-	}
-	again.SetRecheckInterval(100 * time.Millisecond)
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- again.Run(ctx) }()
-	defer func() {
-		cancel()
-		if err := <-ended; err != nil {
-			t.Error(err)
-		}
-	}()
-	eventually(t, "the target applies new changes", func() bool {
-		groups, err := admin.DescribeGroups(t.Context(), []string{names.StorageGroup("player", "main")})
-		members := groups[names.StorageGroup("player", "main")].Members
-		return err == nil && len(members) == 1 && len(members[0].Partitions) == 3
-	})
-	forgetOffsets(t, w.stream.Bootstrap, names.StorageGroup("player", "main"), feed("player"), 2)
+	// A running storage process recommits them periodically.
+	forgetOffsets(t, w.stream.Bootstrap, names.TargetGroup("main"), feed("player"), 2)
 	eventually(t, "a running worker recommits its offsets", func() bool { return known("player") })
 	eventually(t, "the last topics are removed", func() bool { return removed("player") })
 }

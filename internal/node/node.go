@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -37,7 +38,9 @@ type Node struct {
 	// id identifies the node in the platform topic and in the cluster.
 	id      string
 	targets targetSet
-	ready   chan struct{}
+	// guard watches the primary target. Its Target is nil if the node has not opened that target.
+	guard *writer.Guard
+	ready chan struct{}
 
 	// member is set by Run before it starts any component.
 	member   *member.Member
@@ -76,7 +79,8 @@ func New(cfg Config) (*Node, error) {
 	if n.targets, err = openTargets(&n.cfg); err != nil {
 		return nil, err
 	}
-	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, versions: n.versions}
+	n.guard = &writer.Guard{Log: cfg.log(), Published: n.published, Target: n.targets[cfg.Platform.Primary().GetName()]}
+	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard}
 	if n.security, err = openSecurity(&n.cfg); err == nil && cfg.Roles.Edge {
 		err = n.newEdge()
 	}
@@ -118,11 +122,11 @@ func (n *Node) GRPCAddr() string {
 //
 // An error before Ready is closed says why the node could not start: errcode.Unavailable if the
 // brokers are unreachable, errcode.NotFound if the platform was never published, and
-// errcode.FailedPrecondition if the published version does not match the application.
+// errcode.FailedPrecondition if the published version does not match the application or the primary
+// database.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.close()
 	if n.server != nil {
-		defer n.database.Close()
 		defer n.server.Close()
 	}
 	version, err := n.readVersion(ctx)
@@ -140,6 +144,14 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	router := topology.NewRouter(version.GetConfig())
 	n.versions.Update(version)
+	for _, t := range n.targets {
+		t.Bind(topology.LogOf(version.GetConfig()))
+	}
+	if n.guard.Target != nil {
+		if err := n.guard.Poll(ctx); err != nil {
+			return fmt.Errorf("start: %w", err)
+		}
+	}
 	if n.cfg.Roles.Edge {
 		if err := n.results.Cache.OpenStore(n.cfg.Store, n.cfg.Logger); err != nil {
 			return err
@@ -162,6 +174,9 @@ func (n *Node) Run(ctx context.Context) error {
 	defer func() { _ = unobserve() }()
 	return n.serve(ctx, router, m)
 }
+
+// published returns the latest configuration that the node has read.
+func (n *Node) published() *rkcyv1.PlatformConfig { return n.versions.Version().GetConfig() }
 
 // readVersion reads the current version of the platform, waiting for at most StartTimeout.
 func (n *Node) readVersion(ctx context.Context) (*rkcyv1.PlatformVersion, error) {
@@ -223,6 +238,13 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	c.supervise(core, "lag detector", n.member.WatchLag)
 	c.Go(func() { n.peers.Gossip(front, n.localState()) })
 	c.Go(func() { n.peers.Serve(core) })
+	if n.guard.Target != nil {
+		c.Go(func() {
+			if err := n.guard.Run(core); err != nil {
+				n.member.Evict(err)
+			}
+		})
+	}
 	roles := n.cfg.Roles
 	if n.cfg.MeterProvider != nil {
 		c.supervise(core, "lag metrics", m.WatchLag)

@@ -1,24 +1,26 @@
 package node_test
 
 import (
-	"context"
-	"log/slog"
-	"strings"
+	"maps"
 	"testing"
-	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
-	"github.com/rocketcycle/rocketcycle/internal/control/generation"
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // After a repartition, the new topics start with only the changes that the primary had not yet
-// applied. If a lagging target then becomes the primary, processors must wait until it has applied
-// the earlier generation. Otherwise they would load stale rows and write them back.
-func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
+// applied. If a lagging target then becomes the primary, loads must fail until it has applied the
+// earlier generation. Otherwise processors would load stale rows and write them back.
+func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{
@@ -35,8 +37,22 @@ func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
 	n, stopProcessor := w.start(t, node.Roles{Processor: true, Edge: true})
 	b := newBank(t, client(t, n), 8)
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
-	done, err := w.repartition(t, t.Context(), 3)
+	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	names := w.cfg.Names()
+	changes := []record.TopicPartition{{Topic: names.StorageTopic("character")}, {Topic: names.StorageTopic("character"), Partition: 1}}
+	eventually(t, "no change is left for the repartition to copy", func() bool {
+		ends, err := admin.EndOffsets(t.Context(), changes)
+		if err != nil {
+			return false
+		}
+		applied, err := admin.GroupOffsets(t.Context(), names.TargetGroup("main"), changes)
+		return err == nil && maps.Equal(applied, ends)
+	})
+	if _, err := w.repartition(t, t.Context(), 3); err != nil {
 		t.Fatal(err)
 	}
 	gold(t, b.client, b.id(0)) // the primary is unchanged, so processing continues
@@ -45,72 +61,26 @@ func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
 
 	w.cfg = w.cfg.Clone()
 	w.cfg.Storage.Targets[0].Role, w.cfg.Storage.Targets[1].Role = new("secondary"), new("primary")
-	lacks := func() []string {
-		t.Helper()
-		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: application().Mappings()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer target.Close()
-		lacks, err := node.AppliedOffsets(target).Missing(t.Context(), "copy", done.Version.GetConfig())
-		if err != nil {
-			t.Fatal(err)
-		}
-		return lacks
+	next, _ := w.start(t, node.Roles{Processor: true, Edge: true})
+	b.client = client(t, next)
+	read := func() error {
+		_, err := b.client.ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: b.id(0)})
+		return err
 	}
-	if text := strings.Join(lacks(), ", "); !strings.Contains(text, "generation 1 of Concern character") {
-		t.Errorf("it lacks %q", text)
-	}
-	said := make(chan string, 1)
-	next, err := node.New(node.Config{
-		Application: application(), Platform: w.cfg, Roles: node.Roles{Processor: true, Edge: true},
-		Logger: slog.New(slog.NewTextHandler(lineWriter(func(line string) {
-			if strings.Contains(line, "the processor is waiting") && strings.Contains(line, "generation 1 of Concern character") {
-				select {
-				case said <- line:
-				default:
-				}
-			}
-		}), nil)),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- next.Run(ctx) }()
-	defer func() {
-		cancel()
-		if err := <-ended; err != nil {
-			t.Error(err)
-		}
-	}()
-	select {
-	case line := <-said:
-		t.Log(line)
-	case <-next.Ready():
-		t.Fatal("the processor became ready with an incomplete primary")
-	case <-time.After(time.Minute):
-		t.Fatal("no warning was logged")
+	if err := read(); status.Code(err) != codes.Unavailable {
+		t.Fatalf("a load from the incomplete primary: %v, want UNAVAILABLE", err)
 	}
 	w.start(t, node.Roles{Storage: true})
-	select {
-	case <-next.Ready():
-	case <-time.After(time.Minute):
-		t.Fatal("the processor does not resume")
-	}
-	if text := strings.Join(lacks(), ", "); text != "" {
-		t.Errorf("the processor continued without %s", text)
-	}
-	b.client = client(t, next)
+	eventually(t, "the new primary has caught up", func() bool {
+		err := read()
+		if err != nil && status.Code(err) != codes.Unavailable {
+			t.Fatalf("a load while the primary catches up: %v", err)
+		}
+		return err == nil
+	})
 	b.check(t, dsn)
 
-	// Once the group offsets show that the new primary has caught up, a processor can start even
-	// while that database is unavailable.
-	eventually(t, "the group offsets are at the end", func() bool {
-		lacks, err := generation.MissingByGroupOffsets(t.Context(), w.stream, "copy", done.Version.GetConfig())
-		return err == nil && len(lacks) == 0
-	})
+	// A processor can start even while the new primary is unavailable.
 	w.cfg = w.cfg.Clone()
 	w.cfg.Storage.Targets[1].Dsn = new("postgres://u:p@127.0.0.1:9/none")
 	w.start(t, node.Roles{Processor: true})

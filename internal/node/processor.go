@@ -19,8 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -34,6 +34,7 @@ type processorRole struct {
 	cfg      *Config
 	targets  targetSet
 	versions *generation.Tracker
+	guard    *writer.Guard
 
 	// current is nil while there is no processor.
 	current atomic.Pointer[processor.Processor]
@@ -164,10 +165,10 @@ func (r *processorRole) followConfigs(ctx context.Context, names topology.Names,
 
 // run runs a processor on the topics of one version until ctx is done.
 func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.PlatformVersion) error {
-	name := r.cfg.Platform.Primary().GetName()
-	primary := generation.Primary{Name: name, Database: appliedOffsets(r.targets[name]), Log: r.cfg.log(), Logger: r.cfg.Logger}
-	if !primary.Await(ctx, v.GetConfig(), func() { r.current.Store(nil) }) {
-		return nil
+	for _, c := range v.GetConfig().GetConcerns() {
+		for _, retired := range c.GetRetired() {
+			r.targets[r.cfg.Platform.Primary().GetName()].Require(retired.GetReadEpoch())
+		}
 	}
 	p, err := processor.New(r.config(m, v))
 	if err != nil {
@@ -186,6 +187,9 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
 		ResponseTopic:  names.ResponseTopic(),
+		EpochTopic:     names.EpochTopic(),
+		TargetGroup:    names.TargetGroup(primary.GetName()),
+		Position:       r.guard.Position,
 		History:        r.cfg.history() > 0,
 		Router:         router,
 		Loader:         r.targets[primary.GetName()],
@@ -222,18 +226,9 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 				Process: names.ProcessTopic(name), State: names.StateTopic(name),
 				Storage: names.StorageTopic(name), DeadLetter: names.DeadLetterTopic(name), Journal: names.JournalTopic(name),
 			},
-			StorageGroup: names.StorageGroup(name, primary.GetName()),
-			Applied: func(ctx context.Context, partition int32) (record.AppliedOffset, error) {
-				published, err := topology.ConcernOf(v.GetConfig(), name)
-				if err != nil {
-					return record.AppliedOffset{}, err
-				}
-				at := storage.Partition{Concern: name, Generation: published.GetGeneration(), Partition: partition}
-				marks, err := r.targets[primary.GetName()].AppliedOffsets(ctx, []storage.Partition{at})
-				return record.AppliedOffset(marks[at]), err
-			},
-			Parent:  c.Mapping.Related,
-			Retired: retiredTopics(v.GetConfig(), names, name),
+			Partitions: router.Partitions(name),
+			Parent:     c.Mapping.Related,
+			Retired:    retiredTopics(v.GetConfig(), names, name),
 		})
 	}
 	return cfg

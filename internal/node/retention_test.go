@@ -195,7 +195,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	stopCopy()
 	copyAt := func() int64 {
 		t.Helper()
-		out, err := admin.GroupOffsets(t.Context(), names.StorageGroup("character", "copy"), []record.TopicPartition{changes})
+		out, err := admin.GroupOffsets(t.Context(), names.TargetGroup("copy"), []record.TopicPartition{changes})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -385,14 +385,14 @@ func TestGroupOffsetsExpire(t *testing.T) {
 	}
 	defer admin.Close()
 	changes := names.StorageTopic("character")
-	applied, err := admin.GroupOffsets(t.Context(), names.StorageGroup("character", "main"), []record.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
+	applied, err := admin.GroupOffsets(t.Context(), names.TargetGroup("main"), []record.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := admin.DeleteRecordsBefore(t.Context(), applied); err != nil {
 		t.Fatal(err)
 	}
-	for _, group := range []string{names.ProcessGroup(), names.StorageGroup("character", "main")} {
+	for _, group := range []string{names.ProcessGroup(), names.TargetGroup("main")} {
 		eventually(t, "the group is deleted", func() bool { return admin.DeleteGroups(t.Context(), []string{group}) == nil })
 	}
 	if _, err := w.repartition(t, t.Context(), 3); err == nil || !strings.Contains(err.Error(), "start the storage worker") {
@@ -445,7 +445,3 @@ func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 	w.start(t, node.Roles{Processor: true})
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
-
-type lineWriter func(string)
-
-func (w lineWriter) Write(p []byte) (int, error) { w(string(p)); return len(p), nil }

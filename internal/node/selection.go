@@ -21,7 +21,7 @@ func clientID(application string) string {
 	return fmt.Sprintf("%s@%s:%d", application, host, os.Getpid())
 }
 
-// usedConcerns returns the Concerns that the node's processor and storage workers serve, in the
+// usedConcerns returns the Concerns that the node's processor and change handlers serve, in the
 // application's order.
 func (c Config) usedConcerns() []Concern {
 	if len(c.Concerns) == 0 {

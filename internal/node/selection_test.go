@@ -50,7 +50,8 @@ func TestNodesServeDisjointConcerns(t *testing.T) {
 	for _, s := range writers.StorageStatus() {
 		served = append(served, s.Concern)
 	}
-	if !slices.Equal(served, []string{"player", "player_username"}) {
+	// A database applies whole transactions, so the selection does not apply to storage workers.
+	if slices.Sort(served); !slices.Equal(served, []string{"character", "player", "player_username"}) {
 		t.Errorf("the storage workers serve %q", served)
 	}
 	admin, err := kafka.NewAdmin(w.stream)

@@ -17,15 +17,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // storageRole holds the readers of storage topics: the storage workers and the change handlers.
 type storageRole struct {
-	// recheckInterval overrides generation.Follower.RecheckInterval in tests.
-	recheckInterval time.Duration
-
 	mu      sync.Mutex
 	readers []*storageReader
 }
@@ -33,13 +29,11 @@ type storageRole struct {
 type storageReader struct {
 	concern string
 	// name is the name of the storage target or change handler.
-	name string
-	// status reports on the reader of the current generation. It is nil until the first one starts.
+	name  string
+	group string
+	// status reports on the reader that runs now. It is nil until the first one starts.
 	status atomic.Pointer[func() writer.Status]
 }
-
-// An openFunc creates the reader of one generation of a storage topic.
-type openFunc func(topic string, generation uint32) (run func(context.Context) error, status func() writer.Status, err error)
 
 // StorageStatus returns the status of each storage worker and change handler of the node.
 func (n *Node) StorageStatus() []monitor.ReaderStatus {
@@ -47,7 +41,7 @@ func (n *Node) StorageStatus() []monitor.ReaderStatus {
 	defer n.storage.mu.Unlock()
 	out := make([]monitor.ReaderStatus, len(n.storage.readers))
 	for i, r := range n.storage.readers {
-		out[i].Concern, out[i].Target = r.concern, r.name
+		out[i].Concern, out[i].Target, out[i].Group = r.concern, r.name, r.group
 		if status := r.status.Load(); status != nil {
 			out[i].Status = (*status)()
 		}
@@ -58,32 +52,25 @@ func (n *Node) StorageStatus() []monitor.ReaderStatus {
 // startStorage starts the components of the storage role.
 func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *components) {
 	var readers []*storageReader
-	start := func(concern, name string, db generation.AppliedOffsets, open openFunc) {
-		r := &storageReader{concern: concern, name: name}
-		readers = append(readers, r)
-		f := &generation.Follower{
-			Log: n.cfg.log(), Versions: n.versions, Pauses: n.member, State: n.member.State,
-			Concern: concern, Name: name, Database: db, RecheckInterval: n.storage.recheckInterval,
-			Read: func(ctx context.Context, topic string, generation uint32) error {
-				run, status, err := open(topic, generation)
-				if err != nil {
-					return err
-				}
-				r.status.Store(&status)
-				return run(ctx)
-			},
-		}
-		c.supervise(ctx, "storage of "+concern+" in "+name, f.Run)
-	}
-	concerns := n.cfg.concernNames()
 	for _, t := range n.cfg.writtenTargets() {
-		for _, concern := range concerns {
-			start(concern, t.GetName(), appliedOffsets(n.targets[t.GetName()]), n.openWriter(router.Names(), concern, t.GetName()))
+		var own []*storageReader
+		for _, k := range n.cfg.Application.AllConcerns() {
+			own = append(own, &storageReader{concern: k.Definition.Name, name: t.GetName(), group: router.Names().TargetGroup(t.GetName())})
 		}
+		readers = append(readers, own...)
+		c.supervise(ctx, "storage in "+t.GetName(), func(ctx context.Context) error {
+			return generation.UnlessPaused(ctx, n.member, t.GetName(), func(ctx context.Context) error { return n.runWriter(ctx, t.GetName(), own) })
+		})
 	}
 	for _, h := range n.cfg.Application.changeHandlers() {
-		if concern := n.cfg.Application.concernOf(h); slices.Contains(concerns, concern) {
-			start(concern, h.Name, nil, n.openChangeHandler(concern, h))
+		if concern := n.cfg.Application.concernOf(h); slices.Contains(n.cfg.concernNames(), concern) {
+			r := &storageReader{concern: concern, name: h.Name, group: router.Names().HandlerGroup(concern, h.Name)}
+			readers = append(readers, r)
+			f := &generation.Follower{
+				Log: n.cfg.log(), Versions: n.versions, Pauses: n.member, State: n.member.State, Concern: concern, Name: h.Name,
+				Read: func(ctx context.Context, topic string) error { return n.runChangeHandler(ctx, h, topic, r) },
+			}
+			c.supervise(ctx, "change handler "+h.Name+" of "+concern, f.Run)
 		}
 	}
 	n.storage.mu.Lock()
@@ -99,35 +86,38 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 	c.Go(func() { n.serveInbox(ctx, router, c) })
 }
 
-func (n *Node) openWriter(names topology.Names, concern, target string) openFunc {
-	return func(topic string, generation uint32) (func(context.Context) error, func() writer.Status, error) {
-		w, err := writer.New(writer.Config{
-			Stream: n.cfg.log(), Group: names.StorageGroup(concern, target), Concern: concern, Topic: topic, Generation: generation,
-			Target: n.targets[target], TargetName: target, SessionTimeout: n.cfg.SessionTimeout,
-			Logger: n.cfg.Logger.With("target", target), TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
-		})
-		if err != nil {
-			return nil, nil, err
-		}
-		return w.Run, w.Status, nil
+// runWriter runs the storage worker of a target, and reports its status through the given readers.
+func (n *Node) runWriter(ctx context.Context, target string, readers []*storageReader) error {
+	w, err := writer.New(writer.Config{
+		Stream: n.cfg.log(), Published: n.published, Target: n.targets[target], TargetName: target, SessionTimeout: n.cfg.SessionTimeout,
+		Logger: n.cfg.Logger.With("target", target), TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
+	})
+	if err != nil {
+		return err
 	}
+	for _, r := range readers {
+		r.status.Store(new(func() writer.Status { return w.Status(r.concern) }))
+	}
+	return w.Run(ctx)
 }
 
-func (n *Node) openChangeHandler(concern string, h ChangeHandler) openFunc {
-	return func(topic string, _ uint32) (func(context.Context) error, func() writer.Status, error) {
-		c, err := topology.ConcernOf(n.versions.Version().GetConfig(), concern)
-		if err != nil {
-			return nil, nil, err
-		}
-		cfg := n.changeHandlerConfig(c, h.Name, topic)
-		if h.Name == eventsHandler {
-			p := changehandler.NewPublisher(cfg, n.cfg.eventEncoder(concern).Encode)
-			return p.Run, asWriterStatus(p.Status), nil
-		}
-		cfg.Do, cfg.Skip = h.Do, func(id string) bool { return n.member.State().Skips(h.Name, id) }
-		w := changehandler.New(cfg)
-		return w.Run, asWriterStatus(w.Status), nil
+// runChangeHandler runs a change handler on one generation of a storage topic, and reports its status
+// through r.
+func (n *Node) runChangeHandler(ctx context.Context, h ChangeHandler, topic string, r *storageReader) error {
+	c, err := topology.ConcernOf(n.published(), r.concern)
+	if err != nil {
+		return err
 	}
+	cfg := n.changeHandlerConfig(c, h.Name, topic)
+	if h.Name == eventsHandler {
+		p := changehandler.NewPublisher(cfg, n.cfg.eventEncoder(r.concern).Encode)
+		r.status.Store(new(asWriterStatus(p.Status)))
+		return p.Run(ctx)
+	}
+	cfg.Do, cfg.Skip = h.Do, func(id string) bool { return n.member.State().Skips(h.Name, id) }
+	w := changehandler.New(cfg)
+	r.status.Store(new(asWriterStatus(w.Status)))
+	return w.Run(ctx)
 }
 
 // asWriterStatus reports the status of a change handler in the form of a storage worker's.
@@ -142,10 +132,10 @@ func asWriterStatus(status func() (uint64, string, time.Time)) func() writer.Sta
 // changeHandlerConfig configures a published change handler of c for one storage topic.
 func (n *Node) changeHandlerConfig(c *rkcyv1.ConcernConfig, name, topic string) changehandler.Config {
 	names, published := n.cfg.Platform.Names(), topology.ChangeHandlerOf(c, name)
-	group := names.StorageGroup(c.GetName(), name)
+	group := names.HandlerGroup(c.GetName(), name)
 	return changehandler.Config{
 		Log: n.cfg.log(), Concern: c.GetName(), Group: group, Topic: topic,
-		Primary: names.StorageGroup(c.GetName(), n.cfg.Platform.Primary().GetName()),
+		Primary: names.TargetGroup(n.cfg.Platform.Primary().GetName()),
 		Guard:   &registry.OffsetGuard{Log: n.cfg.log(), Names: names, State: n.member.State, Reader: &rkcyv1.PauseScope{Target: name}, Group: group},
 		Since:   time.UnixMilli(published.GetSinceMs()), All: published.GetAll(),
 		SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger.With("change_handler", name),
@@ -159,21 +149,6 @@ func (c Config) eventEncoder(concern string) changehandler.Encoder {
 		e.Registry = &changehandler.Registry{URL: address}
 	}
 	return e
-}
-
-// appliedOffsets adapts a storage target for package generation.
-func appliedOffsets(t storage.Target) generation.AppliedOffsets {
-	return func(ctx context.Context, concern string, generation uint32, n int32) (next []int64, err error) {
-		var partitions []storage.Partition
-		for i := range n {
-			partitions = append(partitions, storage.Partition{Concern: concern, Generation: generation, Partition: i})
-		}
-		applied, err := t.AppliedOffsets(ctx, partitions)
-		for _, p := range partitions {
-			next = append(next, applied[p].Next)
-		}
-		return next, err
-	}
 }
 
 // serveInbox serves the inbox of the primary database until ctx is done.

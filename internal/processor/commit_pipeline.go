@@ -23,7 +23,7 @@ import (
 //     record. A successful append is the commit point. The batch's messages are then sent, and the
 //     worker learns the result, publishes the changes to direct reads and starts external calls.
 //  3. Respond (committer.respondLoop). Once the brokers have acknowledged the messages, the
-//     responses are released. If no message is outstanding, stage 2 does this itself.
+//     responses and the epoch report are released. If no message is outstanding, stage 2 does this.
 //  4. Flush (committer.flushLoop). Changes, state records and copies of submissions have no waiting
 //     caller, so those of several batches are sent together. When the brokers have acknowledged all
 //     effects of a batch, it is delivered.
@@ -50,6 +50,7 @@ import (
 type commitPipeline struct {
 	member   *member
 	recorder *stepRecorder
+	reporter *epochReporter
 
 	// committer is nil while the worker has no journal. Any goroutine may load it. Restore goroutines
 	// and the worker goroutine set it; only the worker goroutine clears it.
@@ -115,7 +116,7 @@ func (pl *commitPipeline) acquire(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	pl.committer.Store(newCommitter(pl.member.base, journal, pl.member.fast, pl.member.bulk))
+	pl.committer.Store(newCommitter(pl.member.base, journal, pl.member.fast, pl.member.bulk, pl.reporter.enqueue))
 	return nil
 }
 

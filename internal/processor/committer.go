@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Limits on committed batches whose effects are not delivered yet: the capacity of each queue of a
@@ -53,6 +54,8 @@ type committer struct {
 	buffer []byte
 	// fast and bulk are the worker's two producers; see member.
 	fast, bulk *kafka.Producer
+	// report passes the epoch report of a batch to the epoch topic. It must not block.
+	report func(*rkcyv1.EpochReport)
 
 	// ctx ends when the committer is closed or fails. Its cause is the failure.
 	ctx  context.Context //nolint:containedctx // this context sets the lifetime of all sends
@@ -112,9 +115,9 @@ type responseQueue struct {
 	sent []*kafka.Delivery
 }
 
-func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer) *committer {
+func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, report func(*rkcyv1.EpochReport)) *committer {
 	c := &committer{
-		journal: journal, fast: fast, bulk: bulk, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
+		journal: journal, fast: fast, bulk: bulk, report: report, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
 		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
 	}
 	c.ctx, c.stop = context.WithCancelCause(ctx)
@@ -199,10 +202,13 @@ func (c *committer) respondLoop() {
 	}
 }
 
-// respond releases the responses of a batch. If all of them are returned directly to their edges,
+// respond releases the responses and the report of a batch. If all responses are returned directly to their edges,
 // writing them to the response topic is postponed until the next flush.
 func (c *committer) respond(s *committedBatch) {
 	s.responded = true
+	if s.batch.Report != nil {
+		c.report(s.batch.Report)
+	}
 	setTimestamps(s.batch.Responses)
 	complete := completeSubmissions(s.batch)
 	c.responses.mu.Lock()

@@ -2,6 +2,8 @@ package processor
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -150,36 +152,27 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		byGroup := map[string][]record.TopicPartition{}
+		processOf := map[record.TopicPartition]record.TopicPartition{}
 		for _, tp := range d.member.ownedPartitions() {
-			c := d.member.p.served[tp.Topic]
-			if c.Retired != nil {
-				continue
+			if c := d.member.p.served[tp.Topic]; c.Retired == nil {
+				processOf[record.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition}] = tp
 			}
-			group := d.member.p.storage[tp.Topic].StorageGroup
-			byGroup[group] = append(byGroup[group], record.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition})
 		}
-		for group, tps := range byGroup {
-			positions, err := d.member.admin.GroupPositions(ctx, group, tps)
-			if err != nil {
-				if ctx.Err() == nil {
-					d.member.cfg.Logger.Debug("cannot read applied offsets", "group", group, "error", err)
-				}
-				continue
+		positions, err := d.member.admin.GroupPositions(ctx, d.member.cfg.TargetGroup, slices.Collect(maps.Keys(processOf)))
+		if err != nil {
+			if ctx.Err() == nil {
+				d.member.cfg.Logger.Debug("cannot read applied offsets", "group", d.member.cfg.TargetGroup, "error", err)
 			}
-			d.mu.Lock()
-			if d.applied == nil {
-				d.applied = map[record.TopicPartition]uint64{}
-			}
-			for topic, c := range d.member.p.served {
-				for tp, at := range positions {
-					if tp.Topic == c.Topics.Storage {
-						d.applied[record.TopicPartition{Topic: topic, Partition: tp.Partition}] = at.AppliedOffset().Number
-					}
-				}
-			}
-			d.mu.Unlock()
+			continue
 		}
+		applied := map[record.TopicPartition]uint64{}
+		for tp, at := range positions {
+			d.member.cfg.Loader.Require(at.ReadEpoch()) // before the engine evicts the changes
+			applied[processOf[tp]] = at.AppliedOffset().Number
+		}
+		d.mu.Lock()
+		d.applied = applied
+		d.mu.Unlock()
 	}
 }
 

@@ -16,8 +16,8 @@ import (
 func BenchmarkDirectRead(b *testing.B) {
 	router := &rig{partitions: 1}
 	cfg := Config{
-		Group: "g", ResponseTopic: "r", Router: router, Loader: emptyDatabase{},
-		Concerns: []Served{{Definition: enginetest.ListDefinition("list"), StorageGroup: "s", Topics: engine.Topics{Process: "p", State: "s", Storage: "c", DeadLetter: "d", Journal: "j"}}},
+		Group: "g", TargetGroup: "t", ResponseTopic: "r", EpochTopic: "e", Router: router, Loader: emptyDatabase{},
+		Concerns: []Served{{Definition: enginetest.ListDefinition("list"), Partitions: 1, Topics: engine.Topics{Process: "p", State: "s", Storage: "c", DeadLetter: "d", Journal: "j"}}},
 	}
 	p, err := New(cfg)
 	if err != nil {

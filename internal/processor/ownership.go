@@ -126,31 +126,42 @@ func (w *worker) changeJournal() {
 }
 
 // release removes partitions from the engine. If the pipeline drains, it writes final checkpoints,
-// so that the next owner need not replay the journal.
-func (w *worker) release(tps []record.TopicPartition) {
+// so that the next owner need not replay the journal, and reports the release, so that the databases
+// need not wait for the next owner. It returns true if that report was written.
+func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 	for _, tp := range tps {
 		w.calls.stop(tp)
 	}
 	if w.drain() {
 		w.checkpointer.write(w.engine.FinalCheckpoints(tps))
+		if report := w.engine.ReleaseReport(tps); report != nil {
+			ctx, cancel := context.WithTimeout(w.member.base, checkpointTimeout)
+			_, err := w.reporter.write(ctx, report)
+			cancel()
+			reported = err == nil
+		}
 	}
 	for _, tp := range tps {
 		decline(w.engine.Drop(tp))
 		delete(w.checkpointer.pending, tp)
 	}
+	return reported
 }
 
-// restore stops the direct reads and external calls of a partition and starts to take it over,
-// unless it is paused or stopped. The consumer does not fetch the partition until adopt starts it.
+// restore stops the direct reads and external calls of a partition and starts to take it over. The
+// consumer does not fetch the partition until adopt starts it.
+//
+// A paused or stopped partition is taken over as well, but then released instead of started.
+// Otherwise it would hold back the databases if its last owner had not released it.
 func (w *worker) restore(tp record.TopicPartition) {
 	w.p.views.close(tp)
 	w.calls.reset(tp)
 	w.restorer.cancel(tp)
-	if w.isPaused(tp) || w.stopped[tp] {
-		return
-	}
 	w.restorer.start(tp)
 }
+
+// mayStart reports whether a partition is neither paused nor stopped.
+func (w *worker) mayStart(tp record.TopicPartition) bool { return !w.isPaused(tp) && !w.stopped[tp] }
 
 // adopt begins a new epoch for each restored partition, and starts those whose bid wins. No commit
 // may be in flight.
@@ -176,6 +187,9 @@ func (w *worker) adopt() {
 		tp := b.Partition
 		w.restorer.cancel(tp)
 		err := b.Err
+		if err == nil && !w.mayStart(tp) {
+			continue
+		}
 		if err == nil {
 			w.engine.Adopt(b)
 			w.fetched[tp] = b.First.Next
@@ -195,7 +209,8 @@ func (w *worker) adopt() {
 	}
 }
 
-// bidFor places a bid for each restored partition, and returns the bids with their outcomes.
+// bidFor places a bid for each restored partition and reports the winning ones to the epoch topic.
+// It returns the bids with their outcomes.
 func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPosition) []*engine.Bid {
 	bids := make([]*engine.Bid, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}
@@ -203,7 +218,11 @@ func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPositi
 		if last := r.checkpoint.Writer; last != 0 && last != position.Writer && !w.pipeline.ownWriters[last] {
 			r.checkpoint.Crashes++
 		}
-		bids[i] = r.restorer.Bid(r.checkpoint.Successor(position))
+		journal := position
+		if !w.mayStart(r.partition) {
+			journal = engine.JournalPosition{}
+		}
+		bids[i] = r.restorer.Bid(r.checkpoint.Successor(journal))
 		offsets[r.partition] = groupPosition(r.checkpoint)
 	}
 	// Commit the group offsets before bidding for the partitions. This repairs offsets that were
@@ -217,6 +236,14 @@ func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPositi
 		return bids
 	}
 	placeBids(w.member.base, w.cfg.Stream, w.member.fast, bids)
+	won := slices.DeleteFunc(slices.Clone(bids), func(b *engine.Bid) bool { return b.Err != nil })
+	if report := engine.TakeoverReport(won); report != nil {
+		report.TimeMs = w.cfg.Now().UnixMilli()
+		offset, err := w.reporter.write(w.member.base, report)
+		for _, b := range won {
+			b.ReportOffset, b.Err = offset, err
+		}
+	}
 	return bids
 }
 

@@ -86,7 +86,9 @@ func (w *worker) applyPauses() {
 				w.cfg.Logger.Warn("cannot pause partition", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			}
 			w.restorer.cancel(tp)
-			w.release([]record.TopicPartition{tp})
+			if !w.release([]record.TopicPartition{tp}) {
+				w.restore(tp)
+			}
 			w.cfg.Logger.Info("partition paused", "topic", tp.Topic, "partition", tp.Partition)
 		case was && !is:
 			w.restore(tp)

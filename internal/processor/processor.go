@@ -17,14 +17,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Loader reads committed instances from a database. It must be safe for concurrent use.
 type Loader interface {
 	KeyLoader
+	// Require makes all later reads fail with errcode.Unavailable while the database has not reached
+	// a read epoch, as happens when it is restored from a backup. It ignores a lower epoch than before.
+	Require(readEpoch uint64)
 	// Load returns the instances that exist for keys. It should return within a bounded time. An
 	// error aborts the transactions that need the instances, and should be a *txn.Error, with
 	// errcode.Unavailable if the database cannot be reached.
@@ -42,12 +45,8 @@ type Served struct {
 	Topics engine.Topics
 	// Generation is the generation of Topics.
 	Generation uint32
-	// StorageGroup is the consumer group of the primary target's storage worker. Its committed
-	// offsets are the applied offsets.
-	StorageGroup string
-	// Applied, if not nil, reads the applied offset of a storage partition from the primary target.
-	// It is called when the offset of StorageGroup has expired or was reset.
-	Applied func(ctx context.Context, partition int32) (record.AppliedOffset, error)
+	// Partitions is the number of partitions of Topics.
+	Partitions int32
 	// Parent is set if instances of other Concerns refer to this one, even if this processor does
 	// not serve those Concerns.
 	Parent bool
@@ -65,6 +64,14 @@ type Config struct {
 	Concerns []Served
 	// ResponseTopic is the topic to which responses are written.
 	ResponseTopic string
+	// EpochTopic is the topic to which epoch reports are written. It has one partition.
+	EpochTopic string
+	// TargetGroup is the consumer group of the primary target's storage workers. Its committed
+	// offsets are the applied offsets.
+	TargetGroup string
+	// Position returns the position that the primary target had when it was last reached, or nil if
+	// it never was. It must not block. Default: nil.
+	Position func() *storage.Position
 	// If History is true, each response record also carries its transaction, for use by the
 	// transaction history.
 	History bool
@@ -150,6 +157,9 @@ func (c Config) WithDefaults() Config {
 	if c.Outdated == nil {
 		c.Outdated = func(context.Context, int64) (bool, error) { return false, nil }
 	}
+	if c.Position == nil {
+		c.Position = func() *storage.Position { return nil }
+	}
 	if c.Pauses == nil {
 		c.Pauses = func() *PauseSet { return nil }
 	}
@@ -180,8 +190,8 @@ func (c Config) WithDefaults() Config {
 // Validate returns an error that lists every problem in c, or nil.
 func (c Config) Validate() error {
 	var errs []error
-	if c.Group == "" || c.ResponseTopic == "" {
-		errs = append(errs, errors.New("both Config.Group and Config.ResponseTopic are required"))
+	if slices.Contains([]string{c.Group, c.TargetGroup, c.ResponseTopic, c.EpochTopic}, "") {
+		errs = append(errs, errors.New("the fields Group, TargetGroup, ResponseTopic and EpochTopic are required"))
 	}
 	if c.Router == nil || c.Loader == nil {
 		errs = append(errs, errors.New("both Config.Router and Config.Loader are required"))
@@ -200,8 +210,8 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("concern %q is listed more than once", s.Definition.Name))
 		}
 		seen[s.Definition.Name] = true
-		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.DeadLetter, t.Journal, s.StorageGroup}, "") {
-			errs = append(errs, fmt.Errorf("concern %q: all topics and the storage group are required", s.Definition.Name))
+		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.DeadLetter, t.Journal}, "") || s.Partitions <= 0 {
+			errs = append(errs, fmt.Errorf("concern %q: all topics and the number of partitions are required", s.Definition.Name))
 		}
 	}
 	return errors.Join(errs...)
@@ -214,10 +224,7 @@ type Processor struct {
 	// served maps each process topic, including retired ones, to its Concern.
 	served    map[string]*engine.Concern
 	telemetry *processorTelemetry
-	// storage maps each current process topic to its configuration, which names the storage
-	// worker's consumer group.
-	storage map[string]Served
-	parents map[string]bool // names of the Concerns that other Concerns refer to
+	parents   map[string]bool // names of the Concerns that other Concerns refer to
 	// queues maps each external command to its call queue.
 	queues map[*engine.Command]*callQueue
 
@@ -236,7 +243,7 @@ func New(cfg Config) (*Processor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("processor: %w", err)
 	}
-	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, storage: map[string]Served{}, queues: map[*engine.Command]*callQueue{}}
+	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, queues: map[*engine.Command]*callQueue{}}
 	for _, s := range cfg.Concerns {
 		set, err := engine.NewCommandSet(s.Definition)
 		if err != nil {
@@ -248,12 +255,9 @@ func New(cfg Config) (*Processor, error) {
 			}
 		}
 		p.served[s.Topics.Process] = &engine.Concern{
-			Commands: set, Topics: s.Topics, Generation: s.Generation, Parent: s.Parent,
+			Commands: set, Topics: s.Topics, Generation: s.Generation, Partitions: s.Partitions, Parent: s.Parent,
 		}
-		p.storage[s.Topics.Process] = s
-		if err := p.addRetired(s, set); err != nil {
-			return nil, err
-		}
+		p.addRetired(s, set)
 	}
 	p.parents = engine.ParentsOf(p.served)
 	var err error
@@ -300,21 +304,13 @@ type Retired struct {
 }
 
 // addRetired registers the retired topics of s.
-func (p *Processor) addRetired(s Served, set *engine.CommandSet) error {
-	if len(s.Retired) == 0 {
-		return nil
-	}
-	counter, ok := p.cfg.Router.(interface{ Partitions(concern string) int32 })
-	if !ok {
-		return fmt.Errorf("processor: router %T needs a Partitions method, because %s has retired topics", p.cfg.Router, s.Definition.Name)
-	}
+func (p *Processor) addRetired(s Served, set *engine.CommandSet) {
 	for _, r := range s.Retired {
 		p.served[r.Process] = &engine.Concern{
 			Commands: set, Topics: engine.Topics{Process: r.Process, State: r.State, Journal: r.Journal},
-			Retired: &engine.Retirement{Concern: s.Definition.Name, Process: s.Topics.Process, Partitions: counter.Partitions(s.Definition.Name), Ends: r.Ends},
+			Retired: &engine.Retirement{Concern: s.Definition.Name, Process: s.Topics.Process, Partitions: s.Partitions, Ends: r.Ends},
 		}
 	}
-	return nil
 }
 
 // Owned returns the partitions assigned to the processor's workers, by Concern name.

@@ -75,6 +75,8 @@ func (r *rig) IdempotencyCoordinator() string { return "list" }
 // emptyDatabase has no rows, so all created instances stay in memory as unflushed changes.
 type emptyDatabase struct{}
 
+func (emptyDatabase) Require(uint64) {}
+
 func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }
@@ -102,7 +104,9 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	for _, kind := range []string{"process", "state", "storage", "dead-letter", "journal"} {
 		specs = append(specs, kafka.TopicSpec{Name: r.prefix + ".list." + kind, Partitions: int(partitions), Replication: 1})
 	}
-	specs = append(specs, kafka.TopicSpec{Name: r.prefix + ".response", Partitions: 1, Replication: 1})
+	for _, kind := range []string{"response", "epoch"} {
+		specs = append(specs, kafka.TopicSpec{Name: r.prefix + "." + kind, Partitions: 1, Replication: 1})
+	}
 	if _, err := admin.EnsureTopics(t.Context(), specs); err != nil {
 		t.Fatal(err)
 	}
@@ -142,10 +146,11 @@ func (r *rig) config(session time.Duration) Config {
 	lists := enginetest.ListDefinition("list")
 	lists.Commands = append(lists.Commands, r.external...)
 	return Config{
-		Stream: r.cfg, Group: r.prefix + ".process", ResponseTopic: r.prefix + ".response", Router: r,
+		Stream: r.cfg, Group: r.prefix + ".process", TargetGroup: r.prefix + ".storage",
+		ResponseTopic: r.prefix + ".response", EpochTopic: r.prefix + ".epoch", Router: r,
 		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load,
 		Concerns: []Served{{
-			Definition: lists, StorageGroup: r.prefix + ".storage",
+			Definition: lists, Partitions: r.partitions,
 			Topics: engine.Topics{
 				Process: r.prefix + ".list.process", State: r.prefix + ".list.state",
 				Storage: r.prefix + ".list.storage", DeadLetter: r.prefix + ".list.dead-letter", Journal: r.prefix + ".list.journal",

@@ -73,7 +73,7 @@ func Recover(
 		if b.Err != nil {
 			return nil, b.Err
 		}
-		out[partitions[i]] = engine.Settled{Next: b.First.Next, Changes: b.First.Changes, StateEnd: b.Offset + 1, StorageEnd: b.First.StorageEnd}
+		out[partitions[i]] = engine.Settled{Epoch: b.First.Epoch, Next: b.First.Next, Changes: b.First.Changes, StateEnd: b.Offset + 1, StorageEnd: b.First.StorageEnd}
 	}
 	return out, nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -91,7 +92,7 @@ func (rs *restorer) start(tp record.TopicPartition) {
 func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*engine.Restorer, engine.Checkpoint, error) {
 	began := time.Now()
 	served := rs.member.p.served[tp.Topic]
-	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: tp.Partition}
+	changes := record.TopicPartition{Topic: served.Topics.Storage, Partition: tp.Partition}
 	state := rs.member.p.stateOf(tp)
 	r := engine.NewRestorer(tp, served)
 	reader, err := kafka.NewReader(rs.member.cfg.Stream)
@@ -101,7 +102,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	defer reader.Close()
 	logs := []record.TopicPartition{tp, state}
 	if served.Retired == nil {
-		logs = append(logs, storage)
+		logs = append(logs, changes)
 	}
 	var ends map[record.TopicPartition]int64
 	readState := func() (err error) {
@@ -125,7 +126,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 		if err != nil {
 			return nil, c, fmt.Errorf("replay the journal of the previous owner: %w", err)
 		}
-		c = c.Follow(tp, storage, recovered.tail, recovered.last)
+		c = c.Follow(tp, changes, recovered.tail, recovered.last)
 		if err := readState(); err != nil {
 			return nil, c, fmt.Errorf("read the state partition: %w", err)
 		}
@@ -135,7 +136,7 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	}
 	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err == nil {
-		err = c.CheckRetained(tp, lows[tp], ends[tp], ends[state]+ends[storage] > 0)
+		err = c.CheckRetained(tp, lows[tp], ends[tp], ends[state]+ends[changes] > 0)
 	}
 	if err == nil && served.Retired == nil {
 		err = r.CheckState(ends[state])
@@ -147,7 +148,10 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 		r.SetBacklog(ends[tp])
 		// A former leader may have reported a stale end offset, so read at least to the end
 		// recorded in the checkpoint.
-		err = rs.readChanges(ctx, reader, r, c, tp, storage, max(ends[storage], c.StorageEnd))
+		err = rs.readChanges(ctx, reader, r, c, tp, changes, max(ends[changes], c.StorageEnd))
+	}
+	if err == nil && served.Retired == nil {
+		err = rs.checkNotBehind(r, c, tp, readState)
 	}
 	if err != nil {
 		return nil, c, err
@@ -158,34 +162,62 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	return r, c, nil
 }
 
-// appliedOffset returns the primary target's applied offset in a non-empty storage partition. The
-// offset of the storage group is a lower bound, which suffices. If that offset has expired or was
-// reset, the database is queried instead.
-func (rs *restorer) appliedOffset(ctx context.Context, served Served, storage record.TopicPartition) (record.AppliedOffset, error) {
-	positions, err := rs.member.admin.GroupPositions(ctx, served.StorageGroup, []record.TopicPartition{storage})
-	if at := positions[storage]; err != nil || at.IsGenuine() || served.Applied == nil {
+// appliedOffset returns the primary target's applied offset in a non-empty storage partition, and
+// requires the database to have reached it. The offset of the target's group is a lower bound, which
+// suffices. If that offset has expired or was reset, the database's own position is used instead.
+func (rs *restorer) appliedOffset(ctx context.Context, tp, changes record.TopicPartition) (record.AppliedOffset, error) {
+	cfg := &rs.member.cfg
+	positions, err := rs.member.admin.GroupPositions(ctx, cfg.TargetGroup, []record.TopicPartition{changes})
+	if at := positions[changes]; err != nil || at.IsGenuine() {
+		cfg.Loader.Require(at.ReadEpoch())
 		return at.AppliedOffset(), err
 	}
-	readCtx, cancel := context.WithTimeout(ctx, rs.member.cfg.LoadTimeout)
-	defer cancel()
-	offset, dbErr := served.Applied(readCtx, storage.Partition)
-	if dbErr == nil {
-		return offset, nil
+	if position := cfg.Position(); position != nil {
+		cfg.Loader.Require(position.ReadEpoch)
+		return record.AppliedOffset(position.Applied[rs.member.p.storagePartition(tp)]), nil
 	}
-	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{storage})
-	if err != nil || lows[storage] == 0 { // all changes are still in the log
+	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{changes})
+	if err != nil || lows[changes] == 0 { // all changes are still in the log
 		return record.AppliedOffset{}, err
 	}
-	return record.AppliedOffset{}, txn.Errorf(errcode.Unavailable, "the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database: %w",
-		served.StorageGroup, storage.Topic, storage.Partition, dbErr)
+	return record.AppliedOffset{}, txn.Errorf(errcode.Unavailable, "the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database",
+		cfg.TargetGroup, changes.Topic, changes.Partition)
+}
+
+// storagePartition returns the name by which a storage target knows a process partition.
+func (p *Processor) storagePartition(tp record.TopicPartition) storage.Partition {
+	c := p.served[tp.Topic]
+	return storage.Partition{Concern: c.Name(), Generation: c.Generation, Partition: tp.Partition}
+}
+
+// checkNotBehind returns a DATA_LOSS error if the storage partition or the database has changes that
+// the checkpoint and the journal lack. Serving the partition would give their numbers to other
+// changes. readState must read the new records of the state partition into r.
+func (rs *restorer) checkNotBehind(r *engine.Restorer, c engine.Checkpoint, tp record.TopicPartition, readState func() error) error {
+	known := r.Changes()
+	if position := rs.member.cfg.Position(); position != nil {
+		known = max(known, position.Applied[rs.member.p.storagePartition(tp)].Number)
+	}
+	if known <= c.Changes {
+		return nil
+	}
+	// The changes are legitimate if a later owner has made them. Its bid is then in the log by now.
+	if err := readState(); err != nil {
+		return fmt.Errorf("read the state partition: %w", err)
+	}
+	if r.Checkpoint().Epoch != c.Epoch {
+		return fmt.Errorf("another worker has begun epoch %d", r.Checkpoint().Epoch)
+	}
+	return txn.Errorf(errcode.DataLoss, "%s[%d] has committed %d changes, but its checkpoint and journal have only %d: the brokers have lost acknowledged records",
+		tp.Topic, tp.Partition, known, c.Changes)
 }
 
 // readChanges passes to r the changes that the primary target has not applied yet, reading up to
 // the given end offset.
-func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint, tp, storage record.TopicPartition, end int64) (err error) {
+func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint, tp, feed record.TopicPartition, end int64) (err error) {
 	var applied record.AppliedOffset
 	if end > 0 {
-		if applied, err = rs.appliedOffset(ctx, rs.member.p.storage[tp.Topic], storage); err != nil {
+		if applied, err = rs.appliedOffset(ctx, tp, feed); err != nil {
 			return fmt.Errorf("read the applied offset: %w", err)
 		}
 	}
@@ -201,7 +233,7 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 		}
 		return r.AddChange(rec)
 	}
-	if _, err := reader.ReadUntil(ctx, storage, applied.Next, end, change); err != nil {
+	if _, err := reader.ReadUntil(ctx, feed, applied.Next, end, change); err != nil {
 		return fmt.Errorf("read the storage partition: %w", err)
 	}
 	return r.CheckChanges(c.Changes)

@@ -47,6 +47,7 @@ type worker struct {
 	restorer     *restorer
 	calls        *callRunner
 	database     *database
+	reporter     *epochReporter
 	recorder     *stepRecorder
 	watchdog     watchdog
 	stalls       stallSet
@@ -76,13 +77,14 @@ func newWorker(p *Processor) *worker {
 		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},
 		calls:        &callRunner{member: m, results: make(chan *engine.CallResult, 256), scopes: map[record.TopicPartition]callScope{}},
 		database:     &database{member: m, offers: make(chan engine.Offer, 1024)},
+		reporter:     &epochReporter{member: m, wake: make(chan struct{}, 1)},
 		recorder:     newStepRecorder(p.telemetry),
 		submissions:  make(chan []*engine.Submission, 256),
 		stopped:      map[record.TopicPartition]bool{},
 		fetched:      map[record.TopicPartition]int64{},
 	}
 	w.poller = newPoller(w)
-	w.pipeline = &commitPipeline{member: m, recorder: w.recorder, ownWriters: map[uint64]bool{}}
+	w.pipeline = &commitPipeline{member: m, recorder: w.recorder, reporter: w.reporter, ownWriters: map[uint64]bool{}}
 	w.restorer = &restorer{
 		member: m, pipeline: w.pipeline, stalls: &w.stalls,
 		running: map[record.TopicPartition]context.CancelFunc{}, results: make(chan restoredPartition, 1024),
@@ -159,6 +161,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 		w.database.pollAppliedOffsets(base)
 	}()
 	w.member.wg.Go(func() { w.member.keepLease(base) })
+	w.member.wg.Go(func() { w.reporter.run(base) })
 	w.member.wg.Go(func() { w.database.pollChanges(base) })
 	if err := w.supervise(ctx); err != nil {
 		return fmt.Errorf("processor: %w", err)
@@ -236,7 +239,7 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 // work.
 func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	in := engine.Input{
-		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(),
+		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), EpochLog: w.reporter.permit(),
 		Records: records, Submissions: direct, CallResults: w.calls.take(), KeyScan: w.database.finishedKeyScan(),
 	}
 	w.database.fill(&in)
@@ -260,7 +263,9 @@ func (w *worker) startCommit(checkpoint bool) {
 		w.engine.Committed()
 		return
 	}
-	if b.IsEmpty() && !checkpoint {
+	if b.Report != nil {
+		w.reporter.lastReport = time.Now()
+	} else if b.IsEmpty() && !checkpoint {
 		completeSubmissions(b) // any submissions in an empty batch are duplicates of committed ones
 		w.engine.Committed()
 		return

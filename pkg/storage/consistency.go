@@ -1,6 +1,7 @@
 package storage
 
-// Consistency specifies how fresh and how consistent the data of a query must be.
+// Consistency specifies how fresh the data of a query must be. At every level, a query sees each
+// transaction either completely or not at all, unless the database has a RejectedRow.
 type Consistency int
 
 const (
@@ -9,7 +10,7 @@ const (
 	// Acknowledged includes every transaction that was acknowledged, to any client, before the
 	// query began.
 	Acknowledged
-	// Snapshot is like Acknowledged, and also includes each transaction either completely or not at
-	// all.
+	// Snapshot is like Acknowledged, but fails with errcode.FailedPrecondition while the database
+	// has a RejectedRow, because the tables may then contain only part of a transaction.
 	Snapshot
 )

@@ -1,11 +1,15 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -17,34 +21,85 @@ type Partition struct {
 	Partition  int32
 }
 
-// AppliedOffset is a target's position in a partition.
+// Compare orders partitions by Concern, generation and number.
+func (p Partition) Compare(other Partition) int {
+	return cmp.Or(strings.Compare(p.Concern, other.Concern), cmp.Compare(p.Generation, other.Generation), cmp.Compare(p.Partition, other.Partition))
+}
+
+// AppliedOffset is the point in a partition before which a target has every change. The target may
+// have some later changes as well.
 type AppliedOffset struct {
 	// Next is the offset at which to resume reading.
 	Next int64
-	// Number is the sequence number of the last applied change, or 0 if there is none.
+	// Number is the sequence number of the last change before that point, or 0 if there is none.
 	Number uint64
 }
 
-// Batch is a series of consecutive changes from one partition.
+// Log identifies the topics of one platform on one Kafka cluster.
+type Log struct {
+	Platform, Environment string
+	// ID is chosen at random when the platform is first published, and again when it is recovered.
+	ID string
+}
+
+// String describes the log.
+func (l Log) String() string {
+	return fmt.Sprintf("platform %s in %s (log %s)", l.Platform, l.Environment, l.ID)
+}
+
+// Position describes which part of which log a target contains. The zero value belongs to a target
+// that has never been written.
+type Position struct {
+	// Log is the log that the target is bound to.
+	Log Log
+	// ReadEpoch is the first read epoch whose transactions the target lacks. The target has all
+	// changes of all earlier read epochs.
+	ReadEpoch uint64
+	// Time is when that read epoch began, by the clock of a processor.
+	Time time.Time
+	// Frontier is the state from which a storage worker resumes. It is opaque to the target.
+	Frontier []byte
+	// Diverged, if not empty, explains why the log no longer matches the target's contents. Such a
+	// target accepts no updates and serves no loads.
+	Diverged string
+	// Applied holds the applied offsets. A partition that has never been written is absent.
+	Applied map[Partition]AppliedOffset
+}
+
+// RecoverRemedy tells an operator how to continue when a database is ahead of its log.
+const RecoverRemedy = `stop all processes and run "recover" to start a new log from the database`
+
+// Check returns an error with errcode.FailedPrecondition if the target is bound to another log, or
+// has diverged from this one. The error names the remedy.
+func (p Position) Check(log Log) error {
+	switch {
+	case p.Log == Log{} || p.Log == log && p.Diverged == "":
+		return nil
+	case p.Log == log:
+		return txn.Errorf(errcode.FailedPrecondition, "the database has diverged from the log: %s", p.Diverged)
+	case p.Log.Platform != log.Platform || p.Log.Environment != log.Environment:
+		return txn.Errorf(errcode.FailedPrecondition, "the database belongs to %v, not to %v; correct its address or, if it is a copy for this platform, run \"recover --clone\"", p.Log, log)
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "the database was written from log %s, but the brokers have log %s: they were wiped, or are the wrong cluster; "+
+		"correct their address, or %s", p.Log.ID, log.ID, RecoverRemedy)
+}
+
+// Update takes a target from one consistent state to the next.
+type Update struct {
+	// From is the read epoch that the target must have before the update.
+	From uint64
+	// To is the position after the update. Its Applied map lists only the offsets that change.
+	To Position
+	// Batches holds the changes. The batches of a Concern are ordered by generation.
+	Batches []Batch
+}
+
+// Batch holds changes from one partition.
 type Batch struct {
 	Partition Partition
-	// From is the applied offset that the target must have before the batch.
-	From int64
-	// Next is the applied offset after the batch.
-	Next int64
-	// FromNumber is the sequence number of the last change that the target must have applied before
-	// the batch. Several changes can share an offset, so the target must check FromNumber as well
-	// as From.
-	FromNumber uint64
-	// Number is the sequence number of the last applied change once the batch is written.
-	Number uint64
-	// Changes lists the changes in log order. It can be empty, because skipped duplicates also
-	// advance the applied offset. A change that carries idempotency records has no key.
+	// Changes lists the changes. The last change of an instance wins. A change that carries
+	// idempotency records has no key.
 	Changes []*rkcyv1.Change
-	// Rejected maps instance keys to the reason why the target rejected their rows. The changes of
-	// these instances must be stored separately (see RejectedRow) instead of in their table. A
-	// later successful write of an instance removes its rejected change.
-	Rejected map[string]string
 }
 
 // RejectedRow is an instance whose row the target has rejected. The target keeps its latest change
@@ -62,53 +117,25 @@ func (p RejectedRow) String() string {
 	return fmt.Sprintf("%s %q since %s: %s", p.Concern, p.Key, p.Since.UTC().Format(time.RFC3339), p.Reason)
 }
 
-// ErrStale means that the applied offset is not the one that the batch expects, because another
-// writer has advanced it. The writer must load the offset again.
-var ErrStale = errors.New("storage: another writer has advanced the applied offset")
+// ErrStale means that a target's position is not the one that an update expects: another writer has
+// advanced it, or the database was restored. The writer must load the position again.
+var ErrStale = errors.New("storage: the position of the target has changed")
 
-// ErrPermanent is wrapped by errors that a retry cannot fix, such as a change that cannot be
-// decoded.
+// ErrPermanent is wrapped by errors that a retry cannot fix, such as a change of a Concern that has
+// no mapping.
 var ErrPermanent = errors.New("storage: permanent failure")
-
-// ErrRejected is wrapped by errors that a single row causes, such as a constraint violation. The
-// writer sets that row aside. ErrRejected wraps ErrPermanent.
-var ErrRejected error = rejectedError{}
-
-type rejectedError struct{}
-
-func (rejectedError) Error() string { return "storage: the target rejected a row" }
-func (rejectedError) Unwrap() error { return ErrPermanent }
-
-// ChangeError identifies a change that cannot be written. It wraps ErrPermanent.
-type ChangeError struct {
-	Partition Partition
-	Key       string
-	// Index is the position of the change in its batch.
-	Index int
-	// From and Next are the offsets of the batch.
-	From, Next int64
-	Err        error
-}
-
-// Error implements error.
-func (e *ChangeError) Error() string {
-	return fmt.Sprintf("change of %s %q (generation %d, partition %d, index %d in the batch at offsets %d to %d): %v",
-		e.Partition.Concern, e.Key, e.Partition.Generation, e.Partition.Partition, e.Index, e.From, max(e.Next-1, e.From), e.Err)
-}
-
-// Unwrap returns the cause and ErrPermanent.
-func (e *ChangeError) Unwrap() []error { return []error{e.Err, ErrPermanent} }
 
 // Target is a database that stores instances. Implementations must be safe for concurrent use.
 type Target interface {
-	// Apply writes the changes and advances the applied offsets in one database transaction. It
-	// returns ErrStale if an applied offset is not the one that its batch expects. An error that a
-	// retry cannot fix wraps ErrPermanent, and is a *ChangeError if the change that caused it is
-	// known.
-	Apply(ctx context.Context, batches []Batch) error
-	// AppliedOffsets returns the applied offset of each partition. It is the zero value for a
-	// partition that has never been written.
-	AppliedOffsets(ctx context.Context, partitions []Partition) (map[Partition]AppliedOffset, error)
+	// Apply writes the changes and the new position in one database transaction. It returns ErrStale
+	// if the target is at another read epoch, is bound to another log, or has diverged. An error that
+	// a retry cannot fix wraps ErrPermanent.
+	//
+	// A change whose row the database rejects, for example because it violates a constraint, does not
+	// fail the update. It is stored as a RejectedRow until a retry or a later change succeeds.
+	Apply(ctx context.Context, u Update) error
+	// Position returns the target's position.
+	Position(ctx context.Context) (Position, error)
 	// RejectedRows returns the rejected rows, oldest first.
 	RejectedRows(ctx context.Context) ([]RejectedRow, error)
 	// RetryRejected tries to write the rejected rows, and returns those that are still rejected. It

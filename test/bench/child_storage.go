@@ -8,10 +8,12 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 type storageConfig struct {
@@ -32,7 +34,11 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 	heap.Tune(0)
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	p := cfg.Node.platform()
-	names := p.Names()
+	stream := node.Stream(p, "bench", logger)
+	version, err := registry.Current(ctx, stream, p.Names())
+	if err != nil {
+		return err
+	}
 	target, err := pg.Open(pg.Config{DSN: cfg.Node.DSN, Mappings: application().Mappings(), Logger: logger})
 	if err != nil {
 		return err
@@ -40,8 +46,7 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 	defer target.Close()
 	timed := &timedTarget{Target: target}
 	w, err := writer.New(writer.Config{
-		Stream: node.Stream(p, "bench", logger), Group: names.StorageGroup(concernName, targetName), Concern: concernName,
-		Generation: names.Generation(concernName), Topic: names.StorageTopic(concernName), Target: timed, Logger: logger,
+		Stream: stream, Published: func() *rkcyv1.PlatformConfig { return version.GetConfig() }, Target: timed, TargetName: targetName, Logger: logger,
 	})
 	if err != nil {
 		return err
@@ -52,14 +57,14 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 	go func() { done <- w.Run(ctx) }()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
-	for w.Status().Changes < cfg.Changes {
+	for w.Status(concernName).Changes < cfg.Changes {
 		select {
 		case <-tick.C:
 		case err := <-done:
 			return errors.Join(err, errors.New("the storage worker exited before it had applied all changes"))
 		}
 	}
-	err = serveChild(os.Stdin, os.Stdout, storageReady{Took: timed.last.Sub(timed.first), Batches: w.Status().Batches}, childHooks{})
+	err = serveChild(os.Stdin, os.Stdout, storageReady{Took: timed.last.Sub(timed.first), Batches: w.Status(concernName).Batches}, childHooks{})
 	stop()
 	return errors.Join(err, <-done)
 }
@@ -73,11 +78,14 @@ type timedTarget struct {
 }
 
 // Apply implements storage.Target.
-func (t *timedTarget) Apply(ctx context.Context, batches []storage.Batch) error {
+func (t *timedTarget) Apply(ctx context.Context, u storage.Update) error {
+	if len(u.Batches) == 0 { // the update only binds the database or moves its position
+		return t.Target.Apply(ctx, u)
+	}
 	if t.first.IsZero() {
 		t.first = time.Now()
 	}
-	err := t.Target.Apply(ctx, batches)
+	err := t.Target.Apply(ctx, u)
 	t.last = time.Now()
 	return err
 }

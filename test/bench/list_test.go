@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,7 +39,7 @@ func BenchmarkList(b *testing.B) {
 		changes[i] = &rkcyv1.Change{Key: p.GetId(), After: &rkcyv1.Instance{Value: raw, Version: 1}}
 	}
 	partition := storage.Partition{Concern: rpgv1.PlayerConcern, Generation: 1}
-	if err := target.Apply(b.Context(), []storage.Batch{{Partition: partition, Next: int64(len(changes)), Changes: changes}}); err != nil {
+	if err := storagetest.Write(b.Context(), target, storage.Batch{Partition: partition, Changes: changes}); err != nil {
 		b.Fatal(err)
 	}
 	b.Run("list", func(b *testing.B) {

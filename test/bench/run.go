@@ -621,7 +621,7 @@ func newStorageLag(cfg nodeConfig) (*storageLag, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &storageLag{admin: admin, group: names.StorageGroup(concernName, targetName)}
+	l := &storageLag{admin: admin, group: names.TargetGroup(targetName)}
 	for i := range cfg.Partitions {
 		l.storage = append(l.storage, record.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)}) //nolint:gosec // the value is too small to overflow
 	}

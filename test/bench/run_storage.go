@@ -5,21 +5,31 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // writeChanges writes count consecutive changes for each instance to the character storage topic,
-// with sequence numbers as a processor would assign them.
+// with sequence numbers and epoch reports as a processor would write them. Each batch of changes is
+// one read epoch.
 func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, count int) error {
 	p := cfg.platform()
-	topic := p.Names().StorageTopic(concernName)
+	published, err := registry.Current(ctx, node.Stream(p, "bench", r.logger), p.Names())
+	if err != nil {
+		return err
+	}
+	names := topology.NewNames(published.GetConfig())
+	topic := names.StorageTopic(concernName)
 	producer, err := kafka.NewProducer(node.Stream(p, "bench", r.logger))
 	if err != nil {
 		return err
@@ -30,9 +40,32 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 	id := txn.NewID()
 	const batch = 5000
 	records := make([]record.Record, 0, batch)
+	// readEpoch is the read epoch of the next changes, which is the offset of the last report.
+	var readEpoch uint64
+	report := func() error {
+		e := &rkcyv1.EpochReport{ReadEpoch: readEpoch, Closes: true, TimeMs: time.Now().UnixMilli()}
+		for i, number := range numbers {
+			e.Partitions = append(e.Partitions, &rkcyv1.PartitionReport{
+				Concern: concernName, Generation: names.Generation(concernName), Epoch: 1, Writer: 1, Changes: number,
+				Partition: int32(i), Count: int32(len(numbers)), //nolint:gosec // the values are too small to overflow
+			})
+		}
+		_, err := processor.WriteReport(ctx, producer, names.EpochTopic(), e)
+		return err
+	}
 	flush := func() error {
-		_, err := producer.Deliver(ctx, record.AggregateChanges(records)).Wait(ctx)
+		if _, err := producer.Deliver(ctx, record.AggregateChanges(records)).Wait(ctx); err != nil {
+			return err
+		}
 		records = records[:0]
+		readEpoch++
+		return report()
+	}
+	// Report the takeover, and then begin the read epoch after it.
+	if err := report(); err != nil {
+		return err
+	}
+	if err := flush(); err != nil {
 		return err
 	}
 	for i := range instances {
@@ -45,7 +78,7 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 			}
 			raw, err := proto.Marshal(&rkcyv1.Change{
 				Key: c.GetId(), After: &rkcyv1.Instance{Value: value, Version: uint64(version) + 1}, TxnId: id[:], //nolint:gosec // the value is too small to overflow
-				Attempt: 1, Visit: uint32(i*count + version), //nolint:gosec // a small number, distinct so that no change looks like a duplicate
+				ReadEpoch: readEpoch, Attempt: 1, Visit: uint32(i*count + version), //nolint:gosec // a small number, distinct so that no change looks like a duplicate
 			})
 			if err != nil {
 				return err

@@ -133,7 +133,7 @@ func deadlock(ctx context.Context, dsn string) int {
 		_, err = tx.Exec(ctx, "SELECT pg_sleep(0.2)")
 	}
 	if err == nil {
-		_, err = tx.Exec(ctx, "SELECT concern FROM rkcy_applied_offset FOR UPDATE")
+		_, err = tx.Exec(ctx, "SELECT read_epoch FROM rkcy_position FOR UPDATE")
 	}
 	if err != nil && strings.Contains(err.Error(), "40P01") {
 		return 1

@@ -60,7 +60,7 @@ func TestServersTwoTargets(t *testing.T) {
 			return fmt.Errorf("no line has target=copy and %q", words)
 		})
 	}
-	told(p, "the storage target is unavailable", "concern=player")
+	told(p, "the storage target is unavailable")
 	p.stop()
 	p = s.start()
 	told(p, "starting without it")
@@ -74,6 +74,6 @@ func TestServersTwoTargets(t *testing.T) {
 	for i := range n {
 		inCopy.awaitPlayer(id(i), "third", 3)
 	}
-	told(p, "the storage target is available again", "concern=player")
+	told(p, "the storage target is available again")
 	p.stop()
 }

@@ -209,18 +209,24 @@ func TestLists(t *testing.T) {
 	}
 }
 
-// A snapshot is serializable with transactions: it contains each transaction completely or not at
-// all, together with the transactions that it depends on.
+// A query is serializable with transactions: it sees each transaction completely or not at all,
+// together with the transactions that it depends on.
 func TestSnapshots(t *testing.T) {
 	r := newRegisters(t)
 	check := func(seen storage.Consistency) *isolation.Report {
 		r.begin(t)
+		var queries atomic.Int64
 		load(t, 6, func(ctx context.Context, client int, rng *rand.Rand) error {
-			if client < 2 {
-				return r.query(ctx, client, seen)
+			var err error
+			for err == nil && queries.Load() < 20 { // queries are slower than writes, and all must overlap with them
+				if client < 2 {
+					err = r.query(ctx, client, seen)
+					queries.Add(1)
+				} else {
+					some := rng.Perm(len(r.keys))[:2]
+					_, err = r.write(ctx, client, r.keys[some[0]], r.keys[some[1]])
+				}
 			}
-			some := rng.Perm(len(r.keys))[:2]
-			_, err := r.write(ctx, client, r.keys[some[0]], r.keys[some[1]])
 			return err
 		})
 		report, err := isolation.Check(r.recorder.History())
@@ -229,17 +235,19 @@ func TestSnapshots(t *testing.T) {
 		}
 		return report
 	}
-	if report := check(storage.Snapshot); !report.Valid() {
-		t.Error(report)
+	for _, seen := range []storage.Consistency{storage.Snapshot, storage.Acknowledged} {
+		if report := check(seen); !report.Valid() {
+			t.Errorf("consistency %d: %v", seen, report)
+		}
 	}
-	if report := check(storage.Acknowledged); report.Valid() {
-		t.Error("negative control: no anomaly was found without a snapshot")
-	}
-	failpoint.Disable(failpoint.SnapshotTail)
+	failpoint.Disable(failpoint.ConsistentCuts)
 	defer failpoint.Reset()
-	if report := check(storage.Snapshot); report.Valid() {
-		t.Error("negative control: no anomaly was found in snapshots that omit unapplied changes")
+	for range 10 { // a cut divides a transaction only if the processors report at different times
+		if !check(storage.Snapshot).Valid() {
+			return
+		}
 	}
+	t.Error("negative control: no anomaly was found in a database that applies incomplete read epochs")
 }
 
 // A transaction that is built from the result of a query does not overwrite concurrent updates.

@@ -69,16 +69,14 @@ const (
 	// FirstRecord waits for the acknowledgement of a producer's first record in a partition before
 	// sending the second.
 	FirstRecord Switch = "first-record"
-	// StorageSequence makes a storage worker apply each change once and in order.
-	StorageSequence Switch = "storage-sequence"
 	// ListSession makes a list request wait until the database has applied the writes that were
 	// acknowledged to its caller.
 	ListSession Switch = "list-session"
 	// ReadEpochs makes workers adopt the read epochs in the messages they receive. A worker reads
 	// this switch when it takes over a partition.
 	ReadEpochs Switch = "read-epochs"
-	// SnapshotTail completes a snapshot with the changes that the database has not applied yet.
-	SnapshotTail Switch = "snapshot-tail"
+	// ConsistentCuts makes a storage worker hold back the changes of incomplete read epochs.
+	ConsistentCuts Switch = "consistent-cuts"
 	// WireCheck rejects a transaction that needs a later protocol version. Disabling it simulates a
 	// process that implements that version.
 	WireCheck Switch = "wire-check"

@@ -5,10 +5,9 @@
 // reader has "passed" a retired generation once it has applied all of that generation's changes.
 //
 //   - A Tracker stops the processor during a repartition, and restarts it on the new topics.
-//   - A Follower moves a reader from one generation to the next, in order.
-//   - AppliedOffsets queries a database to determine which generations it has passed. Progress
-//     determines the same from consumer group offsets.
-//   - Primary keeps a processor from loading instances from a database that is incomplete.
+//   - A Follower moves a change handler from one generation to the next, in order. A storage worker
+//     needs none, because it reads all generations at once.
+//   - Progress determines from consumer group offsets which generations a reader has passed.
 //
 // Package repartition performs the repartition itself. This package must not depend on the
 // processor or on storage.

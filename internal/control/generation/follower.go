@@ -1,7 +1,6 @@
 package generation
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -12,11 +11,14 @@ import (
 )
 
 const (
+	// lookupTimeout bounds a lookup of offsets.
+	lookupTimeout = 5 * time.Second
 	// passedInterval is how often a Follower checks whether its reader has finished a retired
 	// generation.
 	passedInterval = 200 * time.Millisecond
-	// defaultRecheckInterval is the default of Follower.RecheckInterval.
-	defaultRecheckInterval = time.Hour
+	// recheckInterval is how often a Follower checks that the brokers still have its reader's offsets
+	// in retired generations.
+	recheckInterval = time.Hour
 	// recommitTimeout limits the time spent restoring the group offsets of a retired generation,
 	// because newer changes are not read in the meantime.
 	recommitTimeout = 30 * time.Second
@@ -32,7 +34,7 @@ type Pauses interface {
 	PausesChanged() <-chan struct{}
 }
 
-// Follower runs a reader on each generation of a Concern's storage topic in turn. It starts a
+// Follower runs a change handler on each generation of a Concern's storage topic in turn. It starts a
 // generation only after the reader has passed the previous one, which keeps the changes of an
 // instance in order.
 type Follower struct {
@@ -40,44 +42,44 @@ type Follower struct {
 	Versions *Tracker
 	Pauses   Pauses
 	Concern  string
-	// Name is the name of the storage target or change handler.
+	// Name is the name of the change handler.
 	Name string
 	// State returns the latest state of the platform topic that the process has read.
 	State func() *registry.State
 	// Read consumes the storage topic of one generation until its context is done. If its group has
 	// no committed offsets, it must commit them at startup.
-	Read func(ctx context.Context, topic string, generation uint32) error
-	// Database holds the applied offsets of a storage target. It is nil for a change handler, whose
-	// only position is its group offset.
-	Database AppliedOffsets
-	// RecheckInterval is the interval between checks that the brokers still have the reader's
-	// offsets in retired generations. The default is one hour.
-	RecheckInterval time.Duration
+	Read func(ctx context.Context, topic string) error
 }
 
 // Run runs the reader, except while it is paused, until ctx is done or the reader fails.
 func (f *Follower) Run(ctx context.Context) error {
+	return UnlessPaused(ctx, f.Pauses, f.Name, f.follow)
+}
+
+// UnlessPaused calls run whenever the named reader is not paused, and cancels it when the reader is
+// paused. It returns when ctx is done or run fails.
+func UnlessPaused(ctx context.Context, pauses Pauses, name string, run func(context.Context) error) error {
 	select {
-	case <-f.Pauses.Announced():
+	case <-pauses.Announced():
 	case <-ctx.Done():
 		return nil
 	}
 	for {
-		f.awaitPaused(ctx, false)
+		awaitPaused(ctx, pauses, name, false)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation by the caller is not an error
 		}
-		if err := runUntil(ctx, f.follow, func(ctx context.Context) { f.awaitPaused(ctx, true) }); err != nil {
+		if err := runUntil(ctx, run, func(ctx context.Context) { awaitPaused(ctx, pauses, name, true) }); err != nil {
 			return err
 		}
 	}
 }
 
 // awaitPaused returns when the reader's pause state equals paused, or ctx is done.
-func (f *Follower) awaitPaused(ctx context.Context, paused bool) {
+func awaitPaused(ctx context.Context, pauses Pauses, name string, paused bool) {
 	for {
-		changed := f.Pauses.PausesChanged()
-		if f.Pauses.TargetPaused(f.Name) == paused {
+		changed := pauses.PausesChanged()
+		if pauses.TargetPaused(name) == paused {
 			return
 		}
 		select {
@@ -99,8 +101,7 @@ func (f *Follower) follow(ctx context.Context) error {
 		}
 		generation := c.GetGeneration()
 		for _, r := range c.GetRetired() {
-			// If the check fails, read this generation anyway. The reader will wait for its
-			// database and report the outage.
+			// If the check fails, read this generation anyway. The reader reports the outage.
 			if passed, err := f.passed(ctx, config, c, r); err != nil || !passed {
 				generation = r.GetGeneration()
 				break
@@ -121,13 +122,10 @@ func (f *Follower) follow(ctx context.Context) error {
 // read runs the reader on one generation, and stops it when the callback named until returns.
 func (f *Follower) read(ctx context.Context, config *rkcyv1.PlatformConfig, generation uint32, until func(context.Context)) error {
 	topic := topology.NewNames(config).Of(f.Concern, topology.KindStorage, generation)
-	return runUntil(ctx, func(ctx context.Context) error { return f.Read(ctx, topic, generation) }, until)
+	return runUntil(ctx, func(ctx context.Context) error { return f.Read(ctx, topic) }, until)
 }
 
 func (f *Follower) passed(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration) (passed bool, err error) {
-	if f.Database != nil {
-		return f.Database.Passed(ctx, f.Concern, r)
-	}
 	err = withProgress(ctx, f.Log, config, f.State(), func(p *Progress) error {
 		passed, err = p.Passed(ctx, c, r, f.Name)
 		return err
@@ -139,7 +137,7 @@ func (f *Follower) passed(ctx context.Context, config *rkcyv1.PlatformConfig, c 
 // changes. It also returns if the offsets of an earlier generation must be recommitted, or if ctx
 // is done.
 func (f *Follower) awaitPassed(ctx context.Context, generation uint32) {
-	recheck := time.NewTicker(cmp.Or(f.RecheckInterval, defaultRecheckInterval))
+	recheck := time.NewTicker(recheckInterval)
 	defer recheck.Stop()
 	for ctx.Err() == nil {
 		v, changed := f.Versions.Current()

@@ -68,7 +68,7 @@ func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv
 				continue
 			}
 		}
-		positions, err := p.admin.GroupPositions(ctx, p.names.StorageGroup(c.GetName(), reader), tps)
+		positions, err := p.admin.GroupPositions(ctx, p.names.ReaderGroup(c, reader), tps)
 		if err != nil {
 			return false, err
 		}
@@ -95,7 +95,7 @@ func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r 
 			later = append(later, partitions(p.names.Of(c.GetName(), topology.KindStorage, l.GetGeneration()), l.GetPartitions())...)
 		}
 	}
-	group := p.names.StorageGroup(c.GetName(), handler.GetName())
+	group := p.names.HandlerGroup(c.GetName(), handler.GetName())
 	positions, err := p.admin.GroupPositions(ctx, group, later)
 	if err != nil {
 		return false, err

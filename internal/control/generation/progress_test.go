@@ -27,7 +27,7 @@ func TestResetOffsetDoesNotPassRetiredGeneration(t *testing.T) {
 	}
 	config := &rkcyv1.PlatformConfig{Name: kafkatest.Name("game"), Environment: "test", Concerns: []*rkcyv1.ConcernConfig{c}}
 	names := topology.NewNames(config)
-	current, group := names.StorageTopic("player"), names.StorageGroup("player", "mails")
+	current, group := names.StorageTopic("player"), names.HandlerGroup("player", "mails")
 	var specs []kafka.TopicSpec
 	for _, topic := range []string{names.PlatformTopic(), names.Of("player", topology.KindStorage, 1), current} {
 		specs = append(specs, kafka.TopicSpec{Name: topic, Partitions: 1, Replication: 1})

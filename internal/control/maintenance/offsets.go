@@ -30,7 +30,7 @@ func (w *Worker) renewIdleOffsets(ctx context.Context) error {
 	handlers := map[string]handler{}
 	for _, c := range config.GetConcerns() {
 		for _, h := range c.GetChangeHandlers() {
-			handlers[names.StorageGroup(c.GetName(), h.GetName())] = handler{c, h.GetName()}
+			handlers[names.HandlerGroup(c.GetName(), h.GetName())] = handler{c, h.GetName()}
 		}
 	}
 	if len(handlers) == 0 {

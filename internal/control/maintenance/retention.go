@@ -31,7 +31,7 @@ type Checkpoints interface {
 	JournalStarts() map[record.TopicPartition]int64
 }
 
-// TrimTopics deletes the records of process, storage and response topics that are past their
+// TrimTopics deletes the records of process, storage, epoch and response topics that are past their
 // retention period at time now and that all their consumers have processed. It logs errors.
 func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 	trim := func(r kafka.Retention, retentionMs int64) {
@@ -47,10 +47,15 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 		trim(kafka.Retention{Topic: names.ProcessTopic(c.GetName()), Partitions: c.GetPartitions(), Groups: []string{names.ProcessGroup()}}, c.GetProcessRetentionMs())
 		changes := kafka.Retention{Topic: names.StorageTopic(c.GetName()), Partitions: c.GetPartitions(), Margin: takeoverMargin}
 		for _, reader := range readers(w.targets(), c) {
-			changes.Groups = append(changes.Groups, names.StorageGroup(c.GetName(), reader))
+			changes.Groups = append(changes.Groups, names.ReaderGroup(c, reader))
 		}
 		trim(changes, c.GetStorageRetentionMs())
 	}
+	reports := kafka.Retention{Topic: names.EpochTopic(), Partitions: 1, Margin: takeoverMargin}
+	for _, target := range w.targets() {
+		reports.Groups = append(reports.Groups, names.TargetGroup(target))
+	}
+	trim(reports, topology.EpochRetentionMs(w.cfg.Router.Config()))
 	responses := kafka.Retention{Topic: names.ResponseTopic(), Partitions: w.cfg.Router.Config().GetEdgeSlots(), NoReaders: w.cfg.HistoryGroup == ""}
 	if !responses.NoReaders {
 		responses.Groups = []string{w.cfg.HistoryGroup}

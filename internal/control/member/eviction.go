@@ -34,8 +34,8 @@ func (m *Member) Err() error {
 	return m.err
 }
 
-// evict evicts the member. If it is called more than once, the first reason is kept.
-func (m *Member) evict(reason error) {
+// Evict evicts the member. If it is called more than once, the first reason is kept.
+func (m *Member) Evict(reason error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.err == nil {
@@ -77,7 +77,7 @@ func (m *Member) WatchLag(ctx context.Context) error {
 		}
 		if err := detector.check(m.State().Next, ends[topic], time.Now()); err != nil && ctx.Err() == nil {
 			m.cfg.Logger.Error("the process no longer receives the platform topic", "error", err)
-			m.evict(err)
+			m.Evict(err)
 			return nil
 		}
 	}

@@ -115,7 +115,7 @@ func (m *Member) SetStalls(stalls []*rkcyv1.Stall) { m.membership.SetStalls(stal
 func (m *Member) KeepSession(ctx context.Context) error {
 	err := m.membership.Run(ctx)
 	if txn.CodeOf(err) == errcode.InvalidArgument {
-		m.evict(err)
+		m.Evict(err)
 		<-ctx.Done()
 		return nil
 	}
@@ -150,7 +150,7 @@ func (m *Member) apply(s *registry.State) {
 		m.membership.AnnounceAgain() // has no effect if the member left on purpose
 	}
 	if s.FencedMember(id) != nil || edge != 0 && s.FencedEdge(edge) != nil {
-		m.evict(errFenced())
+		m.Evict(errFenced())
 	}
 	if version, _ := s.Acknowledged(id, ""); s.Has(id) && version < s.Current.GetVersion() {
 		select {

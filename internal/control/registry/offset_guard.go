@@ -145,7 +145,7 @@ func (s *State) pruneStarts(config *rkcyv1.PlatformConfig) {
 		}
 		target := r.GetReader().GetTarget()
 		return !slices.ContainsFunc(config.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool {
-			return names.StorageGroup(c.GetName(), target) == r.GetGroup() && slices.Contains(topology.Readers(config, c), target)
+			return names.ReaderGroup(c, target) == r.GetGroup() && slices.Contains(topology.Readers(config, c), target)
 		})
 	})
 }

@@ -23,7 +23,7 @@ func TestStartLastsAsLongAsItsReader(t *testing.T) {
 	tp := record.TopicPartition{Topic: names.StorageTopic("player")}
 	guard := &registry.OffsetGuard{
 		Log: log, Names: names, State: func() *registry.State { return nil },
-		Reader: &rkcyv1.PauseScope{Target: "mails"}, Group: names.StorageGroup("player", "mails"),
+		Reader: &rkcyv1.PauseScope{Target: "mails"}, Group: names.HandlerGroup("player", "mails"),
 	}
 	if err := guard.RecordStart(t.Context(), tp.Topic, []int32{0}); err != nil {
 		t.Fatal(err)

@@ -354,6 +354,9 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		if err == nil {
 			_, err = r.producer.Deliver(ctx, mover.Checkpoints(last)).Wait(ctx)
 		}
+		if err == nil {
+			_, err = processor.WriteReport(ctx, r.producer, r.old.EpochTopic(), mover.report)
+		}
 		if err != nil {
 			return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 		}
@@ -406,6 +409,8 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 type concernMove struct {
 	*engine.Mover
 	records []record.Record
+	// report is the last epoch report of the old partitions.
+	report *rkcyv1.EpochReport
 }
 
 // moveConcern reads a Concern's old partitions and computes the records for the new ones. It
@@ -414,19 +419,19 @@ func (r *Change) moveConcern(
 	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[record.TopicPartition]engine.Settled,
 ) (*concernMove, engine.Moved, error) {
 	from, to := r.topicsOf(m.Concern, m.FromGeneration), r.topicsOf(m.Concern, m.Generation)
-	primary := r.cfg.Primary()
 	storage, process := make([]record.TopicPartition, m.FromPartitions), make([]record.TopicPartition, m.FromPartitions)
 	for i := range storage {
 		storage[i] = record.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
 		process[i] = record.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
 	}
-	applied, err := r.admin.GroupPositions(ctx, r.old.StorageGroup(m.Concern, primary.GetName()), storage)
+	applied, err := r.admin.GroupPositions(ctx, r.old.TargetGroup(r.cfg.Primary().GetName()), storage)
 	if err != nil {
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	appliedOffsets := make([]record.AppliedOffset, m.FromPartitions)
+	var readEpoch uint64
 	for i, tp := range storage {
-		appliedOffsets[i] = applied[tp].AppliedOffset()
+		appliedOffsets[i], readEpoch = applied[tp].AppliedOffset(), max(readEpoch, applied[tp].ReadEpoch())
 	}
 	// Find the end of each partition by appending a no-op record, which lands after everything that
 	// the processors have sent. Asking for the end offset is not safe, because a deposed leader
@@ -435,7 +440,9 @@ func (r *Change) moveConcern(
 	if err != nil {
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 	}
-	mover := engine.NewMover(engine.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, appliedOffsets)
+	mover := engine.NewMover(engine.Move{
+		Concern: m.Concern, Generation: m.FromGeneration, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes,
+	}, appliedOffsets)
 	var mu sync.Mutex // guards mover and r.offsets
 	locked := func(fn func(record.Record) error) func(record.Record) error {
 		return func(rec record.Record) error {
@@ -489,11 +496,13 @@ func (r *Change) moveConcern(
 	}
 	retired := c.GetRetired()[len(c.GetRetired())-1]
 	retired.StorageEnds, retired.TimeMs = mover.StorageEnds(), time.Now().UnixMilli()
-	retired.Primary = primary.GetName()
+	retired.ReadEpoch = readEpoch
+	var final []engine.Settled
 	for _, tp := range process {
 		retired.ProcessEnds = append(retired.ProcessEnds, r.offsets[tp])
+		final = append(final, settled[tp])
 	}
-	return &concernMove{mover, out}, moved, nil
+	return &concernMove{mover, out, mover.Report(final)}, moved, nil
 }
 
 func (r *Change) topicsOf(name string, generation uint32) engine.Topics {

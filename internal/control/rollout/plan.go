@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,12 +10,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -75,6 +78,8 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	var actions, alter []Action
 	for _, spec := range topology.Topics(wanted) {
 		switch n, exists := topics[spec.Name]; {
+		case !exists && have[spec.Name].Name != "" && topology.IsIrreplaceable(spec.Name):
+			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s", spec.Name, storage.RecoverRemedy))
 		case !exists:
 			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.RetentionMs(wanted, spec.Name))})
 		case n != 0 && n != spec.Partitions: // 0 means that the topic currently has no leader
@@ -279,6 +284,7 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 			}
 		}
 	}
+	p.LogId, p.Recovered = cmp.Or(current.GetLogId(), uuid.NewString()), current.GetRecovered()
 	if p.IdempotencyCoordinator = current.GetIdempotencyCoordinator(); p.IdempotencyCoordinator == "" {
 		p.IdempotencyCoordinator = wanted.GetConcerns()[0].GetName()
 	}

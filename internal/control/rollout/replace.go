@@ -16,7 +16,7 @@ import (
 
 // Removal is the planned deletion of a platform.
 type Removal struct {
-	// Version is the published version.
+	// Version is the published version. PrepareDeletion leaves it nil.
 	Version *rkcyv1.PlatformVersion
 	// Topics are the platform's topics, sorted.
 	Topics []string
@@ -39,12 +39,23 @@ func PrepareRemoval(ctx context.Context, log kafka.Config, names topology.Names)
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"platform %s in %s cannot be deleted, because version %d does not have development: true", names.Platform, names.Environment, version.GetVersion())
 	}
+	r, err := PrepareDeletion(ctx, log, names)
+	if err != nil {
+		return nil, err
+	}
+	r.Version = version
+	return r, nil
+}
+
+// PrepareDeletion is like PrepareRemoval, but accepts any platform, even one that is not published.
+// The caller may remove entries from Topics and Groups to keep them.
+func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names) (*Removal, error) {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
 		return nil, err
 	}
 	defer admin.Close()
-	r := &Removal{Version: version, log: log, names: names}
+	r := &Removal{log: log, names: names}
 	topics, err := admin.Topics(ctx)
 	if err != nil {
 		return nil, registry.Unavailable(err)

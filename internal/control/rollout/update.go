@@ -59,6 +59,27 @@ func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Confi
 	})
 }
 
+// FirstConfig returns the configuration that the first version of a new log would have, with a new
+// log ID. It ignores any published version, and changes nothing.
+func FirstConfig(ctx context.Context, admin *kafka.Admin, cfg platformfile.Config) (*rkcyv1.PlatformConfig, error) {
+	if err := cfg.Validate(); err != nil {
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
+	}
+	brokers, err := admin.Brokers(ctx)
+	if err != nil {
+		return nil, registry.Unavailable(err)
+	}
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		return nil, registry.Unavailable(err)
+	}
+	config, err := resolve(cfg.Proto(), nil, brokers, topics)
+	if err != nil {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
+	}
+	return config, nil
+}
+
 // PrepareRollback plans an update that publishes the configuration of an earlier version as a new
 // version.
 func PrepareRollback(ctx context.Context, log kafka.Config, names topology.Names, version uint64) (*Update, error) {

@@ -29,7 +29,7 @@ func TestUpdate(t *testing.T) {
 		t.Errorf("before: %v", err)
 	}
 	u, v := registrytest.Update(t, log, registrytest.Small)
-	if v.GetVersion() != 1 || v.GetAuthor() != "tester" || v.GetConfig().GetReplicationFactor() != 1 || len(u.Actions) != 3+5+1 {
+	if v.GetVersion() != 1 || v.GetAuthor() != "tester" || v.GetConfig().GetReplicationFactor() != 1 || len(u.Actions) != 4+5+1 {
 		t.Errorf("first: %v\n%v", v, u.Actions)
 	}
 	shown := make([]string, len(u.Actions))
@@ -56,7 +56,7 @@ func TestUpdate(t *testing.T) {
 	}
 	for name, n := range map[string]int{
 		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.DeadLetterTopic("player"): 1, names.JournalTopic("player"): 2,
-		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1,
+		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1, names.EpochTopic(): 1,
 	} {
 		if topics[name] != n {
 			t.Errorf("%s has %d partitions, want %d", name, topics[name], n)
@@ -118,6 +118,28 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	_, err = rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, other))
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), topic+" exists with 7 partitions, but the configuration needs 2") {
 		t.Errorf("a conflicting topic: %v", err)
+	}
+}
+
+// An update recreates a deleted topic only if the rest of the log does not depend on its records.
+func TestPlanDoesNotReplaceDeletedLogTopics(t *testing.T) {
+	_, v := registrytest.Update(t, registrytest.Broker(t, 1), registrytest.Small)
+	names, specs := topology.NewNames(v.GetConfig()), topology.Topics(v.GetConfig())
+	irreplaceable := []string{names.ProcessTopic("player"), names.StateTopic("player"), names.JournalTopic("player"), names.StorageTopic("player"), names.EpochTopic()}
+	for _, deleted := range specs {
+		topics := map[string]int{}
+		for _, spec := range specs {
+			topics[spec.Name] = spec.Partitions
+		}
+		delete(topics, deleted.Name)
+		actions, err := rollout.Plan(v, v.GetConfig(), topics)
+		if slices.Contains(irreplaceable, deleted.Name) {
+			if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), deleted.Name+" has been deleted") {
+				t.Errorf("without %s: %v, %v; want an error", deleted.Name, actions, err)
+			}
+		} else if err != nil || len(actions) != 1 || actions[0].Kind != rollout.ActionCreateTopic || actions[0].Topic.Name != deleted.Name {
+			t.Errorf("without %s: %v, %v; want it created", deleted.Name, actions, err)
+		}
 	}
 }
 

@@ -29,15 +29,17 @@ func example(t *testing.T) *rkcyv1.PlatformConfig {
 func TestNames(t *testing.T) {
 	n := topology.NewNames(example(t))
 	for got, want := range map[string]string{
-		n.ProcessTopic("character"):         "rkcy.rpg.test.character.process.0001",
-		n.StateTopic("character"):           "rkcy.rpg.test.character.state.0001",
-		n.StorageTopic("character"):         "rkcy.rpg.test.character.storage.0001",
-		n.DeadLetterTopic("character"):      "rkcy.rpg.test.character.dead-letter.0001",
-		n.ResponseTopic():                   "rkcy.rpg.test.platform.response.0001",
-		n.PlatformTopic():                   "rkcy.rpg.test.platform.platform.0001",
-		n.ConfigTopic():                     "rkcy.rpg.test.platform.config.0001",
-		n.ProcessGroup():                    "rkcy.rpg.test.process",
-		n.StorageGroup("character", "main"): "rkcy.rpg.test.storage.character.main",
+		n.ProcessTopic("character"):          "rkcy.rpg.test.character.process.0001",
+		n.StateTopic("character"):            "rkcy.rpg.test.character.state.0001",
+		n.StorageTopic("character"):          "rkcy.rpg.test.character.storage.0001",
+		n.DeadLetterTopic("character"):       "rkcy.rpg.test.character.dead-letter.0001",
+		n.ResponseTopic():                    "rkcy.rpg.test.platform.response.0001",
+		n.PlatformTopic():                    "rkcy.rpg.test.platform.platform.0001",
+		n.ConfigTopic():                      "rkcy.rpg.test.platform.config.0001",
+		n.ProcessGroup():                     "rkcy.rpg.test.process",
+		n.EpochTopic():                       "rkcy.rpg.test.platform.epoch.0001",
+		n.TargetGroup("main"):                "rkcy.rpg.test.storage.main",
+		n.HandlerGroup("character", "mails"): "rkcy.rpg.test.storage.character.mails",
 	} {
 		if got != want {
 			t.Errorf("%s, want %s", got, want)

@@ -62,6 +62,8 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 	specs := []kafka.TopicSpec{
 		spec(n.PlatformTopic(), 1, nil),
 		spec(n.ConfigTopic(), 1, nil),
+		// Trimmed by maintenance, along with the storage topics.
+		spec(n.EpochTopic(), 1, segmentRoll(EpochRetentionMs(p))),
 		spec(n.ResponseTopic(), p.GetEdgeSlots(), map[string]string{
 			"segment.ms": segmentRoll(ResponseRetention.Milliseconds())["segment.ms"], "retention.ms": strconv.FormatInt(maxResponseRetention.Milliseconds(), 10),
 		}),
@@ -88,6 +90,18 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		specs = append(specs, spec(t.GetName(), t.GetPartitions(), expiry(quantity.RetentionMs(t.GetRetention()))))
 	}
 	return slices.Clip(specs)
+}
+
+// EpochRetentionMs returns the retention of the epoch topic in ms, or -1 if it is unlimited. It is the
+// longest retention of any storage topic, because changes cannot be applied without their reports.
+func EpochRetentionMs(p *rkcyv1.PlatformConfig) (ms int64) {
+	for _, c := range p.GetConcerns() {
+		if c.GetStorageRetentionMs() <= 0 {
+			return -1
+		}
+		ms = max(ms, c.GetStorageRetentionMs())
+	}
+	return ms
 }
 
 // expiry returns the settings of a topic whose records the brokers may delete by age, whether
@@ -125,6 +139,9 @@ func RetentionMs(p *rkcyv1.PlatformConfig, topic string) int64 {
 		if t.GetName() == topic {
 			return quantity.RetentionMs(t.GetRetention())
 		}
+	}
+	if topic == n.EpochTopic() {
+		return EpochRetentionMs(p)
 	}
 	if topic == n.ResponseTopic() {
 		return ResponseRetention.Milliseconds()

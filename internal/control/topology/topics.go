@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -35,6 +36,8 @@ const (
 	KindSource Kind = "source"
 	// KindPlatform is the topic of the configuration, membership and audit log.
 	KindPlatform Kind = "platform"
+	// KindEpoch is the topic of the workers' reports on read epochs.
+	KindEpoch Kind = "epoch"
 	// KindConfig is the topic of the instances of config Concerns.
 	KindConfig Kind = "config"
 )
@@ -70,6 +73,13 @@ func ParseTopic(topic string) (platform, environment, concern string, kind Kind,
 		return
 	}
 	return p[1], p[2], p[3], Kind(p[4]), uint32(g), true
+}
+
+// IsIrreplaceable reports whether a topic holds a part of the log that the other topics depend on. If
+// such a topic is deleted, an empty one cannot take its place.
+func IsIrreplaceable(topic string) bool {
+	_, _, _, kind, _, _ := ParseTopic(topic)
+	return slices.Contains([]Kind{KindProcess, KindState, KindJournal, KindStorage, KindEpoch}, kind)
 }
 
 func (n Names) topic(concern string, kind Kind) string {
@@ -110,6 +120,9 @@ func (n Names) SourceTopic() string { return n.topic(ReservedConcern, KindSource
 // PlatformTopic returns the topic of the published configuration.
 func (n Names) PlatformTopic() string { return n.topic(ReservedConcern, KindPlatform) }
 
+// EpochTopic returns the topic of epoch reports. It has one partition.
+func (n Names) EpochTopic() string { return n.topic(ReservedConcern, KindEpoch) }
+
 // ConfigTopic returns the topic of the instances of config Concerns.
 func (n Names) ConfigTopic() string { return n.topic(ReservedConcern, KindConfig) }
 
@@ -119,17 +132,34 @@ func (n Names) Prefix() string { return "rkcy." + n.Platform + "." + n.Environme
 // ProcessGroup returns the consumer group of the processors.
 func (n Names) ProcessGroup() string { return n.Prefix() + ".process" }
 
-// StorageGroup returns the consumer group that reads a Concern's changes for a storage target or a
-// change handler.
-func (n Names) StorageGroup(concern, target string) string {
-	return n.Prefix() + ".storage." + concern + "." + target
+// TargetGroup returns the consumer group of a storage target's writers. Its offsets in the storage
+// topics of all Concerns are the target's applied offsets.
+func (n Names) TargetGroup(target string) string { return n.Prefix() + ".storage." + target }
+
+// HandlerGroup returns the consumer group that reads a Concern's changes for a change handler.
+func (n Names) HandlerGroup(concern, handler string) string {
+	return n.Prefix() + ".storage." + concern + "." + handler
+}
+
+// ReaderGroup returns the HandlerGroup of a reader that is a change handler of c, and otherwise its
+// TargetGroup.
+func (n Names) ReaderGroup(c *rkcyv1.ConcernConfig, reader string) string {
+	if ChangeHandlerOf(c, reader) != nil {
+		return n.HandlerGroup(c.GetName(), reader)
+	}
+	return n.TargetGroup(reader)
 }
 
 // HistoryGroup returns the consumer group that writes the transaction history to a storage target.
-func (n Names) HistoryGroup(target string) string { return n.StorageGroup(ReservedConcern, target) }
+func (n Names) HistoryGroup(target string) string { return n.HandlerGroup(ReservedConcern, target) }
 
 // SourceGroup returns the consumer group in which the edges read a source.
 func (n Names) SourceGroup(source string) string { return n.Prefix() + ".source." + source }
+
+// LogOf returns the identity of a published platform's log.
+func LogOf(p *rkcyv1.PlatformConfig) storage.Log {
+	return storage.Log{Platform: p.GetName(), Environment: p.GetEnvironment(), ID: p.GetLogId()}
+}
 
 // ConcernOf returns the published configuration of a Concern. For an unknown Concern, it returns an
 // error with code Unimplemented.

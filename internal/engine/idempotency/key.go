@@ -58,7 +58,10 @@ func Timestamp(key string) (ms int64, ok bool) {
 // timeTerm returns the index term for a key with the timestamp ms. An index term is a value under
 // which the database indexes a row. All keys in a 32 ms interval share one term, so the index needs
 // no entry per key.
-func timeTerm(ms int64) int64 { return ms >> 5 }
+func timeTerm(ms int64) int64 { return ms >> termShift }
+
+// termShift is the base-2 logarithm of the length of that interval in ms.
+const termShift = 5
 
 // Probe returns the index terms and key hashes with which to query the database for keys. A row can
 // contain one of the keys only if it matches at least one term and at least one hash.

@@ -55,6 +55,30 @@ func Rows(changes []*rkcyv1.Change) ([]Row, error) {
 	return rows, nil
 }
 
+// ExtendWithRow widens b to cover the keys of a row, of which it needs Terms and, if any term is a
+// hash, Blocks. Keys that are dated after nowMs and indexed by hash do not raise the horizon.
+func ExtendWithRow(b *rkcyv1.IdempotencyBounds, row Row, nowMs int64) error {
+	if len(row.Terms) == 0 {
+		return nil
+	}
+	if last := row.Terms[len(row.Terms)-1]; last >= 0 {
+		Extend(b, &rkcyv1.IdempotencyBounds{HorizonMs: (last+1)<<termShift - 1})
+	}
+	if row.Terms[0] >= 0 {
+		return nil
+	}
+	b.Filtered = true
+	return readRow(row.Blocks, func(Digest) bool { return true }, func(en *rkcyv1.IdempotencyRecord) {
+		switch ms, dated := Timestamp(en.GetKey()); {
+		case !dated:
+		case ms > nowMs:
+			Extend(b, &rkcyv1.IdempotencyBounds{FutureMinMs: ms, FutureMaxMs: ms})
+		default:
+			Extend(b, &rkcyv1.IdempotencyBounds{HorizonMs: ms})
+		}
+	})
+}
+
 // A Search extracts the records for a set of keys from database rows.
 type Search struct {
 	// Found maps keys to their records. If a key has several records, the last one read wins.
@@ -73,6 +97,11 @@ func NewSearch(keys []string) *Search {
 
 // Read searches the Blocks of a row.
 func (s *Search) Read(blocks []byte) error {
+	return readRow(blocks, func(d Digest) bool { return s.wanted[d] }, func(en *rkcyv1.IdempotencyRecord) { s.Found[en.GetKey()] = en })
+}
+
+// readRow calls read for each of the Blocks of a row.
+func readRow(blocks []byte, wanted func(Digest) bool, found func(*rkcyv1.IdempotencyRecord)) error {
 	for len(blocks) > 0 {
 		raw, n := protowire.ConsumeBytes(blocks)
 		if n < 0 {
@@ -83,7 +112,7 @@ func (s *Search) Read(blocks []byte) error {
 		if err := proto.Unmarshal(raw, block); err != nil {
 			return fmt.Errorf("corrupt row of idempotency records: %w", err)
 		}
-		if err := read(block, func(d Digest) bool { return s.wanted[d] }, func(en *rkcyv1.IdempotencyRecord) { s.Found[en.GetKey()] = en }); err != nil {
+		if err := read(block, wanted, found); err != nil {
 			return err
 		}
 	}

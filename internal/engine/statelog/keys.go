@@ -24,7 +24,6 @@ const (
 // Keys of the records that exist once per partition.
 const (
 	KeyIdempotencyBounds = "b"
-	KeyReadEpoch         = "x"
 	// KeySnapshot marks the beginning of a snapshot.
 	KeySnapshot = "s"
 )

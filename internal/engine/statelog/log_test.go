@@ -11,7 +11,7 @@ import (
 )
 
 func value() *rkcyv1.StateRecord {
-	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_ReadEpoch{ReadEpoch: &rkcyv1.ReadEpoch{Number: 1}}}
+	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Cancel{Cancel: &rkcyv1.Cancel{ExpiresMs: 1}}}
 }
 
 // emitted returns the keys that write emits, with "-" before tombstones.

@@ -283,7 +283,7 @@ func (f *feed) written(at record.AppliedOffset) {
 	}
 	f.await("the database is noted", func() bool {
 		_, _ = group.Poll(f.Context(), 1, 10*time.Millisecond)
-		return group.Commit(map[record.TopicPartition]kafka.Position{{Topic: f.topic}: kafka.AppliedPosition(at)}) == nil
+		return group.Commit(map[record.TopicPartition]kafka.Position{{Topic: f.topic}: kafka.AppliedPosition(at, 1)}) == nil
 	})
 	if err := group.Close(); err != nil {
 		f.Fatal(err)

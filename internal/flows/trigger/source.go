@@ -392,7 +392,8 @@ func (s *source) call(t *job) {
 	ctx, letter := t.partition.ctx, &rkcyv1.DeadLetter{
 		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
 	}
-	key, firstAttempt := fmt.Sprintf("%s/%d/%d", t.Topic, t.Partition, t.Offset), t.firstAttempt
+	// The timestamp distinguishes the records of a topic that was recreated, and so reuses its offsets.
+	key, firstAttempt := fmt.Sprintf("%s/%d/%d/%d", t.Topic, t.Partition, t.Offset, t.Time.UnixMilli()), t.firstAttempt
 	if t.Topic == s.names.SourceTopic() {
 		if proto.Unmarshal(t.Value, letter) != nil || letter.GetSource() != s.GetName() || t.Sequence == 0 {
 			return

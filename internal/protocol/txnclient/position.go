@@ -2,7 +2,6 @@ package txnclient
 
 import (
 	"context"
-	"math/rand/v2"
 
 	"google.golang.org/protobuf/proto"
 
@@ -16,14 +15,12 @@ import (
 // partition's worker has delivered the messages of all transactions that it decided before the
 // request.
 //
-// If readEpoch is not 0, all transactions that the worker decides from then on belong to that read
-// epoch or a later one. The error has errcode.Aborted if the partition was replaced by
-// repartitioning.
-func (c *Client) Position(ctx context.Context, topic string, partition int32, readEpoch uint64) (*rkcyv1.Response, error) {
+// The error has errcode.Aborted if the partition was replaced by repartitioning.
+func (c *Client) Position(ctx context.Context, topic string, partition int32) (*rkcyv1.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.DefaultTimeout)
 	defer cancel()
 	id := txn.NewID()
-	request := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}, ReadEpoch: readEpoch}
+	request := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}}
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request}})
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "position: %w", err)
@@ -50,6 +47,3 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, re
 		return nil, txn.Errorf(errcode.Unavailable, "%s[%d] did not respond in time: %w", topic, partition, ctx.Err())
 	}
 }
-
-// NewReadEpoch returns a read epoch later than any that the client has seen.
-func (c *Client) NewReadEpoch() uint64 { return (c.readEpoch.Load()>>32+1)<<32 | uint64(rand.Uint32()) } //nolint:gosec // the random bits only break ties between clients

@@ -104,7 +104,7 @@ func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 // AppendResponse is like AppendChange, for a record of the response topic.
 func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	w := Writer{Bytes: to}
-	if w.unusual(r, r.Error != nil || r.Partition != nil || r.LocksResolved || r.AbortedLocks || r.Changes != 0 || r.EndedMs != 0 || len(r.OriginalTxnId)+len(r.Signature)+len(r.Txn) > 0) {
+	if w.unusual(r, r.Error != nil || r.Partition != nil || r.AbortedLocks || r.Changes != 0 || r.EndedMs != 0 || len(r.OriginalTxnId)+len(r.Signature)+len(r.Txn) > 0) {
 		return w.Bytes, w.err
 	}
 	w.Data(1, r.TxnId)

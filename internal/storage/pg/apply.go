@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -17,19 +16,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
-	appliedOffsetTable = "rkcy_applied_offset"
 	// endedTable stores finished transactions. Package internal/txnlog/history writes it.
 	endedTable = "rkcy_ended"
 
-	// opening is the number of statements that precede the offset updates: BEGIN and
-	// setWriterSession.
-	opening = 2
 	// setWriterSession makes the server abort the transaction if the client freezes, dies or becomes
 	// unreachable. Otherwise its locks would prevent other writers from taking over. The idle
 	// timeout covers clients that stall between statements. The TCP settings and
@@ -41,38 +34,32 @@ set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interva
 CASE WHEN version() LIKE '%linux%' THEN set_config('tcp_user_timeout', '8000', true) END,
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', $1, true) END`
 
-	// insertAppliedOffset advances an applied offset from 0. A missing row counts as offset 0.
-	insertAppliedOffset = `INSERT INTO ` + appliedOffsetTable + ` AS w (concern, generation, partition, next_offset, last_number) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (concern, generation, partition) DO UPDATE
-SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now() WHERE w.next_offset = 0 AND w.last_number = 0`
-	advanceAppliedOffset = `UPDATE ` + appliedOffsetTable + ` SET next_offset = $4, last_number = $5, updated = now()
-WHERE concern = $1 AND generation = $2 AND partition = $3 AND next_offset = $6 AND last_number = $7`
-	selectAppliedOffsets = `SELECT w.concern, w.generation, w.partition, w.next_offset, w.last_number
-FROM unnest($1::text[], $2::bigint[], $3::integer[]) AS u(concern, generation, partition)
-JOIN ` + appliedOffsetTable + ` AS w USING (concern, generation, partition)`
+	// deferConstraints lets the rows of a transaction refer to each other in any order, as far as the
+	// tables allow it.
+	deferConstraints = "SET CONSTRAINTS ALL DEFERRED"
 
 	// maxStatementBytes limits the size of the rows in one statement. A protocol message cannot
 	// exceed 1 GiB, and both client and server hold it in memory.
 	maxStatementBytes = 16 << 20
 )
 
-// batchChange is a change together with its position in a batch.
+// errRejected is wrapped by errors that a single row causes, such as a constraint violation.
+var errRejected = fmt.Errorf("%w: the database rejected a row", storage.ErrPermanent)
+
+// batchChange is a change together with its partition.
 type batchChange struct {
-	batch  *storage.Batch
-	index  int
-	change *rkcyv1.Change
+	partition storage.Partition
+	change    *rkcyv1.Change
 }
 
+// fail returns an error that blocks the update.
 func (l batchChange) fail(err error) error {
-	return &storage.ChangeError{
-		Partition: l.batch.Partition, Key: l.change.GetKey(), Index: l.index,
-		From: l.batch.From, Next: l.batch.Next, Err: err,
-	}
+	return fmt.Errorf("%w: change of %s %q: %w", storage.ErrPermanent, l.partition.Concern, l.change.GetKey(), err)
 }
 
-// reject returns an error that blames this change alone, so that the writer can set its row aside.
+// reject returns an error that blames this change alone, so that its row is set aside.
 func (l batchChange) reject(err error) error {
-	return l.fail(fmt.Errorf("%w: %w", storage.ErrRejected, err))
+	return fmt.Errorf("%w: change of %s %q: %w", errRejected, l.partition.Concern, l.change.GetKey(), err)
 }
 
 // row is a change encoded as column values.
@@ -87,38 +74,74 @@ type row struct {
 }
 
 // Apply implements storage.Target.
-func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
-	if len(batches) == 0 {
-		return nil
+func (t *Target) Apply(ctx context.Context, u storage.Update) error {
+	for _, b := range u.Batches { // an index of unique values must be backfilled before its first write
+		if err := t.completeValues(ctx, t.tables[b.Partition.Concern]); err != nil {
+			return fmt.Errorf("postgres: %w", Describe(err))
+		}
 	}
-	// All writers lock applied offsets in the same order, to avoid deadlocks.
-	batches = slices.Clone(batches)
-	slices.SortStableFunc(batches, func(a, b storage.Batch) int { return comparePartitions(a.Partition, b.Partition) })
+	err := t.apply(ctx, &u, false)
+	if errors.Is(err, errRejected) {
+		err = t.apply(ctx, &u, true)
+	}
+	return err
+}
+
+// apply writes an update in one transaction. If sift is false, it sends all statements in one
+// pipeline, and fails if the database rejects a row. Otherwise it finds such rows and sets them aside.
+func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error {
+	conn, err := t.pool.Acquire(ctx)
+	if err != nil {
+		return applyError(err)
+	}
+	defer conn.Release()
+	defer func() {
+		if conn.Conn().PgConn().TxStatus() != 'I' {
+			_, _ = conn.Exec(ctx, "ROLLBACK") // if this fails, the pool closes the connection
+		}
+	}()
+	order, err := t.writeOrder(ctx, conn, sift) // a row may have been rejected because of a new foreign key
+	if err != nil {
+		return applyError(err)
+	}
+	changes, err := t.lastChanges(u.Batches, order)
+	if err != nil {
+		return err
+	}
 	work := &pgx.Batch{}
 	work.Queue("BEGIN")
 	work.Queue(setWriterSession, transactionTimeout(ctx))
-	for _, b := range batches {
-		if b.From < 0 || b.Next < b.From {
-			return fmt.Errorf("postgres: %w: batch of %v has the invalid offset range %d to %d", storage.ErrPermanent, b.Partition, b.From, b.Next)
-		}
-		p := b.Partition
-		if b.From == 0 && b.FromNumber == 0 {
-			work.Queue(insertAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number)) //nolint:gosec // sequence numbers stay far below 2^63
-		} else {
-			work.Queue(advanceAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number), b.From, int64(b.FromNumber)) //nolint:gosec // sequence numbers stay far below 2^63
-		}
-	}
-	if err := t.queueRows(work, batches); err != nil {
+	work.Queue(deferConstraints)
+	queuePosition(work, u)
+	if err := queueKeys(work, u.Batches); err != nil {
 		return err
 	}
-	if err := queueKeys(work, batches); err != nil {
-		return err
-	}
-	if err := t.inTransaction(ctx, work, len(batches)); err != nil {
-		if errors.Is(err, storage.ErrStale) {
+	if !sift {
+		if err := t.queueRows(work, changes); err != nil {
 			return err
 		}
+	}
+	err = conn.SendBatch(ctx, work).Close()
+	var rejected []rejection
+	if err == nil && sift {
+		rejected, err = t.sift(ctx, conn, changes)
+	}
+	if err != nil {
 		return applyError(err)
+	}
+	failpoint.Hit(failpoint.DatabaseBeforeCommit)
+	tag, err := conn.Exec(ctx, "COMMIT")
+	if err == nil && tag.String() != "COMMIT" {
+		err = fmt.Errorf("the database responded to COMMIT with %s", tag)
+	}
+	if err != nil {
+		return applyError(err)
+	}
+	failpoint.Hit(failpoint.DatabaseAfterCommit)
+	for _, r := range rejected {
+		if !r.known {
+			t.cfg.Logger.Error("the target rejected a row; it is set aside and will be retried", "concern", r.partition.Concern, "key", r.change.GetKey(), "error", r.reason)
+		}
 	}
 	return nil
 }
@@ -133,120 +156,70 @@ func transactionTimeout(ctx context.Context) string {
 	return fmt.Sprintf("%dms", min(max(time.Until(until), 0), 24*time.Hour).Milliseconds()+5000)
 }
 
-func comparePartitions(a, b storage.Partition) int {
-	if c := strings.Compare(a.Concern, b.Concern); c != 0 {
-		return c
-	}
-	if a.Generation != b.Generation {
-		return int(int64(a.Generation) - int64(b.Generation))
-	}
-	return int(a.Partition - b.Partition)
-}
-
-// inTransaction sends all statements in one pipeline. It commits only if every offset update
-// matched a row, and otherwise returns storage.ErrStale.
-func (t *Target) inTransaction(ctx context.Context, work *pgx.Batch, offsets int) (err error) {
-	conn, err := t.pool.Acquire(ctx)
-	if err != nil {
-		return err
-	}
-	// The pool closes any connection that is released with an open transaction.
-	defer conn.Release()
-	results := conn.SendBatch(ctx, work)
-	stale := false
-	for i := range work.Len() {
-		tag, err := results.Exec()
-		if err != nil {
-			return errors.Join(err, closeAfter(results))
-		}
-		if i >= opening && i < opening+offsets && tag.RowsAffected() != 1 {
-			stale = true
-		}
-	}
-	if err := results.Close(); err != nil {
-		return err
-	}
-	if stale {
-		_, _ = conn.Exec(ctx, "ROLLBACK")
-		return storage.ErrStale
-	}
-	failpoint.Hit(failpoint.DatabaseBeforeCommit)
-	tag, err := conn.Exec(ctx, "COMMIT")
-	if err == nil && tag.String() != "COMMIT" {
-		err = fmt.Errorf("the database responded to COMMIT with %s", tag)
-	}
-	if err == nil {
-		failpoint.Hit(failpoint.DatabaseAfterCommit)
-	}
-	return err
-}
-
-// closeAfter closes the results of a failed pipeline. It returns nil, because Close would only
-// repeat the error that the caller already has.
-func closeAfter(results pgx.BatchResults) error {
-	_ = results.Close()
-	return nil
-}
-
-// queueRows adds the statements that write the last version of each key.
-func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
-	last := map[string]map[string]batchChange{}
-	for i := range batches {
-		b := &batches[i]
+// lastChanges returns the last change of each instance, sorted by the given order of Concerns and
+// then by key. All writers thus lock rows in the same order.
+func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []batchChange, err error) {
+	of := map[string][]batchChange{}
+	for _, b := range batches {
 		name := b.Partition.Concern
 		if t.tables[name] == nil {
-			return fmt.Errorf("postgres: %w: no mapping for the Concern %q", storage.ErrPermanent, name)
+			return nil, fmt.Errorf("postgres: %w: no mapping for the Concern %q; run the storage workers of a program that has this Concern", storage.ErrPermanent, name)
 		}
-		if last[name] == nil {
-			last[name] = make(map[string]batchChange, len(b.Changes))
-		}
-		for j, c := range b.Changes {
+		for _, c := range b.Changes {
 			if c.GetIdempotency() == nil {
-				last[name][c.GetKey()] = batchChange{b, j, c}
+				of[name] = append(of[name], batchChange{b.Partition, c})
 			}
 		}
 	}
-	for i := range batches {
-		if b := &batches[i]; len(b.Rejected) > 0 {
-			var aside []batchChange
-			for key := range b.Rejected {
-				if l, ok := last[b.Partition.Concern][key]; ok && l.batch == b {
-					aside = append(aside, l)
-					delete(last[b.Partition.Concern], key)
-				}
-			}
-			if err := queueRejected(work, b, aside); err != nil {
-				return err
-			}
-		}
+	for _, name := range order {
+		changes := of[name]
+		slices.Reverse(changes) // CompactFunc keeps the first of equal elements
+		slices.SortStableFunc(changes, func(a, b batchChange) int { return strings.Compare(a.change.GetKey(), b.change.GetKey()) })
+		all = append(all, slices.CompactFunc(changes, func(a, b batchChange) bool { return a.change.GetKey() == b.change.GetKey() })...)
 	}
-	for _, name := range slices.Sorted(maps.Keys(last)) {
-		keys := make(pgxtype.FlatArray[string], 0, len(last[name]))
-		for key := range last[name] {
-			if storable(key) {
-				keys = append(keys, key)
+	return all, nil
+}
+
+// byConcern splits changes into runs that belong to the same Concern.
+func byConcern(changes []batchChange) (runs [][]batchChange) {
+	for len(changes) > 0 {
+		n := 1
+		for n < len(changes) && changes[n].partition.Concern == changes[0].partition.Concern {
+			n++
+		}
+		runs, changes = append(runs, changes[:n]), changes[n:]
+	}
+	return runs
+}
+
+// queueRows adds the statements that write changes, which must be in the order of lastChanges.
+func (t *Target) queueRows(work *pgx.Batch, changes []batchChange) error {
+	runs := byConcern(changes)
+	for _, run := range runs {
+		name := run[0].partition.Concern
+		keys := make(pgxtype.FlatArray[string], 0, len(run))
+		for _, l := range run {
+			if storable(l.change.GetKey()) {
+				keys = append(keys, l.change.GetKey())
 			}
 		}
-		if len(keys) > 0 {
-			work.Queue(deleteRejected, name, keys)
-		}
-		if err := t.tables[name].queue(work, last[name]); err != nil {
+		work.Queue(deleteRejected, name, keys)
+		if err := t.tables[name].queueWrites(work, run); err != nil {
 			return err
 		}
 	}
+	for _, run := range slices.Backward(runs) {
+		t.tables[run[0].partition.Concern].queueDeletes(work, run)
+	}
 	return nil
 }
 
-// queue adds the statements for one table. Rows are sorted by key, so that all writers lock them in
-// the same order.
-func (t *table) queue(work *pgx.Batch, last map[string]batchChange) error {
-	rows := make([]row, 0, len(last))
-	var gone []string
+// queueWrites adds the statements for the changes that leave a row in the table.
+func (t *table) queueWrites(work *pgx.Batch, changes []batchChange) error {
+	rows := make([]row, 0, len(changes))
 	size := 0
-	for _, key := range slices.Sorted(maps.Keys(last)) {
-		l := last[key]
+	for _, l := range changes {
 		if l.change.GetAfter().GetVersion() == 0 {
-			gone = append(gone, key)
 			continue
 		}
 		r, err := t.encode(l)
@@ -262,22 +235,32 @@ func (t *table) queue(work *pgx.Batch, last map[string]batchChange) error {
 		rows = append(rows, r)
 		size += r.bytes
 	}
-	if len(rows) > 0 {
-		if err := t.queuePut(work, rows); err != nil {
-			return err
+	if len(rows) == 0 {
+		return nil
+	}
+	return t.queuePut(work, rows)
+}
+
+// queueDeletes adds the statements for the changes that delete an instance.
+func (t *table) queueDeletes(work *pgx.Batch, changes []batchChange) {
+	var gone []string
+	for _, l := range changes {
+		if l.change.GetAfter().GetVersion() == 0 {
+			gone = append(gone, l.change.GetKey())
 		}
 	}
-	if keys, some := t.keyArgs(gone); some {
-		// Child rows may reference their instance, so they are deleted first and inserted last.
-		for _, c := range t.children {
-			work.Queue(c.deleteRows, keys...)
-		}
-		work.Queue(t.deleteRows, keys...)
-		if t.mapping.Existing {
-			work.Queue(deleteInstances, t.mapping.Concern, gone)
-		}
+	keys, some := t.keyArgs(gone)
+	if !some {
+		return
 	}
-	return nil
+	// Child rows may reference their instance, so they are deleted first and inserted last.
+	for _, c := range t.children {
+		work.Queue(c.deleteRows, keys...)
+	}
+	work.Queue(t.deleteRows, keys...)
+	if t.mapping.Existing {
+		work.Queue(deleteInstances, t.mapping.Concern, gone)
+	}
 }
 
 // queuePut adds the statements that write instances.
@@ -302,7 +285,7 @@ func (t *table) encode(l batchChange) (row, error) {
 		return row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
 	if in, number := txnplan.UnknownField(m); in != nil { // the row would silently drop the field
-		// Block the partition instead of setting this row aside, because the newer program's other
+		// Block the update instead of setting this row aside, because the newer program's other
 		// changes need a newer storage worker too.
 		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this program does not know: run the newer program's storage workers, or reserve the number if the field was removed",
 			number, in.FullName()))
@@ -362,41 +345,4 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 	}
 	work.Queue(t.upsertRows, args...)
 	return nil
-}
-
-// AppliedOffsets implements storage.Target.
-func (t *Target) AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
-	for _, p := range partitions { // writers call AppliedOffsets before their first write, so backfill unique values now
-		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != errcode.Unavailable {
-			return nil, fmt.Errorf("postgres: read the applied offsets: %w", Describe(err))
-		}
-	}
-	out, err := appliedOffsets(ctx, t.pool, partitions)
-	if err != nil {
-		return nil, fmt.Errorf("postgres: read the applied offsets: %w", Describe(err))
-	}
-	return out, nil
-}
-
-func appliedOffsets(ctx context.Context, db querier, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
-	out := make(map[storage.Partition]storage.AppliedOffset, len(partitions))
-	var concerns []string
-	var generations []int64
-	var numbers []int32
-	for _, p := range partitions {
-		out[p] = storage.AppliedOffset{}
-		concerns, generations, numbers = append(concerns, p.Concern), append(generations, int64(p.Generation)), append(numbers, p.Partition)
-	}
-	rows, err := db.Query(ctx, selectAppliedOffsets, concerns, generations, numbers)
-	if err != nil {
-		return nil, err
-	}
-	var p storage.Partition
-	var generation, next, number int64
-	_, err = pgx.ForEachRow(rows, []any{&p.Concern, &generation, &p.Partition, &next, &number}, func() error {
-		p.Generation = uint32(generation)                                  //nolint:gosec // the stored value came from a uint32
-		out[p] = storage.AppliedOffset{Next: next, Number: uint64(number)} //nolint:gosec // the stored value came from a uint64
-		return nil
-	})
-	return out, err
 }

@@ -36,24 +36,24 @@ func query[T any](t *testing.T, target *Target, sql string) (out T) {
 func TestChildRows(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
-	apply := func(from int64, m proto.Message, version uint64) {
+	apply := func(m proto.Message, version uint64) {
 		t.Helper()
-		if err := target.Apply(t.Context(), batch("own", from, storagetest.Put(m, version))); err != nil {
+		if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(m, version))); err != nil {
 			t.Fatal(err)
 		}
 	}
 	const rows = `SELECT string_agg(format('%s %s %s', "order", word, xmin), ',' ORDER BY "order") FROM own_word`
-	apply(0, worded(k, "a", 3, 1), 1)
+	apply(worded(k, "a", 3, 1), 1)
 	before := query[string](t, target, rows)
-	apply(1, worded(k, "a", 3, 2), 2)
+	apply(worded(k, "a", 3, 2), 2)
 	if now := query[string](t, target, rows); now != before {
 		t.Errorf("rows were written again:\n%s\n%s", before, now)
 	}
-	apply(2, worded(k, "a", 2, 2), 3)
+	apply(worded(k, "a", 2, 2), 3)
 	if now := query[string](t, target, rows); !strings.HasPrefix(before, now+",") {
 		t.Errorf("got\n%s\nof\n%s", now, before)
 	}
-	if err := target.Apply(t.Context(), batch("own", 3, storagetest.Delete("a"))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Delete("a"))); err != nil {
 		t.Fatal(err)
 	}
 	if n := query[int](t, target, "SELECT count(*)::int FROM own_word"); n != 0 {
@@ -68,9 +68,9 @@ func TestChildForeignKey(t *testing.T) {
 	if _, err := target.pool.Exec(t.Context(), `ALTER TABLE own_word ADD FOREIGN KEY (thing_id) REFERENCES own (id)`); err != nil {
 		t.Fatal(err)
 	}
-	for i, changes := range [][2]proto.Message{{worded(k, "a", 2, 0), worded(k, "b", 3, 0)}, {worded(k, "a", 1, 0), worded(k, "c", 3, 0)}} {
-		put := batch("own", int64(4*i), storagetest.Put(changes[0], 1), storagetest.Put(changes[1], 1), storagetest.Delete("b"), storagetest.Delete("nobody"))
-		if err := target.Apply(t.Context(), put); err != nil {
+	for _, changes := range [][2]proto.Message{{worded(k, "a", 2, 0), worded(k, "b", 3, 0)}, {worded(k, "a", 1, 0), worded(k, "c", 3, 0)}} {
+		put := batch("own", storagetest.Put(changes[0], 1), storagetest.Put(changes[1], 1), storagetest.Delete("b"), storagetest.Delete("nobody"))
+		if err := storagetest.WriteAll(t.Context(), target, put); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -115,7 +115,7 @@ func TestChildSnapshot(t *testing.T) {
 		})
 	}
 	for n := range 300 {
-		if err := target.Apply(t.Context(), batch("own", int64(n), storagetest.Put(worded(k, "a", n%7, 0), uint64(n+1)))); err != nil { //nolint:gosec // the value is too small to overflow
+		if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(worded(k, "a", n%7, 0), uint64(n+1)))); err != nil { //nolint:gosec // the value is too small to overflow
 			t.Error(err)
 			break
 		}

@@ -11,11 +11,14 @@
 // migrations. Schema returns the statements that create a mapping's tables, as a starting point for
 // a migration.
 //
-// Applying a batch of changes takes two round trips. The first is a pipeline that begins the
-// transaction, advances the applied offsets by compare-and-set, and upserts and
-// deletes each table's rows in bulk. The second is the commit. The offsets are updated first, so
-// that if two writers compete, the later one blocks there before locking any row, and is then
-// rejected.
+// An update takes two round trips. The first is a pipeline that begins the transaction, advances the
+// position by compare-and-set, and upserts and deletes each table's rows in bulk, in the order of the
+// foreign keys. The second is the commit. The position comes first, so that if two writers compete,
+// the later one blocks there before locking any row, and is then rejected. If the database rejects
+// a row, the update is repeated with savepoints to find that row and set it aside.
+//
+// Every read checks the position in the same round trip, so it never returns rows of another log, or
+// of a database that has gone back in time.
 //
 // Loads go through a circuit breaker. While the database is unresponsive, one load every half
 // second probes it and all others fail immediately.

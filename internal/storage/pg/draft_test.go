@@ -67,15 +67,15 @@ func TestDraft(t *testing.T) {
 	if text := draft(old); text != "" {
 		t.Errorf("nothing is missing, but: %s", text)
 	}
-	put := func(o *pg.Target, from int64, h proto.Message) {
+	put := func(o *pg.Target, h proto.Message) {
 		t.Helper()
-		if err := o.Apply(t.Context(), []storage.Batch{{
-			Partition: storage.Partition{Concern: "hero", Generation: 1}, From: from, Next: from + 1, Changes: []*rkcyv1.Change{storagetest.Put(h, 1)},
-		}}); err != nil {
+		if err := storagetest.WriteAll(t.Context(), o, storage.Batch{
+			Partition: storage.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(h, 1)},
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	put(old, 0, parseBefore(`{"id":"h1","name":"Anna"}`))
+	put(old, parseBefore(`{"id":"h1","name":"Anna"}`))
 	next := open(after, own)
 	text := draft(next)
 	golden := filepath.Join("testdata", "draft.sql")
@@ -87,7 +87,7 @@ func TestDraft(t *testing.T) {
 		t.Error(err)
 	}
 	// Existing rows, and rows written by an older program, load with the new fields unset.
-	put(old, 1, parseBefore(`{"id":"h2","name":"Bert"}`))
+	put(old, parseBefore(`{"id":"h2","name":"Bert"}`))
 	for id, want := range map[string]proto.Message{"h1": parseAfter(`{"id":"h1","name":"Anna"}`), "h2": parseAfter(`{"id":"h2","name":"Bert"}`)} {
 		found, err := next.Load(t.Context(), "hero", []string{id})
 		if err != nil {
@@ -127,9 +127,9 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 	if err := migrate(); err != nil {
 		t.Fatal(err)
 	}
-	if err := open(before).Apply(t.Context(), []storage.Batch{{
-		Partition: storage.Partition{Concern: "hero", Generation: 1}, Next: 1, Changes: []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
-	}}); err != nil {
+	if err := storagetest.WriteAll(t.Context(), open(before), storage.Batch{
+		Partition: storage.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	finish := func(m storage.Mapping, file string, replace ...string) {
@@ -227,9 +227,9 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := target.Apply(t.Context(), []storage.Batch{{
-		Partition: storage.Partition{Concern: "hero", Generation: 1}, Next: 1, Changes: []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
-	}}); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, storage.Batch{
+		Partition: storage.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	found, err := open(before).Load(t.Context(), "hero", []string{"h1"})

@@ -84,9 +84,12 @@ func Describe(err error) error {
 
 // applyError wraps an error from a write, marking it as permanent if a retry cannot succeed.
 func applyError(err error) error {
+	if errors.Is(err, storage.ErrStale) || errors.Is(err, storage.ErrPermanent) {
+		return err
+	}
 	switch classify(err) {
 	case classRow:
-		return fmt.Errorf("postgres: %w: %w", storage.ErrRejected, Describe(err))
+		return fmt.Errorf("postgres: %w: %w", errRejected, Describe(err))
 	case classRejected:
 		return fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, Describe(err))
 	case classUnavailable, classRetry, classSchema:
@@ -105,6 +108,9 @@ func schemaError(err error) error {
 
 // loadError converts a read error into the error returned to the transactions that needed the read.
 func loadError(concern string, err error) *txn.Error {
+	if e, ok := errors.AsType[*txn.Error](err); ok {
+		return e
+	}
 	switch classify(err) {
 	case classSchema, classRejected, classRow:
 		return txn.Errorf(errcode.Internal, "instances of %s cannot be read: %w", concern, Describe(err))

@@ -78,17 +78,15 @@ func TestSchemaEvolution(t *testing.T) {
 	exec(pg.Schema(before))
 	target := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
 	old, next := target(before), target(after)
-	var offset int64
 	put := func(o *pg.Target, version uint64, h proto.Message) {
 		t.Helper()
-		err := o.Apply(t.Context(), []storage.Batch{{
-			Partition: storage.Partition{Concern: "hero", Generation: 1}, From: offset, Next: offset + 1,
-			Changes: []*rkcyv1.Change{storagetest.Put(h, version)},
-		}})
+		err := storagetest.WriteAll(t.Context(), o, storage.Batch{
+			Partition: storage.Partition{Concern: "hero", Generation: 1},
+			Changes:   []*rkcyv1.Change{storagetest.Put(h, version)},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		offset++
 	}
 	want := func(o *pg.Target, m storage.Mapping, id string, want proto.Message) {
 		t.Helper()
@@ -124,11 +122,11 @@ func TestSchemaEvolution(t *testing.T) {
 	want(next, after, "h2", parseAfter(`{"id":"h2","name":"Carl"}`))
 	// A change from the new program reaches an old storage worker.
 	changed := storage.Batch{
-		Partition: storage.Partition{Concern: "hero", Generation: 1}, From: offset, Next: offset + 1,
-		Changes: []*rkcyv1.Change{storagetest.Put(parseAfter(`{"id":"h1","name":"Dora","level":8}`), 4)},
+		Partition: storage.Partition{Concern: "hero", Generation: 1},
+		Changes:   []*rkcyv1.Change{storagetest.Put(parseAfter(`{"id":"h1","name":"Dora","level":8}`), 4)},
 	}
-	err = old.Apply(t.Context(), []storage.Batch{changed})
-	if refused, ok := errors.AsType[*storage.ChangeError](err); !ok || refused.Key != "h1" || !strings.Contains(err.Error(), "field 3 of Hero") {
+	err = storagetest.Write(t.Context(), old, changed)
+	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), `"h1"`) || !strings.Contains(err.Error(), "field 3 of Hero") {
 		t.Errorf("a change with unknown fields gave %v", err)
 	}
 	put(next, 4, parseAfter(`{"id":"h1","name":"Dora","level":8}`))
@@ -157,7 +155,6 @@ func TestFieldsOfNewerPrograms(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer old.Close()
-	var offset int64
 	for _, c := range []struct{ json, want string }{
 		{`{"id":"h","home":{"city":"Bonn"},"trips":[{"city":"Ulm"}],"friends":{"b":{"city":"Hof"}},"notes":{"c":"d"}}`, ""},
 		{`{"id":"h","gone":"x"}`, ""},
@@ -167,16 +164,14 @@ func TestFieldsOfNewerPrograms(t *testing.T) {
 		{`{"id":"h","trips":[{},{"zip":"53111"}]}`, "field 2 of Place"},
 		{`{"id":"h","friends":{"b":{"zip":"53111"}}}`, "field 2 of Place"},
 	} {
-		err := old.Apply(t.Context(), []storage.Batch{{
-			Partition: storage.Partition{Concern: "hero", Generation: 1}, From: offset, Next: offset + 1,
-			Changes: []*rkcyv1.Change{storagetest.Put(parse(c.json), 1)},
-		}})
+		err := storagetest.WriteAll(t.Context(), old, storage.Batch{
+			Partition: storage.Partition{Concern: "hero", Generation: 1},
+			Changes:   []*rkcyv1.Change{storagetest.Put(parse(c.json), 1)},
+		})
 		switch {
 		case c.want == "" && err != nil:
 			t.Errorf("%s: %v", c.json, err)
-		case c.want == "":
-			offset++
-		case !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), c.want):
+		case c.want != "" && (!errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), c.want)):
 			t.Errorf("%s gave %v, want %q", c.json, err, c.want)
 		}
 	}

@@ -24,17 +24,17 @@ func TestFrozenWriterLosesItsLocks(t *testing.T) {
 	failpoint.Set(failpoint.DatabaseBeforeCommit, 1, func() { close(there); <-wake })
 	ended := make(chan error, 1)
 	go func() {
-		ended <- frozen.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
+		ended <- frozen.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
 	}()
 	<-there
-	if err := next.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", map[string]any{"user": "heir"}), 1))); err != nil {
+	if err := next.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "heir"}), 1))); err != nil {
 		t.Errorf("the next writer: %v", err)
 	}
 	close(wake)
 	if err := <-ended; err == nil || errors.Is(err, storage.ErrPermanent) {
 		t.Errorf("the frozen writer's commit gave %v, want a retryable error", err)
 	}
-	err := frozen.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
+	err := frozen.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
 	if !errors.Is(err, storage.ErrStale) {
 		t.Errorf("it tried again: %v, want %v", err, storage.ErrStale)
 	}

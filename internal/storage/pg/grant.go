@@ -48,8 +48,8 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 	written := strings.Join(append(names, rejectedTable, instanceTable, inboxTable, endedTable, idempotencyTable), ", ")
 	return []string{
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),
-		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s TO %s", appliedOffsetTable, role(r.Storage)),
-		fmt.Sprintf("GRANT SELECT ON %s, %s, %s TO %s", written, appliedOffsetTable, changedTable, role(r.Read)),
+		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s, %s TO %s", positionTable, appliedOffsetTable, role(r.Storage)),
+		fmt.Sprintf("GRANT SELECT ON %s, %s, %s, %s TO %s", written, positionTable, appliedOffsetTable, changedTable, role(r.Read)),
 	}
 }
 

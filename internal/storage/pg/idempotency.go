@@ -71,6 +71,7 @@ func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Durati
 	err = t.guarded(ctx, idempotencyTable, func(ctx context.Context) error {
 		search := idempotency.NewSearch(keys)
 		work := &pgx.Batch{}
+		t.queueCheck(work)
 		work.Queue(beginKeys, window).QueryRow(func(row pgx.Row) error { return row.Scan(&since, nil, nil) })
 		work.Queue(selectKeys, terms, hashes, window).Query(func(rows pgx.Rows) error {
 			var blocks []byte
@@ -96,14 +97,17 @@ func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Durati
 // them. It reads only rows that contain hashed keys and belong to the given partition or to another
 // generation.
 func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error {
-	rows, err := t.pool.Query(ctx, scanKeys, int64(generation), partition)
-	if err == nil {
+	work := &pgx.Batch{}
+	t.queueCheck(work)
+	work.Queue(scanKeys, int64(generation), partition).Query(func(rows pgx.Rows) error {
 		var terms []int64
-		_, err = pgx.ForEachRow(rows, []any{&terms}, func() error {
+		_, err := pgx.ForEachRow(rows, []any{&terms}, func() error {
 			add(terms)
 			return nil
 		})
-	}
+		return err
+	})
+	err := t.pool.SendBatch(ctx, work).Close()
 	if err != nil && !errors.Is(err, context.Canceled) {
 		return fmt.Errorf("postgres: scan %s: %w", idempotencyTable, Describe(err))
 	}

@@ -31,7 +31,7 @@ func TestIdempotencyRecords(t *testing.T) {
 	target := readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(k)})
 	dated, future := txn.NewID().String(), fmt.Sprintf("%08x-0000-7000-8000-000000000000", time.Now().Add(time.Hour).UnixMilli()>>16)
 	stored := []string{"order-1", "with\x00NUL", dated, future}
-	if err := target.Apply(t.Context(), batch(storagetest.First, 0, keyBlock(t, stored[:2]...), keyBlock(t, stored[2:]...))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, stored[:2]...), keyBlock(t, stored[2:]...))); err != nil {
 		t.Fatal(err)
 	}
 	wantFound := func(window time.Duration, want ...string) {
@@ -64,7 +64,7 @@ func TestIdempotencyRecords(t *testing.T) {
 	execute(t, dsn, "UPDATE rkcy_idempotency SET written = written - interval '2 hours'")
 	wantFound(time.Hour)
 	wantFound(3*time.Hour, stored...)
-	if err := target.Apply(t.Context(), batch(storagetest.First, 2, keyBlock(t, "order-2"))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, "order-2"))); err != nil {
 		t.Fatal(err)
 	}
 	wantFound(3*time.Hour, "order-2")

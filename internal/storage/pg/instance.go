@@ -41,18 +41,14 @@ func (t *table) queueInstances(work *pgx.Batch, rows []row) {
 }
 
 // collectInstances adds the metadata from the instance table to the rows in found.
-func collectInstances(results pgx.BatchResults, found map[string]*loaded) error {
-	rows, err := results.Query()
-	if err != nil {
-		return err
-	}
+func collectInstances(rows pgx.Rows, found map[string]*loaded) error {
 	for _, l := range found {
 		l.platform = []any{int64(1), []byte(nil)}
 	}
 	var key string
 	var version int64
 	var related []byte
-	_, err = pgx.ForEachRow(rows, []any{&key, &version, &related}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&key, &version, &related}, func() error {
 		if l := found[key]; l != nil {
 			l.platform = []any{version, related}
 		}

@@ -46,7 +46,12 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 		return nil, errScan(in.Concern, missing)
 	}
 	var page *Page
-	read := func(db querier) error { page, err = q.read(ctx, db); return err }
+	read := func(db querier) error {
+		if err = t.check(ctx, db); err == nil {
+			page, err = q.read(ctx, db)
+		}
+		return err
+	}
 	if tbl.several() { // read all tables from one snapshot
 		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error { return read(tx) })
 	} else {
@@ -62,6 +67,7 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 // querier is a pool or a transaction.
 type querier interface {
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
+	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
 }
 
@@ -248,26 +254,6 @@ func (q *listQuery) token(values []any) (string, error) {
 // complete reads the child rows and metadata that the instances have in other tables.
 func (q *listQuery) complete(ctx context.Context, db querier, keys []string, found map[string]*loaded) error {
 	work := &pgx.Batch{}
-	for _, c := range q.children {
-		work.Queue(c.selectRows, keys)
-	}
-	if q.mapping.Existing {
-		work.Queue(selectInstances, q.mapping.Concern, keys)
-	}
-	results := db.SendBatch(ctx, work)
-	for i, c := range q.children {
-		rows, err := results.Query()
-		if err == nil {
-			err = c.collect(rows, found, i)
-		}
-		if err != nil {
-			return errors.Join(err, closeAfter(results))
-		}
-	}
-	if q.mapping.Existing {
-		if err := collectInstances(results, found); err != nil {
-			return errors.Join(err, closeAfter(results))
-		}
-	}
-	return results.Close()
+	q.queueOthers(work, keys, found)
+	return db.SendBatch(ctx, work).Close()
 }

@@ -22,7 +22,7 @@ import (
 func listable(t *testing.T, things ...*rkcyv1.Change) *Target {
 	t.Helper()
 	target := ready(t, []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
-	if err := target.Apply(t.Context(), batch("thing", 0, things...)); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch("thing", things...)); err != nil {
 		t.Fatal(err)
 	}
 	return target

@@ -81,7 +81,7 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 		t.breaker.leave(answered)
 		return nil
 	}
-	if e, ok := errors.AsType[*txn.Error](err); ok { // a row could not be decoded
+	if e, ok := errors.AsType[*txn.Error](err); ok { // a row could not be decoded, or the position is wrong
 		t.breaker.leave(answered)
 		return e
 	}
@@ -217,76 +217,38 @@ func (t *table) errUnreadable(key string, err error) error {
 // Otherwise it is enough to read rejected changes first: a row read afterward is at least as
 // recent.
 func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded) (rejected map[string]*rkcyv1.Instance, err error) {
-	conn, err := t.pool.Acquire(ctx)
-	if err != nil {
-		return nil, err
-	}
-	// The pool closes any connection that is released with an open transaction.
-	defer conn.Release()
 	work := &pgx.Batch{}
 	if tbl.several() {
 		work.Queue(beginRead)
 	}
-	work.Queue(selectRejected, tbl.mapping.Concern, keys)
+	t.queueCheck(work)
+	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
+		rejected, err = collectRejected(rows)
+		return err
+	})
 	args, _ := tbl.keyArgs(keys)
-	work.Queue(tbl.selectRows, args...)
-	for _, c := range tbl.children {
-		work.Queue(c.selectRows, keys)
-	}
-	if tbl.mapping.Existing {
-		work.Queue(selectInstances, tbl.mapping.Concern, keys)
-	}
+	work.Queue(tbl.selectRows, args...).Query(func(rows pgx.Rows) error { return tbl.collect(rows, found) })
+	tbl.queueOthers(work, keys, found)
 	if tbl.several() {
 		work.Queue("COMMIT")
 	}
-	results := conn.SendBatch(ctx, work)
-	if rejected, err = tbl.collectTables(results, found); err != nil {
-		return nil, errors.Join(err, closeAfter(results))
+	// The pool closes the connection if it is released with an open transaction.
+	err = t.pool.SendBatch(ctx, work).Close()
+	return rejected, err
+}
+
+// queueOthers adds the statements that read the child rows and the metadata of the instances in found.
+func (t *table) queueOthers(work *pgx.Batch, keys []string, found map[string]*loaded) {
+	for i, c := range t.children {
+		work.Queue(c.selectRows, keys).Query(func(rows pgx.Rows) error { return c.collect(rows, found, i) })
 	}
-	return rejected, results.Close()
+	if t.mapping.Existing {
+		work.Queue(selectInstances, t.mapping.Concern, keys).Query(func(rows pgx.Rows) error { return collectInstances(rows, found) })
+	}
 }
 
 // several reports whether an instance is stored in more than one table.
 func (t *table) several() bool { return len(t.children) > 0 || t.mapping.Existing }
-
-func (t *table) collectTables(results pgx.BatchResults, found map[string]*loaded) (rejected map[string]*rkcyv1.Instance, err error) {
-	if t.several() {
-		if _, err := results.Exec(); err != nil {
-			return nil, err
-		}
-	}
-	rows, err := results.Query()
-	if err != nil {
-		return nil, err
-	}
-	if rejected, err = collectRejected(rows); err != nil {
-		return nil, err
-	}
-	if rows, err = results.Query(); err != nil {
-		return nil, err
-	}
-	if err := t.collect(rows, found); err != nil {
-		return nil, err
-	}
-	for i, c := range t.children {
-		rows, err := results.Query()
-		if err != nil {
-			return nil, err
-		}
-		if err := c.collect(rows, found, i); err != nil {
-			return nil, err
-		}
-	}
-	if t.mapping.Existing {
-		if err := collectInstances(results, found); err != nil {
-			return nil, err
-		}
-	}
-	if t.several() {
-		_, err = results.Exec()
-	}
-	return rejected, err
-}
 
 // collect reads the rows of instances.
 func (t *table) collect(rows pgx.Rows, found map[string]*loaded) error {

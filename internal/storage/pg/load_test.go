@@ -20,7 +20,7 @@ func TestLoadSkipsUnreadableRows(t *testing.T) {
 	for _, key := range keys {
 		changes = append(changes, storagetest.Put(k.Thing(key, nil), 1))
 	}
-	if err := target.Apply(t.Context(), batch(storagetest.First, 0, changes...)); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, changes...)); err != nil {
 		t.Fatal(err)
 	}
 	// Corrupt two instances. The mapping cannot decode the row of "b". The rejected change of "d"

@@ -25,7 +25,7 @@ func TestMigrate(t *testing.T) {
 		"00002_b.sql": file("-- +goose Up\nCREATE TABLE b (n int);\nCREATE TABLE c (n int);\n"),
 		"README.md":   file("not a migration"),
 	}
-	all := []string{"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_changed.sql", "00005_inbox.sql", "00006_ended.sql", "00007_idempotency.sql", "00001_a.sql", "00002_b.sql"}
+	all := []string{"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_changed.sql", "00005_inbox.sql", "00006_ended.sql", "00007_idempotency.sql", "00008_position.sql", "00001_a.sql", "00002_b.sql"}
 	check := func(what string, want []string, do func() ([]string, error)) {
 		t.Helper()
 		if got, err := do(); err != nil || !slices.Equal(got, want) {
@@ -79,8 +79,8 @@ func TestConcurrentMigrate(t *testing.T) {
 	if err := g.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if got := slices.Concat(ran...); len(got) != 9 {
-		t.Errorf("ran %q, want each of nine once", ran)
+	if got := slices.Concat(ran...); len(got) != 10 {
+		t.Errorf("ran %q, want each of ten once", ran)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestCheckSchema(t *testing.T) {
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := target.Apply(t.Context(), batch("third", 0, storagetest.Put(k.Thing("a", map[string]any{"order": int32(7)}), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch("third", storagetest.Put(k.Thing("a", map[string]any{"order": int32(7)}), 1))); err != nil {
 		t.Error(err)
 	}
 	if got, err := target.Load(t.Context(), "third", []string{"a"}); err != nil || len(got) != 1 {

@@ -71,10 +71,13 @@ func execute(t *testing.T, dsn, sql string) {
 	}
 }
 
-func batch(concern string, from int64, changes ...*rkcyv1.Change) []storage.Batch {
-	return []storage.Batch{{
-		Partition: storage.Partition{Concern: concern, Generation: 1}, From: from, Next: from + int64(len(changes)), Changes: changes,
-	}}
+func batch(concern string, changes ...*rkcyv1.Change) storage.Batch {
+	return storage.Batch{Partition: storage.Partition{Concern: concern, Generation: 1}, Changes: changes}
+}
+
+// update returns an update that adds one read epoch.
+func update(from uint64, concern string, changes ...*rkcyv1.Change) storage.Update {
+	return storage.Update{From: from, To: storage.Position{ReadEpoch: from + 1}, Batches: []storage.Batch{batch(concern, changes...)}}
 }
 
 func TestConformance(t *testing.T) {
@@ -105,7 +108,7 @@ func TestCloseLeaksNoGoroutines(t *testing.T) {
 func TestVersionAndTime(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
-	if err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", nil), 7))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 7))); err != nil {
 		t.Fatal(err)
 	}
 	var version int64
@@ -114,66 +117,6 @@ func TestVersionAndTime(t *testing.T) {
 	err := target.pool.QueryRow(t.Context(), "SELECT rkcy_version, rkcy_time, part IS NULL AND maybe_raw IS NULL AND words = '[]' FROM first").Scan(&version, &at, &null)
 	if err != nil || version != 7 || at.UnixMilli() != 1_700_000_000_000 || !null {
 		t.Errorf("version %d, time %v, null %v, %v", version, at, null, err)
-	}
-}
-
-// A rejected row fails only its transaction, with a permanent error that names the constraint.
-func TestRejectedRowIsPermanentError(t *testing.T) {
-	k := storagetest.NewKind()
-	target := ready(t, storagetest.Mappings(k))
-	if _, err := target.pool.Exec(t.Context(), `ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude')`); err != nil {
-		t.Fatal(err)
-	}
-	rude := storagetest.Put(k.Thing("b", map[string]any{"user": "rude"}), 1)
-	err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", nil), 1), rude))
-	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), "decent") || !strings.Contains(err.Error(), "first") {
-		t.Errorf("got %v", err)
-	}
-	if got, err := target.Load(t.Context(), storagetest.First, []string{"a", "b"}); err != nil || len(got) != 0 {
-		t.Errorf("got %v, %v", got, err)
-	}
-	if err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
-		t.Error(err)
-	}
-}
-
-// Rows that reference each other are rejected separately, but succeed when written together.
-func TestRowsThatReferToEachOther(t *testing.T) {
-	k := storagetest.NewKind()
-	target := ready(t, storagetest.Mappings(k))
-	if _, err := target.pool.Exec(t.Context(), `ALTER TABLE first ADD CONSTRAINT there FOREIGN KEY ("user") REFERENCES "user" (id) DEFERRABLE;
-		ALTER TABLE "user" ADD CONSTRAINT back FOREIGN KEY ("user") REFERENCES first (id) DEFERRABLE`); err != nil {
-		t.Fatal(err)
-	}
-	id := txn.NewID()
-	park := func(concern, key, to string) {
-		t.Helper()
-		c := storagetest.Put(k.Thing(key, map[string]any{"user": to}), 1)
-		c.TxnId = id[:]
-		offsets, err := target.AppliedOffsets(t.Context(), []storage.Partition{{Concern: concern, Generation: 1}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		b := batch(concern, offsets[storage.Partition{Concern: concern, Generation: 1}].Next, c)
-		if err := target.Apply(t.Context(), b); !errors.Is(err, storage.ErrRejected) {
-			t.Fatalf("%s %s gave %v", concern, key, err)
-		}
-		b[0].Rejected = map[string]string{key: "a test"}
-		if err := target.Apply(t.Context(), b); err != nil {
-			t.Fatal(err)
-		}
-	}
-	park(storagetest.First, "a", "b")
-	park(storagetest.Second, "b", "a")
-	id = txn.NewID()
-	park(storagetest.First, "lost", "nobody") // an unrelated failure must not block them
-	left, err := target.RetryRejected(t.Context())
-	if err != nil || len(left) != 1 || left[0].Key != "lost" || !strings.Contains(left[0].Reason, "there") {
-		t.Errorf("rows still rejected after the retry: %v, %v", left, err)
-	}
-	var n int
-	if err := target.pool.QueryRow(t.Context(), `SELECT count(*) FROM first JOIN "user" u ON first."user" = u.id AND u."user" = first.id`).Scan(&n); err != nil || n != 1 {
-		t.Errorf("%d pairs, %v", n, err)
 	}
 }
 
@@ -189,7 +132,7 @@ func TestLoad(t *testing.T) {
 		t.Errorf("an unknown Concern gave %v", err)
 	}
 	// Rows that cannot be decoded.
-	if err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := target.pool.Exec(t.Context(), `UPDATE first SET words = '{"no":"list"}'`); err != nil {
@@ -221,13 +164,13 @@ func TestDatabaseUnavailable(t *testing.T) {
 		DSN: server.NewDatabase(t), Mappings: storagetest.Mappings(k), LoadTimeout: 10 * time.Second, BreakerPause: time.Millisecond,
 	})
 	ctx := t.Context()
-	put := func(n int) error {
-		return target.Apply(ctx, batch(storagetest.First, int64(n), storagetest.Put(k.Thing(fmt.Sprint(n), nil), 1)))
+	put := func(n uint64) error {
+		return target.Apply(ctx, update(n, storagetest.First, storagetest.Put(k.Thing(fmt.Sprint(n), nil), 1)))
 	}
 	if err := put(0); err != nil {
 		t.Fatal(err)
 	}
-	for round := 1; round < 3; round++ {
+	for round := uint64(1); round < 3; round++ {
 		if err := server.Kill(); err != nil {
 			t.Fatal(err)
 		}
@@ -237,8 +180,8 @@ func TestDatabaseUnavailable(t *testing.T) {
 		if _, err := target.Load(ctx, storagetest.First, []string{"0"}); txn.CodeOf(err) != errcode.Unavailable {
 			t.Errorf("got %v", err)
 		}
-		if _, err := target.AppliedOffsets(ctx, []storage.Partition{{Concern: storagetest.First, Generation: 1}}); err == nil {
-			t.Error("there are applied offsets without a database")
+		if _, err := target.Position(ctx); err == nil {
+			t.Error("there is a position without a database")
 		}
 		if err := target.Ping(ctx); err == nil {
 			t.Error("the database answers, though killed")
@@ -369,7 +312,7 @@ func TestStandbyIsSkipped(t *testing.T) {
 	if _, err := both.Load(t.Context(), storagetest.First, []string{"a"}); err != nil {
 		t.Error(err)
 	}
-	if err := both.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), both, batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
 		t.Error(err)
 	}
 }
@@ -465,9 +408,10 @@ func TestNoValuesInErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	private := map[string]any{"user": "private-matter"}
-	err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", private), 1), storagetest.Put(k.Thing("b", private), 1)))
-	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), "one_name") || strings.Contains(err.Error(), "private-matter") {
-		t.Errorf("got %v", err)
+	sift(t, target, batch(storagetest.First, storagetest.Put(k.Thing("a", private), 1), storagetest.Put(k.Thing("b", private), 1)))
+	rows, err := target.RejectedRows(t.Context())
+	if err != nil || len(rows) != 1 || !strings.Contains(rows[0].Reason, "one_name") || strings.Contains(rows[0].Reason, "private-matter") {
+		t.Errorf("got %v, %v", rows, err)
 	}
 }
 
@@ -489,14 +433,14 @@ func BenchmarkApply(b *testing.B) {
 			for i := range rows {
 				changes = append(changes, storagetest.Put(k.Thing(fmt.Sprint(i), map[string]any{"user": "name"}), 1))
 			}
-			from := int64(0)
+			from := uint64(0)
 			for b.Loop() {
-				if err := target.Apply(b.Context(), batch(storagetest.First, from, changes...)); err != nil {
+				if err := target.Apply(b.Context(), update(from, storagetest.First, changes...)); err != nil {
 					b.Fatal(err)
 				}
-				from += int64(rows)
+				from++
 			}
-			b.ReportMetric(float64(from)/b.Elapsed().Seconds(), "rows/s")
+			b.ReportMetric(float64(from)*float64(rows)/b.Elapsed().Seconds(), "rows/s")
 		})
 	}
 }

@@ -1,15 +1,6 @@
 package pg
 
-import (
-	"context"
-
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-)
-
-// Tail returns the changes that a snapshot includes beyond the database's applied offsets, by
-// Concern. The changes of each instance are in order.
-type Tail func(ctx context.Context, offsets map[storage.Partition]storage.AppliedOffset) (map[string][]*rkcyv1.Change, error)
+import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 
 // ListRequest asks for a page of the instances of a Concern. Fields without a comment are
 // documented in rkcy.edge.v1.ListRequest.

@@ -1,73 +1,108 @@
 package pg
 
 import (
-	"context"
+	"errors"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// A snapshot combines stored rows, unapplied changes and rejected changes, across all of an
-// instance's tables. It leaves nothing behind.
-func TestReadSnapshot(t *testing.T) {
+func TestReadSeesOneStateAndCannotWrite(t *testing.T) {
 	k := storagetest.NewKind()
-	thing := func(id, user string, words ...string) *rkcyv1.Change {
-		list := k.New().ProtoReflect().NewField(k.New().ProtoReflect().Descriptor().Fields().ByName("words")).List()
-		for _, w := range words {
-			list.Append(protoreflect.ValueOfString(w))
-		}
-		return storagetest.Put(k.Thing(id, map[string]any{"user": user, "words": list}), 1)
-	}
-	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
-	rows := batch("own", 0, thing("a", "a1", "x", "y"), thing("b", "b1", "x"), thing("c", "c1", "z"), thing("d", "d1"))
-	rows[0].Number = 4
-	if err := target.Apply(t.Context(), rows); err != nil {
-		t.Fatal(err)
-	}
-	rejected := batch("own", 4, thing("d", "d2", "p"))
-	rejected[0].FromNumber, rejected[0].Number = 4, 5
-	rejected[0].Rejected = map[string]string{"d": "a test"}
-	if err := target.Apply(t.Context(), rejected); err != nil {
-		t.Fatal(err)
-	}
-	ask := []storage.Partition{rows[0].Partition}
-	tail := func(_ context.Context, offsets map[storage.Partition]storage.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
-		if offsets[ask[0]].Next != 5 {
-			t.Errorf("the applied offset is %v", offsets)
-		}
-		return map[string][]*rkcyv1.Change{"own": {thing("a", "a2", "q"), thing("a", "a3", "w", "v"), storagetest.Delete("c"), thing("e", "e1", "u")}}, nil
-	}
-	const query = `SELECT string_agg(o.id || o."user" || coalesce((SELECT string_agg(word, '' ORDER BY w."order") FROM own_word w WHERE w.thing_id = o.id), ''), ' ' ORDER BY o.id) FROM own o`
-	read := func(tail Tail) (got string) {
+	target := ready(t, storagetest.Mappings(k))
+	put := func(key string) {
 		t.Helper()
-		if err := target.Read(t.Context(), ask, tail, func(tx pgx.Tx) error {
-			if err := tx.QueryRow(t.Context(), query).Scan(&got); err != nil {
-				return err
+		sift(t, target, batch(storagetest.First, named(k, key, "")), batch(storagetest.Second, named(k, key, "")))
+	}
+	put("a")
+	errOwn := errors.New("an error of the caller")
+	err := target.Read(t.Context(), true, func(tx pgx.Tx) error {
+		put("b")
+		var n int
+		if err := tx.QueryRow(t.Context(), `SELECT (SELECT count(*) FROM first) + (SELECT count(*) FROM "user")`).Scan(&n); err != nil || n != 2 {
+			t.Errorf("the transaction sees %d rows, %v; want 2", n, err)
+		}
+		if _, err := tx.Exec(t.Context(), `DELETE FROM first`); err == nil {
+			t.Error("the transaction can write")
+		}
+		return errOwn
+	})
+	if !errors.Is(err, errOwn) {
+		t.Errorf("Read returned %v, want %v", err, errOwn)
+	}
+	wantRows(t, target, "a b", "a b")
+}
+
+func TestCompleteReadFailsWhileRowIsRejected(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, decent)
+	read := func(complete bool) (called bool, err error) {
+		err = target.Read(t.Context(), complete, func(pgx.Tx) error { called = true; return nil })
+		return called, err
+	}
+	sift(t, target, batch(storagetest.First, named(k, "a", "rude")))
+	if called, err := read(true); called || txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("a complete read ran: %v, and returned %v; want FailedPrecondition", called, err)
+	}
+	if called, err := read(false); !called || err != nil {
+		t.Errorf("a plain read ran: %v, and returned %v", called, err)
+	}
+	sift(t, target, batch(storagetest.First, named(k, "a", "polite")))
+	if called, err := read(true); !called || err != nil {
+		t.Errorf("after the repair, a complete read ran: %v, and returned %v", called, err)
+	}
+}
+
+func TestEveryReadChecksThePosition(t *testing.T) {
+	target := ready(t, storagetest.Mappings(storagetest.NewKind()))
+	ctx := t.Context()
+	reads := map[string]func() error{
+		"Load":               func() error { _, err := target.Load(ctx, storagetest.First, []string{"a"}); return err },
+		"Load with children": func() error { _, err := target.Load(ctx, storagetest.WithChildren, []string{"a"}); return err },
+		"LoadKeys":           func() error { _, _, err := target.LoadKeys(ctx, []string{"a"}, time.Hour); return err },
+		"ScanKeys":           func() error { return target.ScanKeys(ctx, 1, 0, func([]int64) {}) },
+		"List":               func() error { _, err := target.List(ctx, ListRequest{Concern: storagetest.First}); return err },
+		"List with children": func() error { _, err := target.List(ctx, ListRequest{Concern: storagetest.WithChildren}); return err },
+		"Read":               func() error { return target.Read(ctx, false, func(pgx.Tx) error { return nil }) },
+	}
+	// want checks that all reads fail for the given reason, or succeed if it is empty.
+	want := func(reason string) {
+		t.Helper()
+		for name, read := range reads {
+			err := read()
+			if reason == "" && err != nil || reason != "" && (txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), reason)) {
+				t.Errorf("%s returned %v, want %q", name, err, reason)
 			}
-			if _, err := tx.Exec(t.Context(), `DELETE FROM rkcy_rejected`); err == nil {
-				t.Error("the transaction can write")
-			}
-			return nil
-		}); err != nil {
+		}
+	}
+	own := storage.Log{Platform: "p", Environment: "test", ID: "own"}
+	move := func(from, to uint64, diverged string) {
+		t.Helper()
+		if err := target.Apply(ctx, storage.Update{From: from, To: storage.Position{Log: own, ReadEpoch: to, Diverged: diverged}}); err != nil {
 			t.Fatal(err)
 		}
-		return got
 	}
-	const plain = "aa1xy bb1x cc1z dd1"
-	if got := read(nil); got != plain {
-		t.Errorf("the rows are %s", got)
-	}
-	for range 2 {
-		if got, want := read(tail), "aa3wv bb1x dd2p ee1u"; got != want {
-			t.Errorf("the snapshot is %s, want %s", got, want)
-		}
-	}
-	if got := read(nil); got != plain {
-		t.Errorf("after the snapshots the rows are %s", got)
-	}
+	target.Bind(own)
+	want("")
+	target.Require(3)
+	want("behind the log")
+	move(0, 2, "")
+	want("behind the log")
+	move(2, 3, "")
+	want("")
+	target.Bind(storage.Log{Platform: "p", Environment: "test", ID: "other"})
+	want("wrong cluster")
+	target.Bind(storage.Log{Platform: "p", Environment: "production", ID: "other"})
+	want("recover --clone")
+	target.Bind(own)
+	want("")
+	move(3, 3, "records were lost")
+	want("records were lost")
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	pgxtype "github.com/jackc/pgx/v5/pgtype"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -18,9 +17,9 @@ import (
 const (
 	rejectedTable = "rkcy_rejected"
 
-	insertRejected = `INSERT INTO ` + rejectedTable + ` (concern, generation, partition, key, change, reason)
-SELECT $1, $2, $3, u.key, u.change, u.reason FROM unnest($4::text[], $5::bytea[], $6::text[]) AS u(key, change, reason)
+	insertRejected = `INSERT INTO ` + rejectedTable + ` (concern, generation, partition, key, change, reason) VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, partition = EXCLUDED.partition, change = EXCLUDED.change`
+	rejectedKeys   = `SELECT concern, key FROM ` + rejectedTable
 	selectRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	listRejected   = `SELECT concern, key, reason, since FROM ` + rejectedTable + ` ORDER BY since, concern, key`
 
@@ -36,25 +35,133 @@ WHERE (concern, key) IN (SELECT * FROM unnest($1::text[], $2::text[])) ORDER BY 
 	updateReason   = `UPDATE ` + rejectedTable + ` SET reason = $3 WHERE concern = $1 AND key = $2`
 )
 
-// queueRejected adds the statement that stores rejected changes, sorted by key.
-func queueRejected(work *pgx.Batch, b *storage.Batch, last []batchChange) error {
-	slices.SortFunc(last, func(a, b batchChange) int { return strings.Compare(a.change.GetKey(), b.change.GetKey()) })
-	var keys, reasons pgxtype.FlatArray[string]
-	var changes pgxtype.FlatArray[[]byte]
-	for _, l := range last {
-		key := l.change.GetKey()
-		raw, err := proto.Marshal(l.change)
+// maxRejected limits the number of rejected rows. If that many fail, the rows themselves are probably
+// not at fault, so the update fails instead of setting more aside.
+const maxRejected = 1000
+
+// rejection is a change whose row the database has rejected.
+type rejection struct {
+	batchChange
+	reason error
+	// known is true if an earlier change of the instance was rejected as well.
+	known bool
+}
+
+// sift writes changes in an open transaction, except for those whose rows the database rejects. It
+// stores these in the table of rejected rows, and returns them.
+func (t *Target) sift(ctx context.Context, db querier, changes []batchChange) ([]rejection, error) {
+	rows, err := db.Query(ctx, rejectedKeys)
+	if err != nil {
+		return nil, err
+	}
+	known := map[[2]string]bool{}
+	var concern, key string
+	if _, err := pgx.ForEachRow(rows, []any{&concern, &key}, func() error {
+		known[[2]string{concern, key}] = true
+		return nil
+	}); err != nil {
+		return nil, err
+	}
+	isKnown := func(l batchChange) bool { return known[[2]string{l.partition.Concern, l.change.GetKey()}] }
+	// A row may be rejected only because it depends on a later one, so repeat while any row succeeds.
+	var rejected []rejection
+	for left := slices.DeleteFunc(slices.Clone(changes), isKnown); ; {
+		s := &sieve{target: t, db: db, room: maxRejected - len(known)}
+		if err := s.write(ctx, left); err != nil {
+			return nil, err
+		}
+		if rejected = s.rejected; len(rejected) == len(left) {
+			break
+		}
+		left = left[:0]
+		for _, r := range rejected {
+			left = append(left, r.batchChange)
+		}
+	}
+	// Bisecting the instances that were rejected before would slow down every update. If they fail
+	// together, RetryRejected tries them separately.
+	again := slices.DeleteFunc(slices.Clone(changes), func(l batchChange) bool { return !isKnown(l) })
+	if err := t.try(ctx, db, again); errors.Is(err, errRejected) {
+		for _, l := range again {
+			rejected = append(rejected, rejection{l, err, true})
+		}
+	} else if err != nil {
+		return nil, err
+	}
+	return rejected, storeRejected(ctx, db, rejected)
+}
+
+// sieve finds rejected rows by bisection.
+type sieve struct {
+	target *Target
+	db     querier
+	// room is the number of rows that may be rejected.
+	room     int
+	rejected []rejection
+}
+
+// write writes the changes that the database accepts, and adds the others to s.rejected.
+func (s *sieve) write(ctx context.Context, changes []batchChange) error {
+	err := s.target.try(ctx, s.db, changes)
+	switch {
+	case !errors.Is(err, errRejected):
+		return err
+	case len(changes) > 1:
+		if err := s.write(ctx, changes[:len(changes)/2]); err != nil {
+			return err
+		}
+		return s.write(ctx, changes[len(changes)/2:])
+	case len(s.rejected) >= s.room:
+		return fmt.Errorf("more than %d rows are rejected, so the cause is probably in the table itself: %w", maxRejected, err)
+	}
+	s.rejected = append(s.rejected, rejection{batchChange: changes[0], reason: err})
+	return nil
+}
+
+// try writes changes in an open transaction, and checks all deferred constraints. If the error wraps
+// errRejected, none of the changes was written and the transaction can continue.
+func (t *Target) try(ctx context.Context, db querier, changes []batchChange) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	work := &pgx.Batch{}
+	work.Queue("SAVEPOINT rows")
+	if err := t.queueRows(work, changes); err != nil {
+		return err
+	}
+	work.Queue("SET CONSTRAINTS ALL IMMEDIATE")
+	work.Queue(deferConstraints)
+	work.Queue("RELEASE rows")
+	err := db.SendBatch(ctx, work).Close()
+	if err == nil {
+		return nil
+	}
+	if err = applyError(err); errors.Is(err, errRejected) {
+		// Exec sends a statement without arguments as it is. A batch would prepare it first, which a
+		// failed transaction does not allow.
+		if _, err := db.Exec(ctx, "ROLLBACK TO rows; RELEASE rows"); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// storeRejected writes changes to the table of rejected rows.
+func storeRejected(ctx context.Context, db querier, rejected []rejection) error {
+	work := &pgx.Batch{}
+	for _, r := range rejected {
+		key, p := r.change.GetKey(), r.partition
+		raw, err := proto.Marshal(r.change)
 		if err == nil && !storable(key) {
 			err = errors.New("its key cannot be stored in a text column")
 		}
 		if err != nil {
-			return l.fail(err)
+			return r.fail(err)
 		}
-		reason := strings.ReplaceAll(strings.ToValidUTF8(b.Rejected[key], "\uFFFD"), "\x00", "\uFFFD")
-		keys, changes, reasons = append(keys, key), append(changes, raw), append(reasons, reason)
+		reason := strings.ReplaceAll(strings.ToValidUTF8(r.reason.Error(), "\uFFFD"), "\x00", "\uFFFD")
+		work.Queue(insertRejected, p.Concern, int64(p.Generation), p.Partition, key, raw, reason)
 	}
-	work.Queue(insertRejected, b.Partition.Concern, int64(b.Partition.Generation), b.Partition.Partition, keys, changes, reasons)
-	return nil
+	return db.SendBatch(ctx, work).Close()
 }
 
 // collectRejected returns the instances in rejected changes, by key. They supersede the table's rows.
@@ -174,14 +281,22 @@ func (t *Target) retry(ctx context.Context, lock string, args ...any) (all []sto
 		}); err != nil || len(all) == 0 {
 			return err
 		}
+		order, err := t.writeOrder(ctx, tx, false)
+		if err != nil {
+			return err
+		}
+		changes, err := t.lastChanges(all, order)
+		if err != nil {
+			return err
+		}
 		work := &pgx.Batch{}
-		work.Queue("SET CONSTRAINTS ALL DEFERRED")
-		if err := t.queueRows(work, all); err != nil {
+		work.Queue(deferConstraints)
+		if err := t.queueRows(work, changes); err != nil {
 			return err
 		}
 		return tx.SendBatch(ctx, work).Close()
 	})
-	if err != nil && !errors.Is(err, storage.ErrPermanent) {
+	if err != nil {
 		err = applyError(err)
 	}
 	return all, err

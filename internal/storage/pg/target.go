@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -23,6 +24,11 @@ type Target struct {
 	tables  map[string]*table
 	breaker breaker
 	scans   scans
+	// order caches the result of writeOrder.
+	order atomic.Pointer[[]string]
+	// log and required are the arguments of Bind and Require.
+	log      atomic.Pointer[storage.Log]
+	required atomic.Uint64
 }
 
 var _ storage.Target = (*Target)(nil)

@@ -120,11 +120,11 @@ func TestRolesOverTLS(t *testing.T) {
 			t.Errorf("%s: %v", role, err)
 		}
 	}
-	work := batch(storagetest.First, 0, storagetest.Put(k.Thing("a", nil), 1), storagetest.Put(k.Thing("b", nil), 1))
-	if err := targets["store"].Apply(t.Context(), work); err != nil {
+	work := batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 1), storagetest.Put(k.Thing("b", nil), 1))
+	if err := storagetest.WriteAll(t.Context(), targets["store"], work); err != nil {
 		t.Fatal(err)
 	}
-	if err := targets["store"].Apply(t.Context(), batch(storagetest.First, 2, storagetest.Put(k.Thing("a", nil), 2))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), targets["store"], batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 2))); err != nil {
 		t.Fatal(err)
 	}
 	for _, role := range []string{"store", "reader"} {
@@ -132,7 +132,7 @@ func TestRolesOverTLS(t *testing.T) {
 			t.Errorf("%s: %v, %v", role, got, err)
 		}
 	}
-	if err := targets["reader"].Apply(t.Context(), batch(storagetest.First, 3, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, storage.ErrPermanent) {
+	if err := storagetest.WriteAll(t.Context(), targets["reader"], batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, storage.ErrPermanent) {
 		t.Errorf("the read-only role could write: %v", err)
 	}
 	for _, c := range []struct{ role, sql string }{
@@ -143,6 +143,7 @@ func TestRolesOverTLS(t *testing.T) {
 		{"store", "TRUNCATE first"},
 		{"store", "DROP TABLE first"},
 		{"store", "DELETE FROM rkcy_applied_offset"},
+		{"reader", "UPDATE rkcy_position SET read_epoch = 0"},
 		{"store", "UPDATE rkcy_migrations SET version_id = 0"},
 		{"reader", "CREATE TABLE x (n int)"},
 		{"reader", "INSERT INTO first SELECT * FROM first"},

@@ -27,7 +27,7 @@ const (
 // CompleteValues backfills the index table of each unique field from the rows that existed before
 // the platform's first write. Each table is backfilled only once: afterward, rows and their
 // reserved values are written independently, so a row may be out of date. If two rows have the same
-// value, the error names them. Load and AppliedOffsets also backfill if necessary, but with shorter
+// value, the error names them. Load and Apply also backfill if necessary, but with shorter
 // timeouts.
 func (t *Target) CompleteValues(ctx context.Context) error {
 	for _, m := range t.cfg.Mappings {

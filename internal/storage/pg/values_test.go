@@ -49,7 +49,7 @@ func TestUniqueValuesAreBackfilled(t *testing.T) {
 		things = append(things, storagetest.Put(k.Thing(fmt.Sprint(i), map[string]any{"user": fmt.Sprint("User", i)}), 1))
 	}
 	things = append(things, storagetest.Put(k.Thing("nobody", nil), 1), storagetest.Put(k.Thing("nobody else", nil), 1))
-	if err := target.Apply(t.Context(), batch(storagetest.First, 0, things...)); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, things...)); err != nil {
 		t.Fatal(err)
 	}
 	execute(t, cfg.DSN, `INSERT INTO first_name (value, owner, rkcy_version, rkcy_time) VALUES ('user7', '7', 1, now())`)
@@ -58,7 +58,7 @@ func TestUniqueValuesAreBackfilled(t *testing.T) {
 			t.Errorf("%s is taken by %q, want %q", value, got, want)
 		}
 	}
-	if err := target.Apply(t.Context(), batch(storagetest.Names, 0, storagetest.Delete("user0"))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.Names, storagetest.Delete("user0"))); err != nil {
 		t.Fatal(err)
 	}
 	again := open(t, cfg)
@@ -74,9 +74,9 @@ func TestUniqueValuesAreBackfilled(t *testing.T) {
 func TestBackfillReportsInvalidValues(t *testing.T) {
 	k := storagetest.NewKind()
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)})
-	put := func(from int64, key, user string) {
+	put := func(key, user string) {
 		t.Helper()
-		if err := target.Apply(t.Context(), batch(storagetest.First, from, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))); err != nil {
+		if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -92,12 +92,12 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 			t.Errorf("the caller's error exposes row data: %v", told)
 		}
 	}
-	put(0, "a", "zoe")
-	put(1, "b", "Zoe")
+	put("a", "zoe")
+	put("b", "Zoe")
 	check(`table first: user must be unique, but rows "a" and "b" both have the value "zoe"; change one of them`)
-	put(2, "b", strings.Repeat("x", 5000))
+	put("b", strings.Repeat("x", 5000))
 	check(`a row of table first has an invalid value in the unique field user: "b"`)
-	put(3, "b", "bob")
+	put("b", "bob")
 	if err := target.CompleteValues(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +111,7 @@ func TestReadersWaitForValues(t *testing.T) {
 	k := storagetest.NewKind()
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
 	target := readyAt(t, cfg)
-	if err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))); err != nil {
 		t.Fatal(err)
 	}
 	name := strings.ToLower("reader_" + txn.NewID().String()[24:])
@@ -124,8 +124,8 @@ func TestReadersWaitForValues(t *testing.T) {
 	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("before: %v", err)
 	}
-	// A storage worker calls AppliedOffsets at startup, which triggers the backfill.
-	if _, err := target.AppliedOffsets(t.Context(), []storage.Partition{{Concern: storagetest.Names, Generation: 1}}); err != nil {
+	// A storage worker calls CompleteValues at startup.
+	if err := target.CompleteValues(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if got := owner(t, reader, "zoe"); got != "a" {

@@ -98,7 +98,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 				out.fault(m.KeyOf(values), err)
 				continue
 			}
-			again = append(again, row{change: batchChange{batch: &storage.Batch{}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
+			again = append(again, row{change: batchChange{partition: storage.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
 		}
 		work := &pgx.Batch{}
 		if err := table.queueUpsert(work, again); err != nil {

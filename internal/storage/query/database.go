@@ -1,5 +1,5 @@
-// Package query reads the primary database with a consistency guarantee: read-your-writes or a
-// consistent snapshot. See docs/design/lists.md and snapshots.md.
+// Package query reads the primary database after waiting for it to apply acknowledged
+// transactions. See docs/design/lists.md.
 package query
 
 import (
@@ -12,7 +12,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -34,46 +33,42 @@ const (
 	maxPositionRequests = 64
 )
 
-type (
-	positions      = map[storage.Partition]*rkcyv1.Response // responses to AskPosition
-	appliedOffsets = map[storage.Partition]storage.AppliedOffset
-)
+// positions maps each partition to the sequence number of its last change.
+type positions = map[storage.Partition]uint64
 
 // Database makes reads wait until the database has applied acknowledged transactions. It is safe
 // for concurrent use.
 type Database struct {
 	// Target is the primary database, or nil if this process has no address for it.
 	Target Target
-	Log    kafka.Config
 	// Client returns the edge's transaction client, or an error while the edge is starting.
 	Client func() (*txnclient.Client, error)
 	// Published returns the current configuration, and a channel that is closed when it changes.
 	Published func() (*rkcyv1.PlatformConfig, <-chan struct{})
 
-	readers readerPool
+	// applied shares the reads of the database's position.
+	applied shared[storage.Position]
 
 	mu sync.Mutex
 	of map[string]*concernState
 }
 
-// Close closes the Kafka connections that snapshots have opened.
-func (f *Database) Close() { f.readers.close() }
-
 // Target is a database that can be queried.
 type Target interface {
-	// AppliedOffsets returns the applied offset of each partition.
-	AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error)
+	// Position returns the position of the database.
+	Position(ctx context.Context) (storage.Position, error)
+	// Require makes later reads fail while the database is behind the given read epoch.
+	Require(readEpoch uint64)
 	// List returns a page of instances from the database's current state.
 	List(ctx context.Context, in pg.ListRequest) (*pg.Page, error)
-	// Read calls fn in a read-only transaction. If tail is not nil, fn sees a consistent snapshot
-	// that includes the changes tail returns.
-	Read(ctx context.Context, partitions []storage.Partition, tail pg.Tail, fn func(postgres.Tx) error) error
+	// Read calls fn in a read-only transaction. If complete is true, it fails if the database has
+	// rejected rows.
+	Read(ctx context.Context, complete bool, fn func(postgres.Tx) error) error
 }
 
 // concernState is the state shared by all reads of a Concern.
 type concernState struct {
-	positions      shared[positions]
-	appliedOffsets shared[appliedOffsets]
+	positions shared[positions]
 
 	mu sync.Mutex
 	// known holds the IDs of transactions that the database is known to have applied, so reads need
@@ -95,6 +90,33 @@ func (f *Database) concern(name string) *concernState {
 		f.of[name] = c
 	}
 	return c
+}
+
+// Read calls fn in a read-only transaction over all tables, with the given consistency.
+func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(postgres.Tx) error) error {
+	if f.Target == nil {
+		return ErrNoDatabase()
+	}
+	switch level {
+	case storage.Eventual:
+	case storage.Acknowledged, storage.Snapshot:
+		config, _ := f.Published()
+		var g errgroup.Group
+		for _, c := range config.GetConcerns() {
+			g.Go(func() error { return f.Await(ctx, c.GetName(), nil) })
+		}
+		if err := g.Wait(); err != nil {
+			return err
+		}
+	default:
+		return txn.Errorf(errcode.InvalidArgument, "invalid storage.Consistency value %d", level)
+	}
+	return f.Target.Read(ctx, level == storage.Snapshot, fn)
+}
+
+// ErrNoDatabase returns the error for a query when there is no Target.
+func ErrNoDatabase() error {
+	return txn.Errorf(errcode.Unimplemented, "this edge has no address for the primary storage target; add it to the platform file")
 }
 
 // Await waits until the database has applied the changes that the listed transactions made to the
@@ -120,20 +142,14 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 
 // reach waits until the database has applied a Concern's changes up to the given positions.
 func (f *Database) reach(ctx context.Context, name string, want positions) error {
-	c := f.concern(name)
-	ask := make([]storage.Partition, 0, len(want))
-	for p := range want {
-		ask = append(ask, p)
-	}
 	for {
-		have, err := c.appliedOffsets.do(ctx, func(ctx context.Context) (appliedOffsets, error) { return f.Target.AppliedOffsets(ctx, ask) })
+		have, err := f.applied.do(ctx, f.Target.Position)
 		missing := uint64(0)
-		for p, position := range want {
-			if at, number := have[p].Number, position.GetChanges(); at < number {
-				missing += number - at
-			}
+		for p, number := range want {
+			missing += number - min(number, have.Applied[p].Number)
 		}
 		if err == nil && missing == 0 {
+			f.Target.Require(have.ReadEpoch) // later reads may skip the wait, so a restore must not go unnoticed
 			return nil
 		}
 		select {
@@ -158,8 +174,7 @@ func (f *Database) positions(ctx context.Context, name string) (positions, error
 	}
 	for {
 		config, changed := f.Published()
-		router := topology.NewRouter(config)
-		out, err := ask(ctx, client, router, 0, partitionsOf(router, name))
+		out, err := ask(ctx, client, topology.NewRouter(config), name)
 		if txn.CodeOf(err) != errcode.Aborted {
 			return out, err
 		}
@@ -171,31 +186,21 @@ func (f *Database) positions(ctx context.Context, name string) (positions, error
 	}
 }
 
-func partitionsOf(router *topology.Router, names ...string) (out []storage.Partition) {
-	for _, name := range names {
-		for i := range router.Partitions(name) {
-			out = append(out, storage.Partition{Concern: name, Generation: router.Names().Generation(name), Partition: i})
-		}
-	}
-	return out
-}
-
-// ask requests the position of each partition from its owner. If cut is not 0, the request also
-// starts that read epoch in the partition.
-func ask(ctx context.Context, client *txnclient.Client, router *topology.Router, cut uint64, partitions []storage.Partition) (positions, error) {
+// ask requests the position of each partition of a Concern from its owner.
+func ask(ctx context.Context, client *txnclient.Client, router *topology.Router, concern string) (positions, error) {
 	var mu sync.Mutex
-	out := positions{}
+	out, names := positions{}, router.Names()
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxPositionRequests)
-	for _, p := range partitions {
+	for i := range router.Partitions(concern) {
 		g.Go(func() error {
-			position, err := client.Position(ctx, router.Names().ProcessTopic(p.Concern), p.Partition, cut)
+			position, err := client.Position(ctx, names.ProcessTopic(concern), i)
 			if err != nil {
-				return fmt.Errorf("positions of %s: %w", p.Concern, err)
+				return fmt.Errorf("positions of %s: %w", concern, err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			out[p] = position
+			out[storage.Partition{Concern: concern, Generation: names.Generation(concern), Partition: i}] = position.GetChanges()
 			return nil
 		})
 	}

@@ -12,7 +12,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The in-memory target rejects a batch that it has already applied.
+// The in-memory target rejects an update that it has already applied.
 func ExampleMemory() {
 	target := storagetest.NewMemory(account.AccountMapping())
 	value, err := proto.Marshal(&account.Account{Id: "alice", Balance: 7})
@@ -21,14 +21,15 @@ func ExampleMemory() {
 		return
 	}
 	batch := storage.Batch{
-		Partition: storage.Partition{Concern: account.AccountConcern, Generation: 1}, Next: 1,
-		Changes: []*rkcyv1.Change{{Key: "alice", After: &rkcyv1.Instance{Value: value, Version: 1}}},
+		Partition: storage.Partition{Concern: account.AccountConcern, Generation: 1},
+		Changes:   []*rkcyv1.Change{{Key: "alice", After: &rkcyv1.Instance{Value: value, Version: 1}}},
 	}
-	fmt.Println(target.Apply(context.Background(), []storage.Batch{batch}))
-	fmt.Println(target.Apply(context.Background(), []storage.Batch{batch}))
+	update := storage.Update{To: storage.Position{ReadEpoch: 1}, Batches: []storage.Batch{batch}}
+	fmt.Println(target.Apply(context.Background(), update))
+	fmt.Println(target.Apply(context.Background(), update))
 	fmt.Println(len(target.Rows(account.AccountConcern)))
 	// Output:
 	// <nil>
-	// storage: another writer has advanced the applied offset
+	// storage: the position of the target has changed
 	// 1
 }

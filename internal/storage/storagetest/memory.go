@@ -2,6 +2,8 @@ package storagetest
 
 import (
 	"context"
+	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -10,26 +12,34 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Memory is an in-memory storage target. It is safe for concurrent use.
 type Memory struct {
-	// Before, if set, is called before each Apply, and by RetryRejected for each change; an error
-	// fails the write. After, if set, is called after Apply has taken effect; an error is returned
-	// to the caller, as if the response had been lost. Set both before use.
-	Before, After func(batches []storage.Batch) error
+	// Before, if set, is called before each Apply; an error fails the write. After, if set, is called
+	// after Apply has taken effect; an error is returned to the caller, as if the response had been
+	// lost. Set both before use.
+	Before, After func(storage.Update) error
+	// Reject, if set, is called for each row that is about to be written; an error rejects the row.
+	// Set it before use.
+	Reject func(concern string, c *rkcyv1.Change) error
 
 	// Now is the clock by which idempotency records expire. Set it before use.
 	Now func() time.Time
 
 	mappings map[string]storage.Mapping
 
-	mu      sync.Mutex
-	rows    map[string]map[string]memoryRow
-	offsets map[storage.Partition]storage.AppliedOffset
-	log     []*rkcyv1.Change
-	keys    idempotency.Table
+	mu       sync.Mutex
+	rows     map[string]map[string]memoryRow
+	position storage.Position
+	// bound and required are the arguments of Bind and Require.
+	bound    *storage.Log
+	required uint64
+	log      []*rkcyv1.Change
+	keys     idempotency.Table
 	// rejected holds the rejected changes, oldest first.
 	rejected []rejectedChange
 }
@@ -53,7 +63,8 @@ var _ Target = (*Memory)(nil)
 func NewMemory(mappings ...storage.Mapping) *Memory {
 	m := &Memory{
 		Now:      time.Now,
-		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, offsets: map[storage.Partition]storage.AppliedOffset{},
+		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{},
+		position: storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}},
 	}
 	for _, mapping := range mappings {
 		m.mappings[mapping.Concern] = mapping
@@ -63,61 +74,54 @@ func NewMemory(mappings ...storage.Mapping) *Memory {
 }
 
 // Apply implements storage.Target.
-func (m *Memory) Apply(ctx context.Context, batches []storage.Batch) error {
+func (m *Memory) Apply(ctx context.Context, u storage.Update) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	if m.Before != nil {
-		if err := m.Before(batches); err != nil {
+		if err := m.Before(u); err != nil {
 			return err
 		}
 	}
-	if err := m.apply(batches); err != nil {
+	if err := m.apply(u); err != nil {
 		return err
 	}
 	if m.After != nil {
-		return m.After(batches)
+		return m.After(u)
 	}
 	return nil
 }
 
-func (m *Memory) apply(batches []storage.Batch) error {
+func (m *Memory) apply(u storage.Update) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var encoded []storage.Rows // one entry per change
-	for _, b := range batches {
-		if m.offsets[b.Partition] != (storage.AppliedOffset{Next: b.From, Number: b.FromNumber}) {
-			return storage.ErrStale
-		}
-		for i, c := range b.Changes {
-			if _, ok := b.Rejected[c.GetKey()]; ok {
-				encoded = append(encoded, storage.Rows{})
-				continue
-			}
-			rows, err := m.encode(b.Partition.Concern, c)
-			if err != nil {
-				return &storage.ChangeError{Partition: b.Partition, Key: c.GetKey(), Index: i, From: b.From, Next: b.Next, Err: err}
-			}
-			encoded = append(encoded, rows)
+	if m.position.ReadEpoch != u.From || m.position.Check(u.To.Log) != nil {
+		return storage.ErrStale
+	}
+	for _, b := range u.Batches {
+		if _, ok := m.mappings[b.Partition.Concern]; !ok {
+			return fmt.Errorf("%w: no mapping for the Concern %q", storage.ErrPermanent, b.Partition.Concern)
 		}
 	}
-	for _, b := range batches {
-		m.offsets[b.Partition] = storage.AppliedOffset{Next: b.Next, Number: b.Number}
+	for _, b := range u.Batches {
 		if err := m.keys.Insert(b.Partition.Generation, b.Partition.Partition, b.Changes, m.Now()); err != nil {
 			return err
 		}
 		for _, c := range b.Changes {
-			if reason, ok := b.Rejected[c.GetKey()]; ok {
-				m.reject(b.Partition, c, reason)
-				encoded = encoded[1:]
+			if c.GetIdempotency() != nil {
 				continue
 			}
-			if c.GetIdempotency() == nil {
-				m.write(b.Partition.Concern, c, encoded[0])
+			if rows, err := m.encode(b.Partition.Concern, c); err != nil {
+				m.reject(b.Partition, c, err.Error())
+			} else {
+				m.write(b.Partition.Concern, c, rows)
 			}
-			encoded = encoded[1:]
 		}
 	}
+	applied := m.position.Applied
+	maps.Copy(applied, u.To.Applied)
+	m.position = u.To
+	m.position.Applied = applied
 	return nil
 }
 
@@ -149,9 +153,6 @@ func (m *Memory) RetryRejected(ctx context.Context) ([]storage.RejectedRow, erro
 	var left []rejectedChange
 	for _, p := range slices.Clone(m.rejected) {
 		rows, err := m.encode(p.Concern, p.change)
-		if err == nil && m.Before != nil {
-			err = m.Before([]storage.Batch{{Partition: p.partition, Changes: []*rkcyv1.Change{p.change}}})
-		}
 		if err != nil {
 			p.Reason = err.Error()
 			left = append(left, p)
@@ -178,10 +179,12 @@ func (m *Memory) write(concern string, c *rkcyv1.Change, rows storage.Rows) {
 }
 
 func (m *Memory) encode(concern string, c *rkcyv1.Change) (storage.Rows, error) {
-	mapping, ok := m.mappings[concern]
-	if !ok {
-		return storage.Rows{}, storage.ErrPermanent
+	if m.Reject != nil {
+		if err := m.Reject(concern, c); err != nil {
+			return storage.Rows{}, err
+		}
 	}
+	mapping := m.mappings[concern]
 	if c.GetAfter().GetVersion() == 0 {
 		return storage.Rows{}, nil
 	}
@@ -201,21 +204,45 @@ func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
 	return &rkcyv1.Instance{Value: value, Version: r.version, Related: r.related}, err
 }
 
-// AppliedOffsets implements storage.Target.
-func (m *Memory) AppliedOffsets(_ context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
+// Position implements storage.Target.
+func (m *Memory) Position(context.Context) (storage.Position, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := map[storage.Partition]storage.AppliedOffset{}
-	for _, p := range partitions {
-		out[p] = m.offsets[p]
+	p := m.position
+	p.Applied = maps.Clone(p.Applied)
+	return p, nil
+}
+
+// Bind makes all later loads fail if the target belongs to another log, or has diverged from this one.
+func (m *Memory) Bind(log storage.Log) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.bound = &log
+}
+
+// Require makes all later loads fail while the target has not reached a read epoch.
+func (m *Memory) Require(readEpoch uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.required = max(m.required, readEpoch)
+}
+
+// check returns an error if the target does not meet the conditions of Bind and Require. The caller
+// must hold m.mu.
+func (m *Memory) check() error {
+	if m.bound != nil && m.position.Check(*m.bound) != nil || m.position.ReadEpoch < m.required {
+		return txn.Errorf(errcode.Unavailable, "the database does not match the log")
 	}
-	return out, nil
+	return nil
 }
 
 // Load returns the instances with the given keys. A rejected change supersedes the row.
 func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if err := m.check(); err != nil {
+		return nil, err
+	}
 	out := map[string]*rkcyv1.Instance{}
 	for _, k := range keys {
 		if r, ok := m.rows[concern][k]; ok {
@@ -241,6 +268,9 @@ func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[str
 func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if err := m.check(); err != nil {
+		return nil, time.Time{}, err
+	}
 	since := m.Now().Add(-window)
 	found, err := m.keys.Load(keys, since)
 	return found, since, err
@@ -251,6 +281,9 @@ func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration
 func (m *Memory) ScanKeys(_ context.Context, generation uint32, partition int32, add func(terms []int64)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if err := m.check(); err != nil {
+		return err
+	}
 	m.keys.Scan(generation, partition, add)
 	return nil
 }

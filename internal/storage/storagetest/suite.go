@@ -22,6 +22,8 @@ import (
 type Target interface {
 	storage.Target
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
+	Bind(log storage.Log)
+	Require(readEpoch uint64)
 }
 
 // The Concerns of the suite. First and Second have the same message type, and First is the parent
@@ -51,10 +53,11 @@ func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Targe
 		{"EveryKind", (*suite).everyKind},
 		{"LastVersionWins", (*suite).lastVersionWins},
 		{"DeleteAndRecreate", (*suite).deleteAndRecreate},
-		{"AppliedOffsets", (*suite).appliedOffsets},
-		{"Replay", (*suite).replay},
-		{"AllOrNothing", (*suite).allOrNothing},
-		{"InvalidChanges", (*suite).invalidChanges},
+		{"Position", (*suite).position},
+		{"CompareAndSet", (*suite).compareAndSet},
+		{"Binding", (*suite).binding},
+		{"ConditionalLoads", (*suite).conditionalLoads},
+		{"UnknownConcern", (*suite).unknownConcern},
 		{"RejectedRows", (*suite).rejected},
 		{"TwoWriters", (*suite).twoWriters},
 		{"ManyRows", (*suite).manyRows},
@@ -80,12 +83,20 @@ func part(concern string, n int32) storage.Partition {
 	return storage.Partition{Concern: concern, Generation: 1, Partition: n}
 }
 
-func (s *suite) apply(concern string, from, next int64, changes ...*rkcyv1.Change) {
+func batch(concern string, changes ...*rkcyv1.Change) storage.Batch {
+	return storage.Batch{Partition: part(concern, 0), Changes: changes}
+}
+
+func (s *suite) write(batches ...storage.Batch) {
 	s.Helper()
-	err := s.target.Apply(s.Context(), []storage.Batch{{Partition: part(concern, 0), From: from, Next: next, Changes: changes}})
-	if err != nil {
+	if err := WriteAll(s.Context(), s.target, batches...); err != nil {
 		s.Fatal(err)
 	}
+}
+
+func (s *suite) apply(concern string, changes ...*rkcyv1.Change) {
+	s.Helper()
+	s.write(batch(concern, changes...))
 }
 
 // want checks that the target holds the instance that a change writes, or no instance if the change
@@ -113,15 +124,6 @@ func (s *suite) want(concern, key string, want *rkcyv1.Change) {
 	if !proto.Equal(a, b) {
 		s.Errorf("%s %q:\n got %v\nwant %v", concern, key, a, b)
 	}
-}
-
-func (s *suite) appliedOffset(p storage.Partition) int64 {
-	s.Helper()
-	got, err := s.target.AppliedOffsets(s.Context(), []storage.Partition{p})
-	if err != nil {
-		s.Fatal(err)
-	}
-	return got[p].Next
 }
 
 // awkwardStrings are easily corrupted by incorrect quoting or encoding.
@@ -166,7 +168,7 @@ func (s *suite) everyKind() {
 		Put(s.k.Thing("left", map[string]any{"left": "", "raw": make([]byte, 1<<20)}), math.MaxInt64),
 		// jsonb cannot store NUL directly.
 		Put(s.k.Thing("nul", map[string]any{"part": piece("a\x00b", 1)}), 1))
-	s.apply(First, 0, int64(len(changes)), changes...)
+	s.apply(First, changes...)
 	for _, c := range changes {
 		s.want(First, c.GetKey(), c)
 	}
@@ -174,13 +176,7 @@ func (s *suite) everyKind() {
 	for _, c := range changes {
 		c.After.Version = max(c.GetAfter().GetVersion(), 100)
 	}
-	err := s.target.Apply(s.Context(), []storage.Batch{
-		{Partition: part(Second, 3), Next: 5, Changes: changes},
-		{Partition: part(First, 0), From: int64(len(changes)), Next: 1000, Changes: changes},
-	})
-	if err != nil {
-		s.Fatal(err)
-	}
+	s.write(storage.Batch{Partition: part(Second, 3), Changes: changes}, batch(First, changes...))
 	for _, c := range changes {
 		s.want(First, c.GetKey(), c)
 		s.want(Second, c.GetKey(), c)
@@ -189,178 +185,85 @@ func (s *suite) everyKind() {
 
 func (s *suite) lastVersionWins() {
 	a3, b2 := s.k.number("a", 3), s.k.number("b", 2)
-	s.apply(First, 0, 7,
+	s.apply(First,
 		s.k.number("a", 1), s.k.number("b", 1), s.k.number("a", 2), s.k.number("c", 1), b2, a3, Delete("c"))
 	s.want(First, "a", a3)
 	s.want(First, "b", b2)
 	s.want(First, "c", nil)
+	// A change of a later generation follows those of an earlier one, whatever its version.
+	again := s.k.number("a", 1)
+	s.write(batch(First, s.k.number("a", 4)), storage.Batch{Partition: storage.Partition{Concern: First, Generation: 2}, Changes: []*rkcyv1.Change{again}})
+	s.want(First, "a", again)
 }
 
 func (s *suite) deleteAndRecreate() {
 	again := s.k.number("a", 1)
-	s.apply(First, 0, 1, s.k.number("a", 5))
-	s.apply(First, 1, 2, Delete("a"), Delete("never there"), Delete("nul\x00"))
+	s.apply(First, s.k.number("a", 5))
+	s.apply(First, Delete("a"), Delete("never there"), Delete("nul\x00"))
 	s.want(First, "a", nil)
-	s.apply(First, 2, 3, again)
+	s.apply(First, again)
 	s.want(First, "a", again)
-	s.apply(First, 3, 4, Delete("a"), s.k.number("a", 1), Delete("a"), s.k.number("a", 2))
+	s.apply(First, Delete("a"), s.k.number("a", 1), Delete("a"), s.k.number("a", 2))
 	s.want(First, "a", s.k.number("a", 2))
 }
 
-func (s *suite) appliedOffsets() {
-	ask := []storage.Partition{part(First, 0), part(First, 1), part(Second, 0), {Concern: First, Generation: 2, Partition: 0}}
-	s.apply(First, 0, 10, s.k.number("a", 1))
-	// Batches without changes, but with sequence numbers.
-	for _, b := range []storage.Batch{{Partition: ask[0], From: 10, Next: 25, Number: 7}, {Partition: ask[1], Next: 9, Number: 3}} {
-		if err := s.target.Apply(s.Context(), []storage.Batch{b}); err != nil {
-			s.Fatal(err)
-		}
-	}
-	got, err := s.target.AppliedOffsets(s.Context(), ask)
-	none := storage.AppliedOffset{}
-	if err != nil || len(got) != len(ask) || got[ask[0]] != (storage.AppliedOffset{Next: 25, Number: 7}) || got[ask[1]] != (storage.AppliedOffset{Next: 9, Number: 3}) ||
-		got[ask[2]] != none || got[ask[3]] != none {
-		s.Errorf("unexpected result from AppliedOffsets: %v, error %v", got, err)
-	}
-	if got, err := s.target.AppliedOffsets(s.Context(), nil); err != nil || len(got) != 0 {
-		s.Errorf("unexpected result from AppliedOffsets: %v, error %v", got, err)
-	}
-	if err := s.target.Apply(s.Context(), nil); err != nil {
-		s.Error(err)
-	}
-	// Changes that share an offset can be written in separate batches.
-	for n := range uint64(2) {
-		if err := s.target.Apply(s.Context(), []storage.Batch{{Partition: ask[3], FromNumber: n, Number: n + 1}}); err != nil {
-			s.Fatal(err)
-		}
-	}
-	for _, b := range []storage.Batch{
-		// The batch expects an applied offset although the partition was never written, or expects
-		// none although it was.
-		{Partition: part(Second, 0), From: 3, Next: 4}, {Partition: part(First, 0), From: 0, Next: 4},
-		// The offset matches, but the sequence number does not.
-		{Partition: ask[3], Number: 1}, {Partition: ask[3], FromNumber: 1, Next: 1, Number: 3},
-	} {
-		b.Changes = []*rkcyv1.Change{s.k.number("x", 1)}
-		if err := s.target.Apply(s.Context(), []storage.Batch{b}); !errors.Is(err, storage.ErrStale) || errors.Is(err, storage.ErrPermanent) {
-			s.Errorf("Apply(%+v) returned %v, want an ErrStale that is not permanent", b, err)
-		}
-	}
-	s.want(First, "x", nil)
-}
-
-func (s *suite) replay() {
-	batch := []storage.Batch{{Partition: part(First, 0), Next: 2, Changes: []*rkcyv1.Change{s.k.number("a", 1), s.k.number("b", 1)}}}
-	if err := s.target.Apply(s.Context(), batch); err != nil {
-		s.Fatal(err)
-	}
-	s.apply(First, 2, 4, s.k.number("a", 2), Delete("b"))
-	if err := s.target.Apply(s.Context(), batch); !errors.Is(err, storage.ErrStale) {
-		s.Errorf("a batch that was applied before returned %v, want ErrStale", err)
-	}
-	s.want(First, "a", s.k.number("a", 2))
-	s.want(First, "b", nil)
-	if got := s.appliedOffset(part(First, 0)); got != 4 {
-		s.Errorf("the applied offset is %d, want 4", got)
-	}
-}
-
-func (s *suite) allOrNothing() {
-	s.apply(Second, 0, 5, s.k.number("old", 1))
-	err := s.target.Apply(s.Context(), []storage.Batch{
-		{Partition: part(First, 0), Next: 1, Changes: []*rkcyv1.Change{s.k.number("a", 1)}},
-		{Partition: part(Second, 0), From: 4, Next: 6, Changes: []*rkcyv1.Change{s.k.number("b", 1), Delete("old")}},
-	})
-	if !errors.Is(err, storage.ErrStale) {
-		s.Errorf("Apply returned %v, want ErrStale", err)
+// unknownConcern checks that an update with a Concern that has no mapping fails as a whole.
+func (s *suite) unknownConcern() {
+	if err := Write(s.Context(), s.target, batch(First, s.k.number("a", 1)), batch("unknown", s.k.number("a", 1))); !errors.Is(err, storage.ErrPermanent) {
+		s.Errorf("Apply returned %v, want ErrPermanent", err)
 	}
 	s.want(First, "a", nil)
-	s.want(Second, "b", nil)
-	s.want(Second, "old", s.k.number("old", 1))
-	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 0)); a != 0 || b != 5 {
-		s.Errorf("a failed Apply changed the applied offsets to %d and %d", a, b)
-	}
-	// The target is still usable.
-	s.apply(First, 0, 1, s.k.number("a", 1))
-	s.want(First, "a", s.k.number("a", 1))
+	s.wantPosition(storage.Position{})
 }
 
-func (s *suite) invalidChanges() {
-	for name, bad := range map[string]*rkcyv1.Change{
-		"not a message": {Key: "k", After: &rkcyv1.Instance{Value: []byte{0xff, 0xff, 0xff}, Version: 1}},
-		"NUL in a text": Put(s.k.Thing("k", map[string]any{"user": "a\x00b"}), 1),
-	} {
-		err := s.target.Apply(s.Context(), []storage.Batch{
-			{Partition: part(First, 0), Next: 1, Changes: []*rkcyv1.Change{s.k.number("a", 1)}},
-			{Partition: part(Second, 7), Next: 12, Changes: []*rkcyv1.Change{s.k.number("b", 1), bad, s.k.number("c", 1)}},
-		})
-		e, ok := errors.AsType[*storage.ChangeError](err)
-		if !ok || !errors.Is(err, storage.ErrPermanent) || e.Key != "k" || e.Partition != part(Second, 7) || e.Index != 1 || e.Next != 12 {
-			s.Errorf("%s: got %v", name, err)
-		}
-		s.want(First, "a", nil)
-	}
-	err := s.target.Apply(s.Context(), []storage.Batch{{Partition: part("unknown", 0), Next: 1, Changes: []*rkcyv1.Change{s.k.number("a", 1)}}})
-	if !errors.Is(err, storage.ErrPermanent) {
-		s.Errorf("an unknown Concern: got %v", err)
-	}
-	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 7)); a != 0 || b != 0 {
-		s.Errorf("a failed Apply changed the applied offsets to %d and %d", a, b)
-	}
-}
-
-// rejected checks that a rejected change supersedes the row until it is written.
+// rejected checks that an invalid change is set aside without failing its update, and that it
+// supersedes the row until a later change is written.
 func (s *suite) rejected() {
-	keys := func(list []storage.RejectedRow, err error) (out []string) {
+	want := func(list func(context.Context) ([]storage.RejectedRow, error), want ...string) {
 		s.Helper()
+		rows, err := list(s.Context())
 		if err != nil {
 			s.Fatal(err)
 		}
-		for _, p := range list {
-			out = append(out, p.Concern+" "+p.Key+": "+p.Reason)
+		var got []string
+		for _, r := range rows {
+			if got = append(got, r.Concern+" "+r.Key); r.Reason == "" || r.Since.IsZero() {
+				s.Errorf("%+v lacks a reason or a time", r)
+			}
 		}
-		slices.Sort(out)
-		return out
-	}
-	s.apply(First, 0, 2, s.k.number("a", 1), s.k.number("b", 1))
-	s.apply(WithChildren, 0, 1, s.k.number("c", 1))
-	aside := map[string]string{"a": "too odd", "b": "too even", "c": "so-so"}
-	bad := &rkcyv1.Change{Key: "c", After: &rkcyv1.Instance{Value: []byte{0xff, 0xff, 0xff}, Version: 2}}
-	for _, b := range []storage.Batch{
-		{Partition: part(First, 0), From: 2, Next: 6, Changes: []*rkcyv1.Change{s.k.number("a", 2), s.k.number("d", 1), s.k.number("a", 3), Delete("b")}, Rejected: aside},
-		{Partition: part(WithChildren, 0), From: 1, Next: 2, Changes: []*rkcyv1.Change{bad}, Rejected: aside},
-		{Partition: part(WithChildren, 0), From: 2, Next: 3, Changes: []*rkcyv1.Change{s.k.number("c", 3)}, Rejected: map[string]string{"c": "later"}},
-	} {
-		if err := s.target.Apply(s.Context(), []storage.Batch{b}); err != nil {
-			s.Fatal(err)
+		if slices.Sort(got); !slices.Equal(got, want) {
+			s.Errorf("the rejected rows are %q, want %q", got, want)
 		}
 	}
-	s.want(First, "a", s.k.number("a", 3))
+	nul := func(version uint64) *rkcyv1.Change {
+		return Put(s.k.Thing("a", map[string]any{"user": "a\x00b"}), version)
+	}
+	garbage := &rkcyv1.Change{Key: "c", After: &rkcyv1.Instance{Value: []byte{0xff, 0xff, 0xff}, Version: 2}}
+	s.update(step(0, 1, batch(First, s.k.number("a", 1), s.k.number("b", 1)), batch(WithChildren, s.k.number("c", 1))))
+	u := step(1, 2, batch(First, s.k.number("d", 1), nul(2), Delete("b")), batch(WithChildren, garbage, s.k.number("e", 1)))
+	u.To.Applied = offsets{part(First, 0): {Next: 5, Number: 5}}
+	s.update(u)
+	s.wantPosition(u.To)
+	s.want(First, "a", nul(2))
 	s.want(First, "b", nil)
 	s.want(First, "d", s.k.number("d", 1))
+	s.want(WithChildren, "e", s.k.number("e", 1))
+	want(s.target.RejectedRows, "first a", "own c")
+	want(s.target.RetryRejected, "first a", "own c")
+	s.update(step(2, 3, batch(First, nul(3))))
+	s.want(First, "a", nul(3))
+	s.update(step(3, 4, batch(WithChildren, s.k.number("c", 3)))) // a successful write clears the rejected change
 	s.want(WithChildren, "c", s.k.number("c", 3))
-	if got := keys(s.target.RejectedRows(s.Context())); !slices.Equal(got, []string{"first a: too odd", "first b: too even", "own c: so-so"}) {
-		s.Errorf("rejected rows: %q", got)
-	}
-	s.apply(WithChildren, 3, 4, s.k.number("c", 4)) // a successful write clears the rejected change
-	s.want(WithChildren, "c", s.k.number("c", 4))
-	if got := keys(s.target.RejectedRows(s.Context())); len(got) != 2 {
-		s.Errorf("rejected rows: %q", got)
-	}
-	if got := keys(s.target.RetryRejected(s.Context())); len(got) != 0 {
-		s.Errorf("rejected rows after the retry: %q", got)
-	}
-	s.want(First, "a", s.k.number("a", 3))
-	s.want(First, "b", nil)
-	s.apply(First, 6, 7, s.k.number("a", 4)) // the row is authoritative again
-	s.want(First, "a", s.k.number("a", 4))
+	want(s.target.RejectedRows, "first a")
+	s.apply(First, Delete("a"))
+	s.want(First, "a", nil)
+	want(s.target.RetryRejected)
 }
 
-// twoWriters checks that exactly one of several writers that expect the same applied offset
-// succeeds.
+// twoWriters checks that exactly one of several writers that expect the same read epoch succeeds.
 func (s *suite) twoWriters() {
 	const rounds, writers = 20, 3
-	for round := range rounds {
+	for round := range uint64(rounds) {
 		won := make([]bool, writers)
 		var g errgroup.Group
 		for w := range writers {
@@ -369,10 +272,7 @@ func (s *suite) twoWriters() {
 				for k := range 20 { // each writer uses a different order
 					changes = append(changes, Put(s.k.Thing(fmt.Sprint((k*7+w*3)%20), map[string]any{"user": fmt.Sprint(round, w)}), 1))
 				}
-				err := s.target.Apply(s.Context(), []storage.Batch{
-					{Partition: part(First, int32(w%2)), From: int64(round), Next: int64(round + 1), Changes: changes},         //nolint:gosec // the value is too small to overflow
-					{Partition: part(First, int32((w+1)%2)), From: int64(round), Next: int64(round + 1), Changes: changes[:1]}, //nolint:gosec // the value is too small to overflow
-				})
+				err := s.target.Apply(s.Context(), step(round, round+1, batch(First, changes...)))
 				won[w] = err == nil
 				if errors.Is(err, storage.ErrStale) {
 					return nil
@@ -411,7 +311,7 @@ func (s *suite) manyRows() {
 	for i := range 40 {
 		changes = append(changes, Put(s.k.Thing(fmt.Sprintf("large%d", i), map[string]any{"raw": []byte(strings.Repeat("x", 1<<20))}), 1))
 	}
-	s.apply(First, 0, int64(len(changes)), changes...)
+	s.apply(First, changes...)
 	for _, i := range []int{0, 1, 1499, 2999, 3000, 3020, 3039} {
 		s.want(First, changes[i].GetKey(), changes[i])
 	}
@@ -426,7 +326,7 @@ func (s *suite) manyRows() {
 	for _, k := range keys {
 		gone = append(gone, Delete(k))
 	}
-	s.apply(First, int64(len(changes)), int64(2*len(changes)), gone...)
+	s.apply(First, gone...)
 	if got, err := s.target.Load(s.Context(), First, keys); err != nil || len(got) != 0 {
 		s.Errorf("Load returned an error or the wrong number of rows: %d rows, error %v", len(got), err)
 	}

@@ -46,7 +46,6 @@ func (s *suite) children() {
 		return out
 	}
 	state := map[string]*rkcyv1.Change{}
-	offset := int64(0)
 	for range 40 {
 		var changes []*rkcyv1.Change
 		for range 1 + random.IntN(8) {
@@ -59,9 +58,7 @@ func (s *suite) children() {
 			state[key] = c
 			changes = append(changes, c)
 		}
-		next := offset + int64(len(changes))
-		s.apply(WithChildren, offset, next, changes...)
-		offset = next
+		s.apply(WithChildren, changes...)
 		for key, c := range state {
 			if c.GetAfter().GetVersion() == 0 {
 				c = nil
@@ -71,13 +68,11 @@ func (s *suite) children() {
 	}
 	// Delete and recreate an instance in one batch, with fewer child rows.
 	again := Put(s.k.withChildren("k0", []string{"only"}, nil, ""), 1)
-	s.apply(WithChildren, offset, offset+3, Put(s.k.withChildren("k0", texts, texts, "note"), 9), Delete("k0"), again)
+	s.apply(WithChildren, Put(s.k.withChildren("k0", texts, texts, "note"), 9), Delete("k0"), again)
 	s.want(WithChildren, "k0", again)
-	// A stale batch leaves no child rows.
+	// A stale update leaves no child rows.
 	late := Put(s.k.withChildren("k0", texts, texts, "late"), 10)
-	if err := s.target.Apply(s.Context(), []storage.Batch{{Partition: part(WithChildren, 0), From: offset, Next: offset + 1, Changes: []*rkcyv1.Change{late}}}); err == nil {
-		s.Error("a stale batch was applied")
-	}
+	s.wantStale(storage.Update{From: 1, To: storage.Position{ReadEpoch: 2}, Batches: []storage.Batch{batch(WithChildren, late)}})
 	s.want(WithChildren, "k0", again)
 }
 
@@ -91,7 +86,7 @@ func (s *suite) manyChildren() {
 		}
 		changes = append(changes, Put(s.k.withChildren(fmt.Sprint(i), words, nil, ""), 1))
 	}
-	s.apply(WithChildren, 0, 30, changes...)
+	s.apply(WithChildren, changes...)
 	for _, c := range changes {
 		s.want(WithChildren, c.GetKey(), c)
 	}
@@ -99,6 +94,6 @@ func (s *suite) manyChildren() {
 	for _, c := range changes {
 		gone = append(gone, Delete(c.GetKey()))
 	}
-	s.apply(WithChildren, 30, 60, gone...)
+	s.apply(WithChildren, gone...)
 	s.want(WithChildren, "7", nil)
 }

@@ -42,15 +42,15 @@ func (s *suite) related() {
 	one := with(s.k.number("one", 1), child("c\"', {}", nil))
 	none := s.k.number("none", 1)
 	lots := with(s.k.number("lots", 1), many...)
-	s.apply(First, 0, 3, one, none, lots)
+	s.apply(First, one, none, lots)
 	check(one, none, lots)
 	// A parent's children can change without a new version. The last change in a batch wins.
 	one, none, lots = s.k.number("one", 1), with(s.k.number("none", 1), many[7]), with(s.k.number("lots", 1), many[1:]...)
-	s.apply(First, 3, 9, with(s.k.number("one", 1), many[0]), one, none, lots)
+	s.apply(First, with(s.k.number("one", 1), many[0]), one, none, lots)
 	check(one, none, lots)
 	// A recreated instance does not inherit the children of the deleted one.
 	again := s.k.number("lots", 1)
-	s.apply(First, 9, 11, Delete("lots"), again)
+	s.apply(First, Delete("lots"), again)
 	check(again)
 }
 
@@ -73,11 +73,11 @@ func (s *suite) uniqueValues() {
 			s.Errorf("%q is taken by %q, want %q", value, e.GetOwner(), owner)
 		}
 	}
-	s.apply(Names, 0, 3, take("anna", "p1"), take("bert's", "p2"), take(`"carl"`, "p3"))
+	s.apply(Names, take("anna", "p1"), take("bert's", "p2"), take(`"carl"`, "p3"))
 	check("anna", "p1")
 	check("bert's", "p2")
 	check(`"carl"`, "p3")
-	s.apply(Names, 3, 6, Delete("anna"), Delete(`"carl"`), take(`"carl"`, "p1"))
+	s.apply(Names, Delete("anna"), Delete(`"carl"`), take(`"carl"`, "p1"))
 	check("anna", "")
 	check(`"carl"`, "p1")
 	if err := storage.UniqueMapping(Names, nil).Validate(); err != nil {

@@ -1,22 +1,22 @@
-// Package writer applies committed changes from a storage topic to a storage.Target.
+// Package writer applies the committed changes of a platform to a storage.Target, so that the target
+// always contains whole transactions.
 //
-//	[storage topic] ► poll, batch ► flush: one database transaction {rows, applied offsets} ► offset commit
+//	[epoch topic] ───► frontier ─┐
+//	                             ├─► cut ─► one database transaction {rows, position} ─► offset commit
+//	[storage topics] ► collector ┘
 //
-// A flush advances each partition's applied offset by compare-and-set, in the transaction that
-// writes the rows. A batch therefore takes effect once, and a stale writer is rejected. The consumer
-// group's offset is committed afterwards. Processors use it as a lower bound of the target's
-// progress.
+// The writers of a target form a consumer group on the epoch topic. That topic has one partition, so
+// one writer is active and the others stand by. Each update advances the target's position by
+// compare-and-set, so it takes effect once, and a stale writer is rejected. The applied offsets are
+// then committed to the group, where processors use them as a lower bound of the target's progress.
 //
-// A partition goes through these states:
+// The active writer works in sessions. A session loads the target's position, checks it against the
+// log, and ends when anything unexpected happens. A database that was restored from a backup is thus
+// healed like any other that lags. If the log has lost records that the database contains, the writer
+// marks the database as diverged, which stops the platform.
 //
-//	assigned ─► applied offset loaded ─► running ─► revoked
-//	                      ▲                 │ storage.ErrStale: another writer has written
-//	                      └─────────────────┘
-//
-// If the target rejects a row (storage.ErrRejected), the instance's latest change is set aside in
-// the target and retried periodically, while all other instances continue. Any other permanent
-// error, or a record that cannot be decoded, blocks its own partition and is reported in Status. No
-// change is ever skipped.
+// A record that cannot be decoded, or an update that the target rejects as a whole, blocks the writer
+// and is reported in Status. No change is ever skipped.
 //
 // The package must not depend on a particular database, or on the processors.
 package writer

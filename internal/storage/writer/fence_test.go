@@ -1,11 +1,9 @@
 package writer_test
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"testing"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
@@ -13,75 +11,37 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// unfenced is a target without compare-and-set. It applies a batch regardless of the applied
-// offset.
-type unfenced struct{ storagetest.Target }
-
-func (u unfenced) Apply(ctx context.Context, batches []storage.Batch) error {
-	moved := make([]storage.Batch, len(batches))
-	for i, b := range batches {
-		marks, err := u.AppliedOffsets(ctx, []storage.Partition{b.Partition})
-		if err != nil {
-			return err
-		}
-		moved[i] = b
-		moved[i].From = marks[b.Partition].Next
-		moved[i].Next = moved[i].From + b.Next - b.From
-	}
-	return u.Target.Apply(ctx, moved)
-}
-
-// A stale writer sends a batch that another writer has already applied. The compare-and-set rejects
-// it. Without that check, changes are applied twice and rows revert to older versions.
+// A stale writer sends an update that another writer has already applied. The compare-and-set rejects
+// it. Without that check, the row reverts to an older version.
 func TestStaleWriterIsFenced(t *testing.T) {
-	kind := storagetest.NewKind()
-	put := func(version uint64) *rkcyv1.Change {
-		return storagetest.Put(kind.Thing("k", map[string]any{"user": fmt.Sprint(version)}), version)
-	}
-	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
-	batches := []storage.Batch{
-		{Partition: partition, From: 0, Next: 1, Changes: []*rkcyv1.Change{put(1)}},
-		{Partition: partition, From: 1, Next: 2, Changes: []*rkcyv1.Change{put(2)}},
-		{Partition: partition, From: 2, Next: 3, Changes: []*rkcyv1.Change{put(3)}},
-	}
-	for name, open := range map[string]func() storagetest.Target{
-		"memory":     func() storagetest.Target { return storagetest.NewMemory(storagetest.Mappings(kind)...) },
-		"PostgreSQL": func() storagetest.Target { return database(&rig{T: t, kind: kind}, devpostgres.Test(t).NewDatabase(t)) },
+	for name, open := range map[string]func(r *rig) storagetest.Target{
+		"memory":   func(r *rig) storagetest.Target { return memory(r) },
+		"postgres": func(r *rig) storagetest.Target { return database(r, devpostgres.Test(r).NewDatabase(r)) },
 	} {
 		for _, off := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, switched off: %v", name, off), func(t *testing.T) {
-				target := open()
-				var writers storage.Target = target
-				if off {
-					writers = unfenced{target}
+				r := &rig{T: t, kind: storagetest.NewKind()}
+				target := open(r)
+				update := func(version uint64) storage.Update {
+					return storage.Update{
+						From: version - 1, To: storage.Position{ReadEpoch: version},
+						Batches: []storage.Batch{{Partition: stored(0), Changes: []*rkcyv1.Change{r.thing("k", version)}}},
+					}
 				}
-				for _, b := range batches {
-					if err := target.Apply(t.Context(), []storage.Batch{b}); err != nil {
+				for version := uint64(1); version <= 3; version++ {
+					if err := target.Apply(t.Context(), update(version)); err != nil {
 						t.Fatal(err)
 					}
 				}
-				for _, b := range batches[:2] { // the stale writer's batches
-					if err := writers.Apply(t.Context(), []storage.Batch{b}); (err == nil) != off {
-						t.Errorf("the batch from %d: %v", b.From, err)
-					}
+				stale, wantErr, want := update(2), storage.ErrStale, uint64(3)
+				if off { // expect whatever position the target has
+					stale.From, wantErr, want = r.position(target).ReadEpoch, nil, 2
 				}
-				got, err := target.Load(t.Context(), storagetest.First, []string{"k"})
-				if err != nil {
-					t.Fatal(err)
+				if err := target.Apply(t.Context(), stale); !errors.Is(err, wantErr) {
+					t.Errorf("the stale update returned %v, want %v", err, wantErr)
 				}
-				want := put(3)
-				if off {
-					want = put(2)
-				}
-				have := kind.New()
-				if err := proto.Unmarshal(got["k"].GetValue(), have); err != nil {
-					t.Fatal(err)
-				}
-				if got["k"].GetVersion() != want.GetAfter().GetVersion() {
-					t.Errorf("the row is %v at version %d, want %d", have, got["k"].GetVersion(), want.GetAfter().GetVersion())
-				}
-				if m, ok := target.(*storagetest.Memory); ok && (len(m.Applied()) == len(batches)) == off {
-					t.Errorf("%d changes were applied", len(m.Applied()))
+				if got, err := target.Load(t.Context(), storagetest.First, []string{"k"}); err != nil || got["k"].GetVersion() != want {
+					t.Errorf("the row is %v, %v; want version %d", got, err, want)
 				}
 			})
 		}

@@ -1,42 +1,39 @@
 package writer_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// A change after an idle period is written immediately. Later changes accumulate until a batch is
-// full, even if they arrive one at a time.
+// The first update is written immediately. Later changes accumulate until a batch is full, even if
+// they arrive one at a time.
 func TestLinger(t *testing.T) {
 	r := newRig(t, 1)
 	target := memory(r)
-	sizes := make(chan int, 100)
-	target.After = func(batches []storage.Batch) error {
-		for _, b := range batches {
-			sizes <- len(b.Changes)
-		}
-		return nil
-	}
 	w, stop := r.start(target, func(c *writer.Config) { c.Linger, c.BatchMax = time.Hour, 3 })
-	put := func(version uint64) { r.put(storagetest.Put(r.kind.Thing("key", nil), version)) }
-	put(1)
-	r.await("the first change", func() bool { return w.Status().Batches == 1 })
-	for version := uint64(2); version <= 7; version++ {
-		put(version)
+	r.awaitEpoch(target)
+	for version := uint64(1); version <= 7; version++ {
+		// Report the change only when its read epoch closes, so that it does not count towards the
+		// previous batch.
+		r.report()
+		r.send(r.thing("key", version))
+		r.readEpoch = uint64(r.ends[r.epochs]) //nolint:gosec // an offset is not negative
+		r.report()
 	}
-	r.await("two full batches", func() bool { return w.Status().Batches == 3 })
-	put(8) // these would linger for an hour
+	r.await("two full batches", func() bool { return w.Status(storagetest.First).Batches == 2 })
 	stop()
-	r.start(target, nil) // a new writer does not linger
+	r.start(target, func(c *writer.Config) { c.Linger = time.Hour }) // a new writer does not linger
 	r.awaitOffsets()
 	r.check(target)
-	for i, want := range []int{1, 3, 3, 1} {
-		if got := <-sizes; got != want {
-			t.Errorf("batch %d has %d changes, want %d", i, got, want)
-		}
+	var versions []uint64
+	for _, c := range target.Applied() {
+		versions = append(versions, c.GetAfter().GetVersion())
+	}
+	if want := []uint64{3, 6, 7}; !slices.Equal(versions, want) {
+		t.Errorf("the versions %v were written, want %v", versions, want)
 	}
 }

@@ -1,20 +1,19 @@
 package writer_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // A permanently rejected row is set aside and all other rows are written. Load returns its latest
@@ -24,18 +23,9 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 		"memory": func(r *rig) (storagetest.Target, func()) {
 			target := memory(r)
 			var repaired atomic.Bool
-			target.Before = func(batches []storage.Batch) error {
-				for _, b := range batches {
-					for _, c := range b.Changes {
-						_, rejected := b.Rejected[c.GetKey()]
-						m := r.kind.New()
-						if err := proto.Unmarshal(c.GetAfter().GetValue(), m); err != nil {
-							return err
-						}
-						if !repaired.Load() && !rejected && strings.Contains(fmt.Sprint(m), "rude") {
-							return fmt.Errorf("%w: decent", storage.ErrRejected)
-						}
-					}
+			target.Reject = func(_ string, c *rkcyv1.Change) error {
+				if !repaired.Load() && bytes.Contains(c.GetAfter().GetValue(), []byte("rude")) {
+					return errors.New("it is not decent")
 				}
 				return nil
 			}
@@ -77,7 +67,7 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 			r.random(300)
 			r.awaitOffsets()
 			r.await("the status", func() bool {
-				got := w.Status().Failing
+				got := w.Status(storagetest.First).Failing
 				return strings.Contains(got, "6 instances") && strings.Contains(got, "decent")
 			})
 			loaded := func() {
@@ -97,7 +87,7 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 			mend()
 			r.await("all is written", func() bool {
 				left, err := target.RejectedRows(t.Context())
-				return err == nil && len(left) == 0 && w.Status().Failing == ""
+				return err == nil && len(left) == 0 && w.Status(storagetest.First).Failing == ""
 			})
 			for key, c := range r.want { // the order of the writes does not matter
 				got, err := target.Load(t.Context(), storagetest.First, []string{key})

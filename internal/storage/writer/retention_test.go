@@ -12,7 +12,7 @@ import (
 func TestRetention(t *testing.T) {
 	r := newRig(t, 2)
 	second := *r
-	second.group += "-second"
+	second.targetName = "second"
 	tps := []record.TopicPartition{r.tp(0), r.tp(1)}
 	lows := func() map[record.TopicPartition]int64 {
 		t.Helper()
@@ -40,7 +40,7 @@ func TestRetention(t *testing.T) {
 	first, other := memory(r), memory(r)
 	r.start(first, nil)
 	r.awaitOffsets()
-	apply(later, r.group, second.group)
+	apply(later, r.group(), second.group())
 	nothing("a target that never ran")
 	_, stop := second.start(other, nil)
 	second.awaitOffsets()
@@ -48,23 +48,23 @@ func TestRetention(t *testing.T) {
 	before := map[record.TopicPartition]int64{tps[0]: r.ends[tps[0]], tps[1]: r.ends[tps[1]]}
 	r.random(500)
 	r.awaitOffsets()
-	apply(time.Now().Add(-time.Hour), r.group, second.group)
+	apply(time.Now().Add(-time.Hour), r.group(), second.group())
 	nothing("records that are not old")
 	apply(later)
 	nothing("no target")
 	// The second target lags, so the records that it lacks are kept.
-	apply(later, r.group, second.group)
+	apply(later, r.group(), second.group())
 	for _, tp := range tps {
 		if got := lows()[tp]; got != before[tp]-10 {
 			t.Errorf("partition %d begins at %d, want %d", tp.Partition, got, before[tp]-10)
 		}
 	}
-	apply(later, r.group, second.group) // again
+	apply(later, r.group(), second.group()) // again
 	second.start(other, nil)
 	second.awaitOffsets()
 	r.check(other)
 	r.check(first)
-	apply(later, r.group, second.group)
+	apply(later, r.group(), second.group())
 	for _, tp := range tps {
 		if got := lows()[tp]; got != r.ends[tp]-10 {
 			t.Errorf("partition %d begins at %d, want %d", tp.Partition, got, r.ends[tp]-10)

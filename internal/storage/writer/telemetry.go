@@ -2,6 +2,7 @@ package writer
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -12,44 +13,95 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// maxTraced limits the pending changes per partition for which spans are created.
-const maxTraced = 256
+// maxTraced limits the unwritten changes for which spans are created.
+const maxTraced = 1024
+
+// backlog tracks the age and the traces of the changes that have been read but not written. The zero
+// value is empty.
+type backlog struct {
+	// times lists, for each partition, the timestamps of its changes in order. Once a list is full,
+	// further changes share its last timestamp, which overstates their age.
+	times  map[storage.Partition][]timedChange
+	traced []tracedChange
+}
+
+// maxTimes limits the length of a list in backlog.times.
+const maxTimes = 1024
+
+type timedChange struct {
+	// last is the sequence number of the last change that has this time.
+	last uint64
+	time time.Time
+}
+
+// tracedChange is an unwritten change that belongs to a trace.
+type tracedChange struct {
+	parent    trace.SpanContext
+	partition storage.Partition
+	topic     string
+	offset    int64
+	number    uint64
+	time      time.Time
+}
+
+// add records a change that has just been read.
+func (b *backlog) add(p storage.Partition, r *record.Record, t *instruments) {
+	if b.times == nil {
+		b.times = map[storage.Partition][]timedChange{}
+	}
+	if times := b.times[p]; len(times) > 0 && (len(times) == maxTimes || !r.Time.After(times[len(times)-1].time)) {
+		times[len(times)-1].last = r.Sequence
+	} else {
+		b.times[p] = append(times, timedChange{r.Sequence, r.Time})
+	}
+	if t == nil || t.tracer == nil || len(r.Headers) == 0 || len(b.traced) == maxTraced {
+		return
+	}
+	if parent := txnctx.Trace(r.Header(txnctx.HeaderTraceparent), r.Header(txnctx.HeaderTracestate)); parent.IsValid() {
+		b.traced = append(b.traced, tracedChange{parent: parent, partition: p, topic: r.Topic, offset: r.Offset, number: r.Sequence, time: r.Time})
+	}
+}
+
+// drop forgets the changes before the applied offsets.
+func (b *backlog) drop(applied map[storage.Partition]storage.AppliedOffset) {
+	for p, times := range b.times {
+		b.times[p] = slices.DeleteFunc(times, func(c timedChange) bool { return c.last <= applied[p].Number })
+	}
+	b.traced = slices.DeleteFunc(b.traced, func(c tracedChange) bool { return c.number <= applied[c.partition].Number })
+}
+
+// oldest returns the log timestamp of the oldest change of each Concern that has any.
+func (b *backlog) oldest() map[string]time.Time {
+	oldest := map[string]time.Time{}
+	for p, times := range b.times {
+		if at, ok := oldest[p.Concern]; len(times) > 0 && (!ok || times[0].time.Before(at)) {
+			oldest[p.Concern] = times[0].time
+		}
+	}
+	return oldest
+}
 
 // instruments records a writer's spans and metrics. A nil value records nothing.
 type instruments struct {
-	tracer               trace.Tracer // nil if tracing is off
-	attributes           []attribute.KeyValue
-	apply, delay         metric.Float64Histogram
-	labels, done, failed []metric.RecordOption
+	tracer       trace.Tracer // nil if tracing is off
+	target       attribute.KeyValue
+	attributes   []attribute.KeyValue
+	apply, delay metric.Float64Histogram
 }
 
-// tracedChange is a pending change that belongs to a trace.
-type tracedChange struct {
-	parent trace.SpanContext
-	at     record.TopicPartition
-	offset int64
-	time   time.Time
-}
-
-func newInstruments(cfg Config) (*instruments, error) {
+func newInstruments(cfg Config, group string) (*instruments, error) {
 	if cfg.TracerProvider == nil && cfg.MeterProvider == nil {
 		return nil, nil //nolint:nilnil // nil means that telemetry is off
 	}
 	i := telemetry.New(cfg.MeterProvider)
-	concern, target := attribute.String(telemetry.LabelConcern, cfg.Concern), attribute.String(telemetry.LabelTarget, cfg.TargetName)
-	option := func(more ...attribute.KeyValue) []metric.RecordOption {
-		return []metric.RecordOption{metric.WithAttributeSet(attribute.NewSet(append(more, concern, target)...))}
-	}
 	t := &instruments{
 		apply: i.Histogram("rkcy.storage.apply.duration"), delay: i.Histogram("rkcy.storage.delay"),
-		labels: option(),
-		done:   option(attribute.String(telemetry.LabelOutcome, telemetry.OutcomeDone)),
-		failed: option(attribute.String(telemetry.LabelOutcome, telemetry.OutcomeFailed)),
+		target: attribute.String(telemetry.LabelTarget, cfg.TargetName),
 		attributes: []attribute.KeyValue{
-			attribute.String("rkcy.concern", cfg.Concern), attribute.String("rkcy.target", cfg.TargetName),
-			attribute.String("messaging.system", "kafka"), attribute.String("messaging.consumer.group.name", cfg.Group),
+			attribute.String("rkcy.target", cfg.TargetName), attribute.String("messaging.system", "kafka"), attribute.String("messaging.consumer.group.name", group),
 		},
 	}
 	if cfg.TracerProvider != nil {
@@ -58,90 +110,60 @@ func newInstruments(cfg Config) (*instruments, error) {
 	return t, i.Err()
 }
 
-// recordPending records the timestamp and trace context of a change that was just added to p.
-func (t *instruments) recordPending(p *partition, r *record.Record) {
-	if len(p.pending) == 1 {
-		p.oldest = r.Time
-	}
-	if t == nil || t.tracer == nil || len(r.Headers) == 0 || len(p.traced) == maxTraced {
-		return
-	}
-	if parent := txnctx.Trace(r.Header(txnctx.HeaderTraceparent), r.Header(txnctx.HeaderTracestate)); parent.IsValid() {
-		p.traced = append(p.traced, tracedChange{
-			parent: parent, at: record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, offset: r.Offset, time: r.Time,
-		})
-	}
-}
-
-// recordFlush records a flush that has just ended.
-func (t *instruments) recordFlush(parts []*partition, began time.Time, changes int, failure error) {
+// recordUpdate records an attempt to write u that has just ended, once for each Concern in u.
+func (t *instruments) recordUpdate(u *storage.Update, b *backlog, began time.Time, failure error) {
 	if t == nil {
 		return
 	}
 	ctx, ended := context.Background(), time.Now()
-	for _, p := range parts {
-		if len(p.traced) > 0 {
-			ctx = trace.ContextWithSpanContext(ctx, t.trace(parts, began, ended, changes, failure))
-			break
-		}
+	traced := slices.DeleteFunc(slices.Clone(b.traced), func(c tracedChange) bool { return c.number > u.To.Applied[c.partition].Number })
+	if len(traced) > 0 {
+		ctx = trace.ContextWithSpanContext(ctx, t.trace(traced, began, ended, countChanges(u), failure))
 	}
+	outcome := attribute.String(telemetry.LabelOutcome, telemetry.OutcomeDone)
 	if failure != nil {
-		t.apply.Record(ctx, ended.Sub(began).Seconds(), t.failed...)
-		return
+		outcome = attribute.String(telemetry.LabelOutcome, telemetry.OutcomeFailed)
 	}
-	t.apply.Record(ctx, ended.Sub(began).Seconds(), t.done...)
-	var oldest time.Time
-	for _, p := range parts {
-		if !p.oldest.IsZero() && (oldest.IsZero() || p.oldest.Before(oldest)) {
-			oldest = p.oldest
+	for name, oldest := range b.oldest() {
+		if !slices.ContainsFunc(u.Batches, func(b storage.Batch) bool { return b.Partition.Concern == name }) {
+			continue
 		}
-	}
-	if !oldest.IsZero() {
-		t.delay.Record(ctx, max(ended.Sub(oldest), 0).Seconds(), t.labels...)
+		concern := attribute.String(telemetry.LabelConcern, name)
+		t.apply.Record(ctx, ended.Sub(began).Seconds(), metric.WithAttributes(concern, t.target, outcome))
+		if failure == nil {
+			t.delay.Record(ctx, max(ended.Sub(oldest), 0).Seconds(), metric.WithAttributes(concern, t.target))
+		}
 	}
 }
 
-// trace creates a span for the flush, in the trace of the first traced change and linked to all of
+// trace creates a span for the update, in the trace of the first traced change and linked to all of
 // them. It also creates a span in each change's own trace, from its arrival in the log until it was
 // written.
-func (t *instruments) trace(parts []*partition, began, ended time.Time, changes int, failure error) trace.SpanContext {
-	var apply trace.Span
-	for _, p := range parts {
-		for _, c := range p.traced {
-			parent := trace.ContextWithRemoteSpanContext(context.Background(), c.parent)
-			if apply == nil {
-				_, apply = t.tracer.Start(parent, "apply", trace.WithTimestamp(began), trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(t.attributes...),
-					trace.WithAttributes(attribute.Int("messaging.batch.message_count", changes), attribute.String("db.operation.name", "apply")))
-			}
-			apply.AddLink(trace.Link{SpanContext: c.parent})
-			if failure != nil {
-				continue // the change gets its span when a retry succeeds
-			}
-			start := c.time
-			if start.IsZero() || start.After(began) {
-				start = began
-			}
-			_, span := t.tracer.Start(parent, "store", trace.WithTimestamp(start), trace.WithSpanKind(trace.SpanKindConsumer),
-				trace.WithLinks(trace.Link{SpanContext: apply.SpanContext()}), trace.WithAttributes(t.attributes...), trace.WithAttributes(
-					attribute.String("messaging.operation.name", "process"), attribute.String("messaging.operation.type", "process"),
-					attribute.String("messaging.destination.name", c.at.Topic), attribute.Int("messaging.destination.partition.id", int(c.at.Partition)),
-					attribute.Int64("messaging.kafka.offset", c.offset)))
-			span.End(trace.WithTimestamp(ended))
+func (t *instruments) trace(traced []tracedChange, began, ended time.Time, changes int, failure error) trace.SpanContext {
+	_, apply := t.tracer.Start(trace.ContextWithRemoteSpanContext(context.Background(), traced[0].parent), "apply",
+		trace.WithTimestamp(began), trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(t.attributes...),
+		trace.WithAttributes(attribute.Int("messaging.batch.message_count", changes), attribute.String("db.operation.name", "apply")))
+	for _, c := range traced {
+		apply.AddLink(trace.Link{SpanContext: c.parent})
+		if failure != nil {
+			continue // the change gets its span when a retry succeeds
 		}
+		start := c.time
+		if start.IsZero() || start.After(began) {
+			start = began
+		}
+		_, span := t.tracer.Start(trace.ContextWithRemoteSpanContext(context.Background(), c.parent), "store",
+			trace.WithTimestamp(start), trace.WithSpanKind(trace.SpanKindConsumer),
+			trace.WithLinks(trace.Link{SpanContext: apply.SpanContext()}), trace.WithAttributes(t.attributes...), trace.WithAttributes(
+				attribute.String("rkcy.concern", c.partition.Concern),
+				attribute.String("messaging.operation.name", "process"), attribute.String("messaging.operation.type", "process"),
+				attribute.String("messaging.destination.name", c.topic), attribute.Int("messaging.destination.partition.id", int(c.partition.Partition)),
+				attribute.Int64("messaging.kafka.offset", c.offset)))
+		span.End(trace.WithTimestamp(ended))
 	}
 	if failure != nil {
 		apply.SetStatus(codes.Error, failure.Error())
 	}
 	apply.End(trace.WithTimestamp(ended))
 	return apply.SpanContext()
-}
-
-// oldestPending returns the log timestamp of the oldest pending change, or zero if there is none.
-func (w *Writer) oldestPending() (oldest time.Time) {
-	for _, p := range w.parts {
-		if len(p.pending) > 0 && !p.oldest.IsZero() && (oldest.IsZero() || p.oldest.Before(oldest)) {
-			oldest = p.oldest
-		}
-	}
-	return oldest
 }

@@ -99,7 +99,7 @@ func (m *Monitor) measureReaders(ctx context.Context, admin *kafka.Admin, names 
 		if err != nil {
 			return err
 		}
-		out[readerID{r.Concern, r.Target}], err = topicLag(ctx, admin, names.StorageGroup(r.Concern, r.Target), names.StorageTopic(r.Concern), c.GetPartitions())
+		out[readerID{r.Concern, r.Target}], err = topicLag(ctx, admin, r.Group, names.StorageTopic(r.Concern), c.GetPartitions())
 		if err != nil {
 			return err
 		}

@@ -43,6 +43,8 @@ type ReaderStatus struct {
 	Concern string
 	// Target is the name of the storage target or of the change handler.
 	Target string
+	// Group is the consumer group whose offsets show the progress of the reader.
+	Group string
 	writer.Status
 }
 

@@ -78,7 +78,7 @@ func (w *Progress) groups() (out []watchedGroup) {
 	}
 	for _, s := range w.cfg.Readers() {
 		if !w.cfg.targetPaused(s.Target) {
-			out = append(out, watchedGroup{s.Concern, s.Target, names.StorageGroup(s.Concern, s.Target), names.StorageTopic(s.Concern)})
+			out = append(out, watchedGroup{s.Concern, s.Target, s.Group, names.StorageTopic(s.Concern)})
 		}
 	}
 	return out

@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
@@ -86,7 +87,6 @@ func TestExistingTables(t *testing.T) {
 			t.Errorf("%s %s is\n%v\nof version %d, %v; want\n%v\nof version %d", concern, key, got, have[key].GetVersion(), err, want, version)
 		}
 	}
-	next := map[string]int64{}
 	apply := func(concern, key string, m proto.Message, version uint64) {
 		t.Helper()
 		c := &rkcyv1.Change{Key: key, EffectiveTimeMs: 1}
@@ -97,12 +97,11 @@ func TestExistingTables(t *testing.T) {
 			}
 			c.After = &rkcyv1.Instance{Value: value, Version: version}
 		}
-		if err := target.Apply(t.Context(), []storage.Batch{{
-			Partition: storage.Partition{Concern: concern, Generation: 1}, From: next[concern], Next: next[concern] + 1, Changes: []*rkcyv1.Change{c},
-		}}); err != nil {
+		if err := storagetest.WriteAll(t.Context(), target, storage.Batch{
+			Partition: storage.Partition{Concern: concern, Generation: 1}, Changes: []*rkcyv1.Change{c},
+		}); err != nil {
 			t.Fatal(err)
 		}
-		next[concern]++
 	}
 	one, seat := order(), &existing.Seat{Id: seatKey, Holder: "zoe"}
 	check("order", "1", one, 1)

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -107,7 +108,7 @@ func TestSharedTables(t *testing.T) {
 
 	// The platform writes only its columns, even if its copy of the price is stale or the row is
 	// rejected.
-	holder := func(name string, rejectedRows map[string]string, from int64) {
+	holder := func(name string, rejectedRows int) {
 		t.Helper()
 		have, err := target.Load(t.Context(), "seat", []string{seat})
 		if err != nil || have[seat] == nil {
@@ -124,9 +125,14 @@ func TestSharedTables(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := target.Apply(t.Context(), []storage.Batch{{Partition: storage.Partition{Concern: "seat", Generation: 1}, From: from, Next: from + 1, Rejected: rejectedRows,
-			Changes: []*rkcyv1.Change{{Key: seat, After: &rkcyv1.Instance{Value: value, Version: 2}}}}}); err != nil {
+		if err := storagetest.Write(t.Context(), target, storage.Batch{
+			Partition: storage.Partition{Concern: "seat", Generation: 1},
+			Changes:   []*rkcyv1.Change{{Key: seat, After: &rkcyv1.Instance{Value: value, Version: 2}}},
+		}); err != nil {
 			t.Fatal(err)
+		}
+		if rows, err := target.RejectedRows(t.Context()); err != nil || len(rows) != rejectedRows {
+			t.Errorf("the rejected rows are %v, %v; want %d", rows, err, rejectedRows)
 		}
 		if have, err = target.Load(t.Context(), "seat", []string{seat}); err != nil {
 			t.Fatal(err)
@@ -135,8 +141,10 @@ func TestSharedTables(t *testing.T) {
 			t.Errorf("the seat is %v, %v; want %s, 6", m, err, name)
 		}
 	}
-	holder("bert", nil, 0)
-	holder("carl", map[string]string{seat: "a reason"}, 1)
+	holder("bert", 0)
+	execute("ALTER TABLE seat ADD CONSTRAINT banned CHECK (holder <> 'carl')")
+	holder("carl", 1)
+	execute("ALTER TABLE seat DROP CONSTRAINT banned")
 	changed("")
 
 	for _, c := range []struct{ role, sql, refused string }{

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -363,10 +364,10 @@ func change(t *testing.T, conn *pgx.Conn, target *pg.Target, c Mapped, m Message
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := target.Apply(t.Context(), []storage.Batch{{
-		Partition: storage.Partition{Concern: name, Generation: 1}, Next: 2,
-		Changes: []*rkcyv1.Change{{Key: to, After: &rkcyv1.Instance{Value: value, Version: 2}}, {Key: from}},
-	}}); err != nil {
+	if err := storagetest.WriteAll(t.Context(), target, storage.Batch{
+		Partition: storage.Partition{Concern: name, Generation: 1},
+		Changes:   []*rkcyv1.Change{{Key: to, After: &rkcyv1.Instance{Value: value, Version: 2}}, {Key: from}},
+	}); err != nil {
 		t.Errorf("%s: %v", name, err)
 		return
 	}

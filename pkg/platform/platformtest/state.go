@@ -77,7 +77,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 			feed := record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: n}
 			groups[names.ProcessGroup()] = append(groups[names.ProcessGroup()], process)
 			for _, reader := range topology.Readers(p.router.Config(), c) {
-				group := names.StorageGroup(c.GetName(), reader)
+				group := names.ReaderGroup(c, reader)
 				groups[group] = append(groups[group], feed)
 			}
 			all = append(all, process, feed)

@@ -35,7 +35,7 @@ func (memory) Changed(context.Context, string) (map[string][]string, string, err
 }
 
 // Read implements node.Target.
-func (memory) Read(context.Context, []storage.Partition, pg.Tail, func(postgres.Tx) error) error {
+func (memory) Read(context.Context, bool, func(postgres.Tx) error) error {
 	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL; set Config.DSN to platformtest.Database(t)")
 }
 
@@ -61,19 +61,19 @@ func (o outage) check() error {
 }
 
 // Apply implements storage.Target.
-func (o outage) Apply(ctx context.Context, batches []storage.Batch) error {
+func (o outage) Apply(ctx context.Context, u storage.Update) error {
 	if err := o.check(); err != nil {
 		return err
 	}
-	return o.Target.Apply(ctx, batches)
+	return o.Target.Apply(ctx, u)
 }
 
-// AppliedOffsets implements storage.Target.
-func (o outage) AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
+// Position implements storage.Target.
+func (o outage) Position(ctx context.Context) (storage.Position, error) {
 	if err := o.check(); err != nil {
-		return nil, err
+		return storage.Position{}, err
 	}
-	return o.Target.AppliedOffsets(ctx, partitions)
+	return o.Target.Position(ctx)
 }
 
 // List implements node.Target.
@@ -85,11 +85,11 @@ func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
 }
 
 // Read implements node.Target.
-func (o outage) Read(ctx context.Context, partitions []storage.Partition, tail pg.Tail, fn func(postgres.Tx) error) error {
+func (o outage) Read(ctx context.Context, complete bool, fn func(postgres.Tx) error) error {
 	if err := o.check(); err != nil {
 		return err
 	}
-	return o.Target.Read(ctx, partitions, tail, fn)
+	return o.Target.Read(ctx, complete, fn)
 }
 
 // Load implements processor.Loader.

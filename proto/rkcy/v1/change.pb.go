@@ -35,15 +35,14 @@ type Change struct {
 	Attempt         uint32 `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Visit           uint32 `protobuf:"varint,5,opt,name=visit,proto3" json:"visit,omitempty"`
 	EffectiveTimeMs int64  `protobuf:"varint,6,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
-	// The read epoch in which the transaction was decided. A snapshot includes the changes whose read
-	// epoch is lower than the snapshot's.
+	// The read epoch in which the transaction was decided. A database applies all changes of a read
+	// epoch together.
 	ReadEpoch uint64 `protobuf:"varint,7,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	// The previous value, if the instance existed. Set only for Concerns that have change handlers.
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
 	// The events that the visit's commands published.
 	Events []*Event `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
-	// Idempotency records to be stored in the database. If this field is set, the record is not a
-	// change of an instance, and no other field is set.
+	// If set, the record is not a change of an instance, and only read_epoch is set besides.
 	Idempotency   *IdempotencyBlock `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

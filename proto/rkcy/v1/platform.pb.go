@@ -147,7 +147,12 @@ type PlatformConfig struct {
 	// Per-caller limits, which each edge enforces separately.
 	Callers []*v1.CallerLimit `protobuf:"bytes,14,rep,name=callers,proto3" json:"callers,omitempty"`
 	// The topics to which events are published, sorted by name.
-	EventTopics   []*v1.EventTopic `protobuf:"bytes,15,rep,name=event_topics,json=eventTopics,proto3" json:"event_topics,omitempty"`
+	EventTopics []*v1.EventTopic `protobuf:"bytes,15,rep,name=event_topics,json=eventTopics,proto3" json:"event_topics,omitempty"`
+	// A random ID that is chosen when the first version is published. Each database is bound to it,
+	// so a platform with the same name on other brokers, or on wiped ones, cannot use that database.
+	LogId string `protobuf:"bytes,18,opt,name=log_id,json=logId,proto3" json:"log_id,omitempty"`
+	// The log was started from a database, so it lacks the changes that an empty database would need.
+	Recovered     bool `protobuf:"varint,19,opt,name=recovered,proto3" json:"recovered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -278,6 +283,20 @@ func (x *PlatformConfig) GetEventTopics() []*v1.EventTopic {
 		return x.EventTopics
 	}
 	return nil
+}
+
+func (x *PlatformConfig) GetLogId() string {
+	if x != nil {
+		return x.LogId
+	}
+	return ""
+}
+
+func (x *PlatformConfig) GetRecovered() bool {
+	if x != nil {
+		return x.Recovered
+	}
+	return false
 }
 
 // ConcernConfig is the published configuration of one Concern.
@@ -464,11 +483,9 @@ type RetiredGeneration struct {
 	// generation.
 	StorageEnds []int64 `protobuf:"varint,3,rep,packed,name=storage_ends,json=storageEnds,proto3" json:"storage_ends,omitempty"`
 	TimeMs      int64   `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// The storage target that was the primary during the repartitioning. The next generation starts
-	// with only the changes that this target had not applied. A processor that uses a different
-	// primary must therefore wait until its primary has applied all changes of the retired
-	// generation.
-	Primary string `protobuf:"bytes,5,opt,name=primary,proto3" json:"primary,omitempty"`
+	// The next generation starts with only the changes that a database at this read epoch lacks.
+	// Processors therefore load nothing from a database that has not reached it.
+	ReadEpoch uint64 `protobuf:"varint,5,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	// For each partition, the offset up to which the repartitioning copied process records to the
 	// next generation. Records that arrive after that offset are forwarded to the next generation.
 	ProcessEnds   []int64 `protobuf:"varint,6,rep,packed,name=process_ends,json=processEnds,proto3" json:"process_ends,omitempty"`
@@ -534,11 +551,11 @@ func (x *RetiredGeneration) GetTimeMs() int64 {
 	return 0
 }
 
-func (x *RetiredGeneration) GetPrimary() string {
+func (x *RetiredGeneration) GetReadEpoch() uint64 {
 	if x != nil {
-		return x.Primary
+		return x.ReadEpoch
 	}
-	return ""
+	return 0
 }
 
 func (x *RetiredGeneration) GetProcessEnds() []int64 {
@@ -1750,7 +1767,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vrollback_to\x18\x06 \x01(\x04R\n" +
 	"rollbackTo\x12\"\n" +
-	"\fannouncement\x18\a \x01(\x03R\fannouncement\"\x98\x05\n" +
+	"\fannouncement\x18\a \x01(\x03R\fannouncement\"\xcd\x05\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
@@ -1767,7 +1784,9 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	" \x03(\v2\x1a.rkcy.platform.v1.ScheduleR\tschedules\x122\n" +
 	"\asources\x18\v \x03(\v2\x18.rkcy.platform.v1.SourceR\asources\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12?\n" +
-	"\fevent_topics\x18\x0f \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\veventTopics\"\xfd\x02\n" +
+	"\fevent_topics\x18\x0f \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\veventTopics\x12\x15\n" +
+	"\x06log_id\x18\x12 \x01(\tR\x05logId\x12\x1c\n" +
+	"\trecovered\x18\x13 \x01(\bR\trecovered\"\xfd\x02\n" +
 	"\rConcernConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1784,7 +1803,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x13ChangeHandlerConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12\x10\n" +
-	"\x03all\x18\x03 \x01(\bR\x03all\"\xcc\x01\n" +
+	"\x03all\x18\x03 \x01(\bR\x03all\"\xd1\x01\n" +
 	"\x11RetiredGeneration\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\rR\n" +
@@ -1793,8 +1812,9 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"partitions\x18\x02 \x01(\x05R\n" +
 	"partitions\x12!\n" +
 	"\fstorage_ends\x18\x03 \x03(\x03R\vstorageEnds\x12\x17\n" +
-	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x18\n" +
-	"\aprimary\x18\x05 \x01(\tR\aprimary\x12!\n" +
+	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\x05 \x01(\x04R\treadEpoch\x12!\n" +
 	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\xcd\x03\n" +
 	"\x0ePlatformRecord\x12)\n" +
 	"\x06member\x18\x01 \x01(\v2\x0f.rkcy.v1.MemberH\x00R\x06member\x12D\n" +

@@ -1292,7 +1292,7 @@ type Visit struct {
 	Tries uint32 `protobuf:"varint,8,opt,name=tries,proto3" json:"tries,omitempty"`
 	// Updates about changed children, to be sent to their parents when the transaction commits.
 	Related []*Related `protobuf:"bytes,9,rep,name=related,proto3" json:"related,omitempty"`
-	// The highest read epoch that the sender had seen; see ReadEpoch.
+	// The highest read epoch that the sender had seen; see EpochReport.
 	ReadEpoch     uint64 `protobuf:"varint,10,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1563,7 +1563,9 @@ type Related struct {
 	Concern string `protobuf:"bytes,4,opt,name=concern,proto3" json:"concern,omitempty"`
 	// Used in state records only: the update has been applied to the parent in memory, but the parent
 	// has not been written since.
-	Known         bool `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
+	Known bool `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
+	// The read epoch in which the child changed. It is set when the update is sent.
+	ReadEpoch     uint64 `protobuf:"varint,6,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1631,6 +1633,13 @@ func (x *Related) GetKnown() bool {
 		return x.Known
 	}
 	return false
+}
+
+func (x *Related) GetReadEpoch() uint64 {
+	if x != nil {
+		return x.ReadEpoch
+	}
+	return 0
 }
 
 // RelatedInstance is a parent's copy of a child.
@@ -1777,6 +1786,7 @@ type ProcessRecord struct {
 	//	*ProcessRecord_Retry
 	//	*ProcessRecord_Related
 	//	*ProcessRecord_PositionRequest
+	//	*ProcessRecord_Barrier
 	Kind          isProcessRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1882,6 +1892,15 @@ func (x *ProcessRecord) GetPositionRequest() *PositionRequest {
 	return nil
 }
 
+func (x *ProcessRecord) GetBarrier() *Barrier {
+	if x != nil {
+		if x, ok := x.Kind.(*ProcessRecord_Barrier); ok {
+			return x.Barrier
+		}
+	}
+	return nil
+}
+
 type isProcessRecord_Kind interface {
 	isProcessRecord_Kind()
 }
@@ -1914,6 +1933,10 @@ type ProcessRecord_PositionRequest struct {
 	PositionRequest *PositionRequest `protobuf:"bytes,7,opt,name=position_request,json=positionRequest,proto3,oneof"`
 }
 
+type ProcessRecord_Barrier struct {
+	Barrier *Barrier `protobuf:"bytes,8,opt,name=barrier,proto3,oneof"`
+}
+
 func (*ProcessRecord_Visit) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_Marker) isProcessRecord_Kind() {}
@@ -1928,16 +1951,15 @@ func (*ProcessRecord_Related) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_PositionRequest) isProcessRecord_Kind() {}
 
+func (*ProcessRecord_Barrier) isProcessRecord_Kind() {}
+
 // PositionRequest asks a partition for the sequence number of its last change. The result covers
 // every transaction whose response was sent before the request.
 type PositionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Returned as Response.txn_id. It is not the ID of any transaction.
-	Id      []byte   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	ReplyTo *ReplyTo `protobuf:"bytes,2,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
-	// Advances the worker to this read epoch, so that its later decisions are excluded from the
-	// snapshot that the epoch defines. 0 leaves the epoch unchanged.
-	ReadEpoch     uint64 `protobuf:"varint,3,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	Id            []byte   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	ReplyTo       *ReplyTo `protobuf:"bytes,2,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1986,9 +2008,48 @@ func (x *PositionRequest) GetReplyTo() *ReplyTo {
 	return nil
 }
 
-func (x *PositionRequest) GetReadEpoch() uint64 {
+// Barrier is a message that a worker sends to its own partition through the log. When it arrives,
+// the partition has applied all markers that the reports before an offset of the epoch topic cover.
+type Barrier struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offset        int64                  `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Barrier) Reset() {
+	*x = Barrier{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Barrier) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Barrier) ProtoMessage() {}
+
+func (x *Barrier) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
-		return x.ReadEpoch
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
+func (*Barrier) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *Barrier) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
 	}
 	return 0
 }
@@ -2006,7 +2067,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2079,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2092,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2057,7 +2118,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2130,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2143,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2131,7 +2192,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2143,7 +2204,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2156,7 +2217,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -2198,7 +2259,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2271,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2284,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -2290,7 +2351,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2363,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2376,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -2367,7 +2428,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2440,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2453,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -2457,7 +2518,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2530,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2543,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -2508,7 +2569,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +2581,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +2594,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -2616,7 +2677,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2689,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2702,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -2672,7 +2733,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2745,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2758,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -2729,7 +2790,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2741,7 +2802,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2754,7 +2815,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -2800,7 +2861,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2812,7 +2873,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2825,7 +2886,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -2911,7 +2972,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2923,7 +2984,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2936,7 +2997,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Event) GetType() string {
@@ -2987,7 +3048,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3060,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3073,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3086,7 +3147,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3159,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,7 +3172,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -3157,7 +3218,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3230,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3243,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -3256,7 +3317,7 @@ type IdempotencyBlock struct {
 
 func (x *IdempotencyBlock) Reset() {
 	*x = IdempotencyBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3329,7 @@ func (x *IdempotencyBlock) String() string {
 func (*IdempotencyBlock) ProtoMessage() {}
 
 func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3342,7 @@ func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBlock.ProtoReflect.Descriptor instead.
 func (*IdempotencyBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *IdempotencyBlock) GetDigests() []byte {
@@ -3345,7 +3406,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3418,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3431,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -3412,7 +3473,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3424,7 +3485,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3437,7 +3498,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -3466,7 +3527,6 @@ type StateRecord struct {
 	//	*StateRecord_Related
 	//	*StateRecord_Received
 	//	*StateRecord_Snapshot
-	//	*StateRecord_ReadEpoch
 	//	*StateRecord_Deferred
 	//	*StateRecord_Checkpoint
 	//	*StateRecord_IdempotencyBounds
@@ -3477,7 +3537,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3549,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3562,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -3575,15 +3635,6 @@ func (x *StateRecord) GetSnapshot() *Snapshot {
 	return nil
 }
 
-func (x *StateRecord) GetReadEpoch() *ReadEpoch {
-	if x != nil {
-		if x, ok := x.Kind.(*StateRecord_ReadEpoch); ok {
-			return x.ReadEpoch
-		}
-	}
-	return nil
-}
-
 func (x *StateRecord) GetDeferred() *Deferred {
 	if x != nil {
 		if x, ok := x.Kind.(*StateRecord_Deferred); ok {
@@ -3644,10 +3695,6 @@ type StateRecord_Snapshot struct {
 	Snapshot *Snapshot `protobuf:"bytes,7,opt,name=snapshot,proto3,oneof"`
 }
 
-type StateRecord_ReadEpoch struct {
-	ReadEpoch *ReadEpoch `protobuf:"bytes,8,opt,name=read_epoch,json=readEpoch,proto3,oneof"`
-}
-
 type StateRecord_Deferred struct {
 	Deferred *Deferred `protobuf:"bytes,14,opt,name=deferred,proto3,oneof"`
 }
@@ -3674,8 +3721,6 @@ func (*StateRecord_Related) isStateRecord_Kind() {}
 func (*StateRecord_Received) isStateRecord_Kind() {}
 
 func (*StateRecord_Snapshot) isStateRecord_Kind() {}
-
-func (*StateRecord_ReadEpoch) isStateRecord_Kind() {}
 
 func (*StateRecord_Deferred) isStateRecord_Kind() {}
 
@@ -3719,7 +3764,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3731,7 +3776,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3744,7 +3789,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -3849,7 +3894,7 @@ type Suspect struct {
 
 func (x *Suspect) Reset() {
 	*x = Suspect{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3861,7 +3906,7 @@ func (x *Suspect) String() string {
 func (*Suspect) ProtoMessage() {}
 
 func (x *Suspect) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3874,7 +3919,7 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
 func (*Suspect) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Suspect) GetTxnId() []byte {
@@ -3908,52 +3953,6 @@ func (x *Suspect) GetAttempts() uint32 {
 func (x *Suspect) GetLastMs() int64 {
 	if x != nil {
 		return x.LastMs
-	}
-	return 0
-}
-
-// ReadEpoch records the highest read epoch that the partition's worker has seen. Read epochs order
-// transactions relative to snapshots; see PositionRequest.
-type ReadEpoch struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadEpoch) Reset() {
-	*x = ReadEpoch{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadEpoch) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadEpoch) ProtoMessage() {}
-
-func (x *ReadEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadEpoch.ProtoReflect.Descriptor instead.
-func (*ReadEpoch) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
-}
-
-func (x *ReadEpoch) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
 	}
 	return 0
 }
@@ -4047,12 +4046,8 @@ type Response struct {
 	Partition *Participant `protobuf:"bytes,7,opt,name=partition,proto3" json:"partition,omitempty"`
 	// For a PositionRequest: the sequence number of the partition's last storage record.
 	Changes uint64 `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
-	// The highest read epoch that the worker had seen. For a PositionRequest, it is the value from
-	// before the request was applied.
+	// The highest read epoch that the worker had seen.
 	ReadEpoch uint64 `protobuf:"varint,9,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
-	// For a PositionRequest: the partition has no locks, so no further changes from an earlier read
-	// epoch can follow.
-	LocksResolved bool `protobuf:"varint,10,opt,name=locks_resolved,json=locksResolved,proto3" json:"locks_resolved,omitempty"`
 	// True if the transaction failed while it held locks, and abort markers were sent to release
 	// them. It is never true for the rejection of a duplicate request, which distinguishes the two
 	// cases.
@@ -4159,13 +4154,6 @@ func (x *Response) GetReadEpoch() uint64 {
 		return x.ReadEpoch
 	}
 	return 0
-}
-
-func (x *Response) GetLocksResolved() bool {
-	if x != nil {
-		return x.LocksResolved
-	}
-	return false
 }
 
 func (x *Response) GetAbortedLocks() bool {
@@ -4642,13 +4630,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\"J\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
-	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\"\x9b\x01\n" +
+	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\"\xba\x01\n" +
 	"\aRelated\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\tR\x06parent\x12.\n" +
 	"\x05child\x18\x02 \x01(\v2\x18.rkcy.v1.RelatedInstanceR\x05child\x12\x18\n" +
 	"\aremoved\x18\x03 \x01(\bR\aremoved\x12\x18\n" +
 	"\aconcern\x18\x04 \x01(\tR\aconcern\x12\x14\n" +
-	"\x05known\x18\x05 \x01(\bR\x05known\"S\n" +
+	"\x05known\x18\x05 \x01(\bR\x05known\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\x06 \x01(\x04R\treadEpoch\"S\n" +
 	"\x0fRelatedInstance\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
@@ -4658,7 +4648,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06commit\x18\x03 \x01(\bR\x06commit\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\xe0\x02\n" +
+	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\x8e\x03\n" +
 	"\rProcessRecord\x12&\n" +
 	"\x05visit\x18\x01 \x01(\v2\x0e.rkcy.v1.VisitH\x00R\x05visit\x12)\n" +
 	"\x06marker\x18\x02 \x01(\v2\x0f.rkcy.v1.MarkerH\x00R\x06marker\x12,\n" +
@@ -4666,13 +4656,14 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12&\n" +
 	"\x05retry\x18\x05 \x01(\v2\x0e.rkcy.v1.RetryH\x00R\x05retry\x12,\n" +
 	"\arelated\x18\x06 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12E\n" +
-	"\x10position_request\x18\a \x01(\v2\x18.rkcy.v1.PositionRequestH\x00R\x0fpositionRequestB\x06\n" +
-	"\x04kind\"m\n" +
+	"\x10position_request\x18\a \x01(\v2\x18.rkcy.v1.PositionRequestH\x00R\x0fpositionRequest\x12,\n" +
+	"\abarrier\x18\b \x01(\v2\x10.rkcy.v1.BarrierH\x00R\abarrierB\x06\n" +
+	"\x04kind\"N\n" +
 	"\x0fPositionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\x12\x1d\n" +
-	"\n" +
-	"read_epoch\x18\x03 \x01(\x04R\treadEpoch\"B\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"!\n" +
+	"\aBarrier\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\x03R\x06offset\"B\n" +
 	"\x10AggregatedRecord\x12.\n" +
 	"\arecords\x18\x0f \x03(\v2\x14.rkcy.v1.InnerRecordR\arecords\"\x9b\x01\n" +
 	"\vInnerRecord\x12\x10\n" +
@@ -4779,7 +4770,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bfiltered\x18\x04 \x01(\bR\bfiltered\"R\n" +
 	"\fWaitingRetry\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xf0\x04\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xbb\x04\n" +
 	"\vStateRecord\x12#\n" +
 	"\x04lock\x18\x01 \x01(\v2\r.rkcy.v1.LockH\x00R\x04lock\x12B\n" +
 	"\x0fsuspended_visit\x18\x02 \x01(\v2\x17.rkcy.v1.SuspendedVisitH\x00R\x0esuspendedVisit\x12K\n" +
@@ -4787,9 +4778,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12,\n" +
 	"\arelated\x18\x05 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12/\n" +
 	"\breceived\x18\x06 \x01(\v2\x11.rkcy.v1.ReceivedH\x00R\breceived\x12/\n" +
-	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x123\n" +
-	"\n" +
-	"read_epoch\x18\b \x01(\v2\x12.rkcy.v1.ReadEpochH\x00R\treadEpoch\x12/\n" +
+	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x12/\n" +
 	"\bdeferred\x18\x0e \x01(\v2\x11.rkcy.v1.DeferredH\x00R\bdeferred\x125\n" +
 	"\n" +
 	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
@@ -4817,14 +4806,12 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05visit\x18\x02 \x01(\rR\x05visit\x12\x12\n" +
 	"\x04undo\x18\x03 \x01(\bR\x04undo\x12\x1a\n" +
 	"\battempts\x18\x04 \x01(\rR\battempts\x12\x17\n" +
-	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\"#\n" +
-	"\tReadEpoch\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\"f\n" +
+	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\"f\n" +
 	"\bDeferred\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\xd2\x03\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\xab\x03\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -4835,9 +4822,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tpartition\x18\a \x01(\v2\x14.rkcy.v1.ParticipantR\tpartition\x12\x18\n" +
 	"\achanges\x18\b \x01(\x04R\achanges\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\t \x01(\x04R\treadEpoch\x12%\n" +
-	"\x0elocks_resolved\x18\n" +
-	" \x01(\bR\rlocksResolved\x12#\n" +
+	"read_epoch\x18\t \x01(\x04R\treadEpoch\x12#\n" +
 	"\raborted_locks\x18\r \x01(\bR\fabortedLocks\x12\x1c\n" +
 	"\tsignature\x18\x0e \x01(\fR\tsignature\x12\x10\n" +
 	"\x03txn\x18\x0f \x01(\fR\x03txn\x12\x19\n" +
@@ -4943,29 +4928,29 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Marker)(nil),             // 22: rkcy.v1.Marker
 	(*ProcessRecord)(nil),      // 23: rkcy.v1.ProcessRecord
 	(*PositionRequest)(nil),    // 24: rkcy.v1.PositionRequest
-	(*AggregatedRecord)(nil),   // 25: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 26: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 27: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 28: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 29: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 30: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 31: rkcy.v1.Snapshot
-	(*Received)(nil),           // 32: rkcy.v1.Received
-	(*MessageStream)(nil),      // 33: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 34: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 35: rkcy.v1.Instance
-	(*Lock)(nil),               // 36: rkcy.v1.Lock
-	(*Event)(nil),              // 37: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 38: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 39: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 40: rkcy.v1.IdempotencyRecord
-	(*IdempotencyBlock)(nil),   // 41: rkcy.v1.IdempotencyBlock
-	(*IdempotencyBounds)(nil),  // 42: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 43: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 44: rkcy.v1.StateRecord
-	(*Checkpoint)(nil),         // 45: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 46: rkcy.v1.Suspect
-	(*ReadEpoch)(nil),          // 47: rkcy.v1.ReadEpoch
+	(*Barrier)(nil),            // 25: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 26: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 27: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 28: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 29: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 30: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 31: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 32: rkcy.v1.Snapshot
+	(*Received)(nil),           // 33: rkcy.v1.Received
+	(*MessageStream)(nil),      // 34: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 35: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 36: rkcy.v1.Instance
+	(*Lock)(nil),               // 37: rkcy.v1.Lock
+	(*Event)(nil),              // 38: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 39: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 40: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 41: rkcy.v1.IdempotencyRecord
+	(*IdempotencyBlock)(nil),   // 42: rkcy.v1.IdempotencyBlock
+	(*IdempotencyBounds)(nil),  // 43: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 44: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 45: rkcy.v1.StateRecord
+	(*Checkpoint)(nil),         // 46: rkcy.v1.Checkpoint
+	(*Suspect)(nil),            // 47: rkcy.v1.Suspect
 	(*Deferred)(nil),           // 48: rkcy.v1.Deferred
 	(*Response)(nil),           // 49: rkcy.v1.Response
 	(*DeadLetter)(nil),         // 50: rkcy.v1.DeadLetter
@@ -5004,40 +4989,40 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	18, // 25: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
 	20, // 26: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
 	24, // 27: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	11, // 28: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	26, // 29: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	27, // 30: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	29, // 31: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	30, // 32: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	30, // 33: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	30, // 34: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	30, // 35: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	27, // 36: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	33, // 37: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	34, // 38: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	21, // 39: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
-	2,  // 40: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	35, // 41: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	37, // 42: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	16, // 43: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 44: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	39, // 45: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	49, // 46: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	43, // 47: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	42, // 48: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 49: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	36, // 50: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	38, // 51: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	40, // 52: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	17, // 53: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	20, // 54: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
-	32, // 55: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	31, // 56: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	47, // 57: rkcy.v1.StateRecord.read_epoch:type_name -> rkcy.v1.ReadEpoch
+	25, // 28: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	11, // 29: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	27, // 30: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	28, // 31: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	30, // 32: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	31, // 33: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	31, // 34: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	31, // 35: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	31, // 36: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	28, // 37: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	34, // 38: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	35, // 39: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	21, // 40: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
+	2,  // 41: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	36, // 42: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	38, // 43: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	16, // 44: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 45: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	40, // 46: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	49, // 47: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	44, // 48: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	43, // 49: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 50: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	37, // 51: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	39, // 52: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	41, // 53: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	17, // 54: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	20, // 55: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
+	33, // 56: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	32, // 57: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
 	48, // 58: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	45, // 59: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	42, // 60: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	46, // 61: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	46, // 59: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	43, // 60: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	47, // 61: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
 	5,  // 62: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
 	14, // 63: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
 	15, // 64: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
@@ -5064,14 +5049,15 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_Retry)(nil),
 		(*ProcessRecord_Related)(nil),
 		(*ProcessRecord_PositionRequest)(nil),
+		(*ProcessRecord_Barrier)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[27].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[28].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[31].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[39].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[32].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[40].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -5079,7 +5065,6 @@ func file_rkcy_v1_txn_proto_init() {
 		(*StateRecord_Related)(nil),
 		(*StateRecord_Received)(nil),
 		(*StateRecord_Snapshot)(nil),
-		(*StateRecord_ReadEpoch)(nil),
 		(*StateRecord_Deferred)(nil),
 		(*StateRecord_Checkpoint)(nil),
 		(*StateRecord_IdempotencyBounds)(nil),

@@ -133,16 +133,18 @@ func (s site) topic(name, kind string) string { return s.Prefix + "." + name + "
 
 func (s site) responses() string { return s.Prefix + ".response" }
 
+func (s site) epochs() string { return s.Prefix + ".epoch" }
+
 func (s site) processor(log kafka.Config) processor.Config {
 	cfg := processor.Config{
-		Stream: log, Group: s.Prefix + ".process", ResponseTopic: s.responses(), Router: s,
+		Stream: log, Group: s.Prefix + ".process", TargetGroup: s.Prefix + ".storage", ResponseTopic: s.responses(), EpochTopic: s.epochs(), Router: s,
 		Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session, Cooperative: s.Cooperative, Logger: log.Logger,
 		// Keep this small, so that state snapshots are frequent.
 		StateRecords: 500,
 	}
 	for _, name := range concerns {
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
-			Definition: definition(name), StorageGroup: s.Prefix + ".storage",
+			Definition: definition(name), Partitions: s.Partitions,
 			Topics: engine.Topics{
 				Process: s.topic(name, "process"), State: s.topic(name, "state"),
 				Storage: s.topic(name, "storage"), DeadLetter: s.topic(name, "error"), Journal: s.topic(name, "journal"),

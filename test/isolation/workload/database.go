@@ -10,6 +10,9 @@ import (
 // emptyDatabase is a database without rows. Instances exist only in memory and in the log.
 type emptyDatabase struct{}
 
+// Require implements processor.Loader. No storage worker runs, so no read epoch is ever required.
+func (emptyDatabase) Require(uint64) {}
+
 // Load implements processor.Loader.
 func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil

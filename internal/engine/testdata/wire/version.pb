@@ -1,6 +1,6 @@
-à
-nameenvironment3
-name (0: *primary2B
+ç
+nameenvironment,
+name (0: (2B
 
 name (0:storage_targets@Jidempotency_coordinatorR?
 namecron	time_zone"method*
@@ -10,4 +10,4 @@
 time_field:missedZ#
 nametopicmethod"format*fromr
 caller z
-name	retentionà"author*reason0
+name	retentionàílog_idò"author*reason08

@@ -1,0 +1,67 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+)
+
+// databaseState is the result of checking one storage target.
+type databaseState struct {
+	status *adminv1.DatabaseStatus
+	// position is nil if the database was not reached.
+	position *storage.Position
+	problems []string
+}
+
+// checkDatabases checks all storage targets concurrently.
+func (s *Service) checkDatabases(ctx context.Context) []databaseState {
+	states := make([]databaseState, len(s.Databases))
+	var group sync.WaitGroup
+	for i, d := range s.Databases {
+		own := &states[i]
+		own.status = &adminv1.DatabaseStatus{Target: d.Target, Address: d.Address, State: "not checked"}
+		if d.Check == nil {
+			continue
+		}
+		group.Go(func() {
+			position, problems, err := d.Check(ctx, s.Router.Config())
+			if err == nil {
+				own.status.State, own.position, own.problems = "reachable", &position, problems
+				return
+			}
+			own.status.State = "unreachable"
+			problem := fmt.Sprintf("the database of storage target %s is unreachable", d.Target)
+			if d.Address != "" {
+				own.status.Error = err.Error()
+				problem += ": " + err.Error()
+			}
+			own.problems = []string{Problem(problem, "start the database, or correct its address")}
+		})
+	}
+	group.Wait()
+	return states
+}
+
+// useDatabases replaces the group offsets of storage targets with the applied offsets in their
+// databases. A database that belongs to another log has applied nothing of this one.
+func (l *statusCollector) useDatabases(databases []databaseState) {
+	config, names := l.service.Router.Config(), l.service.Router.Names()
+	for _, d := range databases {
+		if d.position == nil {
+			continue
+		}
+		group := names.TargetGroup(d.status.GetTarget())
+		for tp := range l.positions.committed[group] {
+			var at storage.AppliedOffset
+			if _, _, concern, _, generation, _ := topology.ParseTopic(tp.Topic); d.position.Log == topology.LogOf(config) {
+				at = d.position.Applied[storage.Partition{Concern: concern, Generation: generation, Partition: tp.Partition}]
+			}
+			l.positions.committed[group][tp], l.positions.appliedSequence[group][tp] = at.Next, at.Number
+		}
+	}
+}

@@ -1,0 +1,268 @@
+package frontier
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Collector picks the changes of successive cuts from the records of the storage partitions.
+//
+// Pass it records with Add at any time. Begin starts a cut; once Missing yields nothing, Finish
+// returns it. A cut holds only the last change of each instance, so its size does not depend on how
+// often the instances have changed.
+//
+// A change of a later read epoch can precede the changes of the cut in its partition. The Collector
+// keeps such a change for a later cut, and the partition's applied offset stays before it. After a
+// restart, some changes are therefore applied again, which is harmless: the next cut also includes
+// every later change that the database has.
+type Collector struct {
+	feeds map[storage.Partition]*feed
+	// sorted lists the same feeds by Concern, generation and partition.
+	sorted []*feed
+	// readEpoch is the first read epoch that the current or last cut excludes.
+	readEpoch uint64
+	// end is the offset after the last report of that cut. All reported changes have lower read epochs.
+	end uint64
+	// err is the result of Err.
+	err error
+	// selected holds the last change of each instance in the current cut.
+	selected map[instance]*entry
+	// bytes is the size of the changes in all queues and lists of postponed changes.
+	bytes int
+	// maxPostponed is the size of the postponed changes above which the Collector overflows.
+	maxPostponed, postponedBytes int
+	overflowed                   bool
+}
+
+type instance struct{ concern, key string }
+
+// feed is the state of one storage partition.
+type feed struct {
+	partition storage.Partition
+	order     record.Sequence
+	// read is the position after the last record that Add has consumed.
+	read storage.AppliedOffset
+	// gap is true if the next change is missing although later ones have arrived.
+	gap bool
+	// limit is the sequence number up to which changes may belong to the current cut.
+	limit uint64
+	// queue lists the changes beyond the limit.
+	queue []*entry
+	// postponed lists the changes within the limit that belong to a later read epoch.
+	postponed []*entry
+	// blocks lists the idempotency records in the current cut.
+	blocks []*rkcyv1.Change
+	// applied is the applied offset of the last cut.
+	applied storage.AppliedOffset
+}
+
+// entry is a change with its place in the log.
+type entry struct {
+	change *rkcyv1.Change
+	feed   *feed
+	number uint64
+	// before is the applied offset from which a reader sees this change next.
+	before storage.AppliedOffset
+	bytes  int
+}
+
+// follows reports whether e was committed after another change of the same instance.
+func (e *entry) follows(other *entry) bool {
+	return cmp.Or(cmp.Compare(e.feed.partition.Generation, other.feed.partition.Generation), cmp.Compare(e.number, other.number)) > 0
+}
+
+func (e *entry) instance() instance { return instance{e.feed.partition.Concern, e.change.GetKey()} }
+
+// NewCollector returns a Collector that resumes at the given applied offsets. It overflows if it has
+// to postpone more than maxPostponed bytes of changes.
+func NewCollector(applied map[storage.Partition]storage.AppliedOffset, maxPostponed int) *Collector {
+	c := &Collector{feeds: map[storage.Partition]*feed{}, selected: map[instance]*entry{}, maxPostponed: maxPostponed}
+	for p, at := range applied {
+		f := c.feed(p)
+		f.read, f.applied, f.limit = at, at, at.Number
+		f.order.Begin(at.Number)
+	}
+	return c
+}
+
+func (c *Collector) feed(p storage.Partition) *feed {
+	f := c.feeds[p]
+	if f == nil {
+		f = &feed{partition: p}
+		f.order.Begin(0)
+		c.feeds[p], c.sorted = f, append(c.sorted, f)
+		slices.SortFunc(c.sorted, func(a, b *feed) int { return a.partition.Compare(b.partition) })
+	}
+	return f
+}
+
+// Read returns the position up to which a partition has been read.
+func (c *Collector) Read(p storage.Partition) storage.AppliedOffset { return c.feed(p).read }
+
+// Bytes returns the size of the changes that wait for a later cut.
+func (c *Collector) Bytes() int { return c.bytes }
+
+// Add consumes the next record of a storage partition, and reports whether it is a new change. It
+// returns an error if the record is corrupt, and has then not consumed it.
+func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
+	f := c.feed(p)
+	if r.Offset < f.read.Next {
+		if r.Sequence > f.read.Number { // the consumer has started over, because its offset no longer existed
+			return false, fmt.Errorf("%w: change %d of %s[%d] is at offset %d, but the topic had reached offset %d without it",
+				ErrDiverged, r.Sequence, r.Topic, r.Partition, r.Offset, f.read.Next)
+		}
+		return false, nil
+	}
+	order := f.order
+	if !order.Take(r) {
+		// The record is a duplicate, or has overtaken a missing change and will be resent. In the
+		// second case, do not advance the offset until the gap is filled, so that the log retains
+		// the record.
+		if f.gap = f.gap || r.Sequence > f.read.Number; !f.gap {
+			f.read.Next = r.Next()
+		}
+		return false, nil
+	}
+	change, err := wire.Change(r.Value)
+	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetIdempotency() == nil) {
+		err = errors.New("it lacks a key or a sequence number")
+	}
+	if err != nil { // only processors write to this topic, so skipping the record could lose a change
+		return false, fmt.Errorf("storage record at %s[%d]@%d is not a valid change: %w", r.Topic, r.Partition, r.Offset, err)
+	}
+	e := &entry{change: change, feed: f, number: r.Sequence, before: f.read, bytes: len(r.Value)}
+	f.order, f.read, f.gap = order, storage.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
+	if e.number <= f.limit {
+		c.classify(e)
+	} else {
+		f.queue, c.bytes = append(f.queue, e), c.bytes+e.bytes
+	}
+	return true, nil
+}
+
+// Begin starts the cut at which the frontier stands. Its read epoch must not be lower than that of
+// any cut that the database has.
+func (c *Collector) Begin(at *Frontier) {
+	c.readEpoch, c.end = at.ReadEpoch(), uint64(at.Next()) //nolint:gosec // an offset is not negative
+	for p, number := range at.Changes() {
+		f := c.feed(p)
+		f.limit = max(f.limit, number)
+	}
+	c.postponedBytes = 0
+	for _, f := range c.sorted {
+		n := 0
+		for n < len(f.queue) && f.queue[n].number <= f.limit {
+			n++
+		}
+		candidates := append(f.postponed, f.queue[:n]...) //nolint:gocritic // f.postponed is replaced below
+		f.postponed, f.queue = nil, slices.Delete(f.queue, 0, n)
+		for _, e := range candidates {
+			c.bytes -= e.bytes
+			c.classify(e)
+		}
+	}
+}
+
+// classify adds a change within its partition's limit to the current cut, or postpones it.
+func (c *Collector) classify(e *entry) {
+	f := e.feed
+	switch {
+	case e.change.GetReadEpoch() >= c.end:
+		c.err = fmt.Errorf("%w: change %d in partition %d of %s was made after it had been reported, so it has replaced a lost change",
+			ErrDiverged, e.number, f.partition.Partition, f.partition.Concern)
+	case e.change.GetReadEpoch() >= c.readEpoch && !failpoint.Off(failpoint.ConsistentCuts):
+		c.overflowed = c.overflowed || c.postponedBytes > c.maxPostponed
+		if !c.overflowed || len(f.postponed) == 0 { // the first one determines the applied offset
+			f.postponed = append(f.postponed, e)
+			c.bytes, c.postponedBytes = c.bytes+e.bytes, c.postponedBytes+e.bytes
+		}
+	case e.change.GetIdempotency() != nil:
+		f.blocks = append(f.blocks, e.change)
+	default:
+		if last := c.selected[e.instance()]; last == nil || e.follows(last) {
+			c.selected[e.instance()] = e
+		}
+	}
+}
+
+// Err returns an error that wraps ErrDiverged if the current cut contradicts the reports. Such a cut
+// must not be applied.
+func (c *Collector) Err() error { return c.err }
+
+// Overflowed reports whether the Collector has dropped postponed changes to save memory. The
+// current cut is still valid, but the next one needs a new Collector.
+func (c *Collector) Overflowed() bool { return c.overflowed }
+
+// Missing returns the partitions that may have unread changes of the current cut, in order.
+func (c *Collector) Missing() (missing []storage.Partition) {
+	for _, f := range c.sorted {
+		if f.read.Number < f.limit {
+			missing = append(missing, f.partition)
+		}
+	}
+	return missing
+}
+
+// Finish returns the changes of the current cut, and the applied offsets that differ from the last
+// cut's. No partition may be missing. Without a call to Begin, Finish returns only the offsets that
+// have moved past duplicates.
+func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Partition]storage.AppliedOffset) {
+	changes := map[*feed][]*rkcyv1.Change{}
+	for _, e := range slices.SortedFunc(maps.Values(c.selected), func(a, b *entry) int { return cmp.Compare(a.number, b.number) }) {
+		changes[e.feed] = append(changes[e.feed], e.change)
+	}
+	applied = map[storage.Partition]storage.AppliedOffset{}
+	var incomplete *feed // the oldest feed of the Concern with changes left over
+	for _, f := range c.sorted {
+		c.dropSuperseded(f)
+		if all := append(changes[f], f.blocks...); len(all) > 0 { //nolint:gocritic // changes[f] is not used again
+			batches = append(batches, storage.Batch{Partition: f.partition, Changes: all})
+		}
+		f.blocks = nil
+		if incomplete != nil && incomplete.partition.Concern != f.partition.Concern {
+			incomplete = nil
+		}
+		// While a restart would apply changes of an older generation again, it must also apply the
+		// changes that follow them.
+		if incomplete != nil && incomplete.partition.Generation < f.partition.Generation {
+			continue
+		}
+		at := f.read
+		if len(f.postponed) > 0 {
+			at, incomplete = f.postponed[0].before, cmp.Or(incomplete, f)
+		} else if len(f.queue) > 0 {
+			at = f.queue[0].before
+		}
+		if at != f.applied {
+			f.applied, applied[f.partition] = at, at
+		}
+	}
+	c.selected = map[instance]*entry{}
+	return batches, applied
+}
+
+// dropSuperseded drops the postponed changes that a later change in the cut overwrites. This happens
+// to a parent that is written for a child's update while a transaction of an earlier read epoch
+// holds its lock.
+func (c *Collector) dropSuperseded(f *feed) {
+	if c.overflowed { // dropping the first entry would move the applied offset past changes that were not kept
+		return
+	}
+	f.postponed = slices.DeleteFunc(f.postponed, func(e *entry) bool {
+		last := c.selected[e.instance()]
+		if last == nil || !last.follows(e) {
+			return false
+		}
+		c.bytes -= e.bytes
+		return true
+	})
+}

@@ -1,0 +1,231 @@
+package frontier
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The partitions of two generations of one Concern.
+var (
+	older = storage.Partition{Concern: "c", Generation: 1}
+	newer = storage.Partition{Concern: "c", Generation: 2}
+)
+
+type (
+	limits  = map[storage.Partition]uint64
+	offsets = map[storage.Partition]storage.AppliedOffset
+)
+
+// logged is a change in a storage partition. Its version is its sequence number. If it has no key,
+// it carries idempotency records.
+type logged struct {
+	partition storage.Partition
+	offset    int64
+	number    uint64
+	key       string
+	readEpoch uint64
+}
+
+func (l logged) record(t *testing.T) *record.Record {
+	t.Helper()
+	c := &rkcyv1.Change{Key: l.key, ReadEpoch: l.readEpoch, After: &rkcyv1.Instance{Version: l.number}}
+	if l.key == "" {
+		c.After, c.Idempotency = nil, &rkcyv1.IdempotencyBlock{}
+	}
+	return &record.Record{Topic: "topic", Offset: l.offset, Sequence: l.number, Value: marshal(t, c)}
+}
+
+func add(t *testing.T, c *Collector, changes ...logged) {
+	t.Helper()
+	for _, l := range changes {
+		if _, err := c.Add(l.partition, l.record(t)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func frontierAt(t *testing.T, readEpoch uint64, reported limits) *Frontier {
+	t.Helper()
+	state := &rkcyv1.Frontier{Next: 1000, ReadEpoch: readEpoch}
+	for p, n := range reported {
+		state.Partitions = append(state.Partitions, &rkcyv1.FrontierPartition{
+			Report: &rkcyv1.PartitionReport{Concern: p.Concern, Generation: p.Generation, Partition: p.Partition, Changes: n},
+		})
+	}
+	return decode(t, marshal(t, state))
+}
+
+// describe lists changes as GENERATION:KEYVERSION.
+func describe(batches []storage.Batch) string {
+	var words []string
+	for _, b := range batches {
+		for _, c := range b.Changes {
+			if c.GetIdempotency() != nil {
+				words = append(words, "block")
+			} else {
+				words = append(words, fmt.Sprintf("%d:%s%d", b.Partition.Generation, c.GetKey(), c.GetAfter().GetVersion()))
+			}
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+func TestCollectorCuts(t *testing.T) {
+	type cut struct {
+		// restart replaces the Collector with one that resumes at the applied offsets.
+		restart   bool
+		add       []logged
+		readEpoch uint64
+		reported  limits
+
+		want       string
+		applied    offsets
+		overflowed bool
+	}
+	const roomy = 1 << 20
+	unsorted := []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "b", 1}}
+	generations := []logged{{newer, 0, 1, "b", 2}, {older, 0, 1, "a", 5}, {older, 1, 2, "b", 1}}
+	crowded := []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "b", 2}, {older, 2, 3, "a", 1}}
+	for name, c := range map[string]struct {
+		maxPostponed int
+		cuts         []cut
+	}{
+		"last change of each instance, and every idempotency block": {roomy, []cut{{
+			add:       []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "", 1}, {older, 2, 3, "b", 1}, {older, 3, 4, "", 1}, {older, 4, 5, "a", 1}},
+			readEpoch: 2, reported: limits{older: 5}, want: "1:b3 1:a5 block block", applied: offsets{older: {Next: 5, Number: 5}},
+		}}},
+		"unreported change": {roomy, []cut{
+			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 2}}, readEpoch: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
+			{readEpoch: 3, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
+		}},
+		"postponed change": {roomy, []cut{
+			{add: unsorted, readEpoch: 2, reported: limits{older: 2}, want: "1:b2"},
+			{readEpoch: 3, reported: limits{older: 2}, want: "1:a1", applied: offsets{older: {Next: 2, Number: 2}}},
+		}},
+		"postponed change after a restart": {roomy, []cut{
+			{add: unsorted, readEpoch: 2, reported: limits{older: 2}, want: "1:b2"},
+			{restart: true, add: unsorted, readEpoch: 3, reported: limits{older: 2}, want: "1:a1 1:b2", applied: offsets{older: {Next: 2, Number: 2}}},
+		}},
+		"superseded change": {roomy, []cut{
+			{add: []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "a", 1}}, readEpoch: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
+			{readEpoch: 3, reported: limits{older: 2}},
+		}},
+		"generations after a restart": {roomy, []cut{
+			{add: generations, readEpoch: 3, reported: limits{older: 2, newer: 1}, want: "2:b1"},
+			{
+				restart: true, add: generations, readEpoch: 6, reported: limits{older: 2, newer: 1},
+				want: "1:a1 2:b1", applied: offsets{older: {Next: 2, Number: 2}, newer: {Next: 1, Number: 1}},
+			},
+		}},
+		"overflow": {0, []cut{
+			{add: crowded, readEpoch: 2, reported: limits{older: 3}, want: "1:a3", overflowed: true},
+			{restart: true, add: crowded, readEpoch: 3, reported: limits{older: 3}, want: "1:b2 1:a3", applied: offsets{older: {Next: 3, Number: 3}}},
+		}},
+		"duplicates": {roomy, []cut{
+			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 1}, {older, 2, 1, "a", 1}}, readEpoch: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 3, Number: 2}}},
+			{restart: true, add: []logged{{older, 1, 2, "a", 1}, {older, 3, 2, "a", 1}}, readEpoch: 3, reported: limits{older: 2}, applied: offsets{older: {Next: 4, Number: 2}}},
+		}},
+		"gap": {roomy, []cut{
+			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 3, "c", 2}, {older, 2, 1, "a", 1}}, readEpoch: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
+			{add: []logged{{older, 3, 2, "b", 2}, {older, 4, 3, "c", 2}}, readEpoch: 3, reported: limits{older: 3}, want: "1:b2 1:c3", applied: offsets{older: {Next: 5, Number: 3}}},
+		}},
+	} {
+		for _, readAhead := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s, read ahead: %v", name, readAhead), func(t *testing.T) {
+				stored := offsets{}
+				collector := NewCollector(nil, c.maxPostponed)
+				for i, step := range c.cuts {
+					if step.restart {
+						collector = NewCollector(stored, c.maxPostponed)
+					}
+					if readAhead {
+						add(t, collector, step.add...)
+					}
+					collector.Begin(frontierAt(t, step.readEpoch, step.reported))
+					if !readAhead {
+						add(t, collector, step.add...)
+					}
+					if missing := collector.Missing(); len(missing) > 0 {
+						t.Fatalf("cut %d lacks changes of %v", i, missing)
+					}
+					batches, applied := collector.Finish()
+					if got := describe(batches); got != step.want || !maps.Equal(applied, step.applied) || collector.Overflowed() != step.overflowed {
+						t.Fatalf("cut %d is %q, %v, overflowed: %v; want %q, %v, %v", i, got, applied, collector.Overflowed(), step.want, step.applied, step.overflowed)
+					}
+					maps.Copy(stored, applied)
+				}
+				if n := collector.Bytes(); n != 0 {
+					t.Errorf("%d bytes are left after the last cut", n)
+				}
+			})
+		}
+	}
+}
+
+func TestCutWaitsForEveryReportedChange(t *testing.T) {
+	c := NewCollector(nil, 0)
+	c.Begin(frontierAt(t, 2, limits{older: 2, newer: 1}))
+	for _, step := range []struct {
+		change  logged
+		isNew   bool
+		missing []storage.Partition
+	}{
+		{logged{older, 0, 2, "b", 1}, false, []storage.Partition{older, newer}},
+		{logged{older, 1, 1, "a", 1}, true, []storage.Partition{older, newer}},
+		{logged{newer, 0, 1, "c", 1}, true, []storage.Partition{older}},
+		{logged{older, 2, 1, "a", 1}, false, []storage.Partition{older}},
+		{logged{older, 3, 2, "b", 1}, true, nil},
+	} {
+		isNew, err := c.Add(step.change.partition, step.change.record(t))
+		if err != nil || isNew != step.isNew || !slices.Equal(c.Missing(), step.missing) {
+			t.Fatalf("after %v: new: %v, missing %v, error %v; want %v, %v", step.change, isNew, c.Missing(), err, step.isNew, step.missing)
+		}
+	}
+}
+
+func TestInvalidRecordIsNotConsumed(t *testing.T) {
+	at := storage.AppliedOffset{Next: 5, Number: 2}
+	for name, c := range map[string]struct {
+		record   *record.Record
+		diverged bool
+	}{
+		"garbage":                     {&record.Record{Offset: 5, Sequence: 3, Value: []byte{0xff, 0xff, 0xff}}, false},
+		"no key":                      {&record.Record{Offset: 5, Sequence: 3}, false},
+		"no sequence number":          {logged{older, 5, 0, "a", 1}.record(t), false},
+		"new change at an old offset": {logged{older, 4, 3, "a", 1}.record(t), true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			collector := NewCollector(offsets{older: at}, 0)
+			if isNew, err := collector.Add(older, c.record); isNew || err == nil || errors.Is(err, ErrDiverged) != c.diverged {
+				t.Errorf("Add returned %v, %v; want an error, with divergence: %v", isNew, err, c.diverged)
+			}
+			if got := collector.Read(older); got != at {
+				t.Errorf("the partition was read up to %v, want %v", got, at)
+			}
+		})
+	}
+}
+
+// If a storage topic has lost its end and a new owner has reused the numbers, the new changes must not
+// pass for the reported ones.
+func TestCollectorDetectsReplacedChange(t *testing.T) {
+	p := storage.Partition{Concern: "c", Generation: 1}
+	at := frontierAt(t, 5, limits{p: 1})
+	collector := NewCollector(nil, 1<<20)
+	collector.Begin(at)
+	value := marshal(t, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 1}, ReadEpoch: uint64(at.Next())})
+	if _, err := collector.Add(p, &record.Record{Sequence: 1, Value: value}); err != nil {
+		t.Fatal(err)
+	}
+	if err := collector.Err(); !errors.Is(err, ErrDiverged) {
+		t.Errorf("Err returned %v, want ErrDiverged", err)
+	}
+}

@@ -1,0 +1,239 @@
+// Package frontier selects the changes that take a database from one consistent state to the next.
+//
+// Every transaction is decided in one read epoch, and never depends on a transaction of a later
+// one. The changes of all read epochs before some epoch therefore form a consistent cut. A
+// [Frontier] follows the workers' reports to determine the latest such cut that is complete. A
+// [Collector] then picks its changes from the storage partitions, which are not sorted by read
+// epoch. docs/design/read-epochs.md describes the protocol.
+//
+// Like the engine, the package does no I/O and has no clock. Its types are not safe for concurrent
+// use.
+package frontier
+
+import (
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"iter"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ErrDiverged is wrapped by errors that prove that the brokers have lost acknowledged records.
+var ErrDiverged = errors.New("the log has lost acknowledged records")
+
+// maxClosed limits the length of rkcyv1.Frontier.Closed.
+const maxClosed = 64
+
+// Frontier reduces the reports of the epoch topic to the latest complete cut.
+type Frontier struct {
+	state *rkcyv1.Frontier
+	index map[storage.Partition]*rkcyv1.FrontierPartition
+}
+
+// Decode returns the Frontier that Encode has serialized. An empty input yields the Frontier of an
+// empty topic.
+func Decode(raw []byte) (*Frontier, error) {
+	f := &Frontier{state: &rkcyv1.Frontier{}, index: map[storage.Partition]*rkcyv1.FrontierPartition{}}
+	if err := proto.Unmarshal(raw, f.state); err != nil {
+		return nil, fmt.Errorf("decode the frontier: %w", err)
+	}
+	for _, p := range f.state.GetPartitions() {
+		f.index[partitionOf(p.GetReport())] = p
+	}
+	return f, nil
+}
+
+// Encode serializes the Frontier.
+func (f *Frontier) Encode() ([]byte, error) { return proto.Marshal(f.state) }
+
+// Next returns the offset of the next report.
+func (f *Frontier) Next() int64 { return f.state.GetNext() }
+
+// ReadEpoch returns the read epoch before which all changes have been reported.
+func (f *Frontier) ReadEpoch() uint64 { return f.state.GetReadEpoch() }
+
+// TimeMs returns the time of the report that last advanced ReadEpoch, in Unix ms.
+func (f *Frontier) TimeMs() int64 { return f.state.GetTimeMs() }
+
+// Follows reports whether value is the last record that was passed to Add.
+func (f *Frontier) Follows(value []byte) bool { return checksum(value) == f.state.GetChecksum() }
+
+func checksum(value []byte) uint32 { return crc32.Checksum(value, crc32.MakeTable(crc32.Castagnoli)) }
+
+// Changes yields the sequence number of the last reported change of each partition.
+func (f *Frontier) Changes() iter.Seq2[storage.Partition, uint64] {
+	return func(yield func(storage.Partition, uint64) bool) {
+		for _, p := range f.state.GetPartitions() {
+			if !yield(partitionOf(p.GetReport()), p.GetReport().GetChanges()) {
+				return
+			}
+		}
+	}
+}
+
+// Laggard returns the last report of a partition that keeps ReadEpoch from advancing, or nil if no
+// partition has been reported. It prefers a partition that has not closed its read epochs to one
+// that only waits for markers, because the latter is usually waiting for the former.
+func (f *Frontier) Laggard() *rkcyv1.PartitionReport {
+	var worst *rkcyv1.FrontierPartition
+	for p := range f.current() {
+		if p.GetResolved() <= f.ReadEpoch() && (worst == nil || p.GetClosed() < worst.GetClosed()) {
+			worst = p
+		}
+	}
+	return worst.GetReport()
+}
+
+// Add applies the record at offset Next. A record that is not a report only takes up its offset.
+// The error wraps ErrDiverged; the Frontier must not be used after it.
+func (f *Frontier) Add(value []byte) error {
+	s, offset := f.state, f.state.GetNext()
+	s.Next, s.Checksum = offset+1, checksum(value)
+	report := &rkcyv1.EpochReport{}
+	if proto.Unmarshal(value, report) != nil {
+		return nil //nolint:nilerr // only workers write reports, and a worker never writes an invalid one
+	}
+	end := uint64(s.GetNext()) //nolint:gosec // an offset is not negative
+	if report.GetReadEpoch() >= end {
+		return fmt.Errorf("%w: a worker has seen offset %d of the epoch topic, but its report is at offset %d", ErrDiverged, report.GetReadEpoch()-1, offset)
+	}
+	f.advanceReleased(end) // the report may give these partitions a new owner, who starts in a later read epoch
+	for _, r := range report.GetPartitions() {
+		if err := f.update(r, report.GetReadEpoch(), end); err != nil {
+			return err
+		}
+	}
+	f.advanceReleased(end)
+	closed, resolved := end, end
+	for p := range f.current() {
+		closed, resolved = min(closed, p.GetClosed()), min(resolved, p.GetResolved())
+	}
+	if resolved > s.GetReadEpoch() {
+		s.ReadEpoch, s.TimeMs = resolved, report.GetTimeMs()
+	}
+	f.recordClosed(closed)
+	return nil
+}
+
+// current yields the partitions that have not been retired.
+func (f *Frontier) current() iter.Seq[*rkcyv1.FrontierPartition] {
+	return func(yield func(*rkcyv1.FrontierPartition) bool) {
+		for _, p := range f.state.GetPartitions() {
+			if !p.GetRetired() && !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+// advanceReleased moves the released partitions to the given end of the topic. Their next owners
+// must append a report first, and then start in a read epoch beyond its offset.
+func (f *Frontier) advanceReleased(end uint64) {
+	for p := range f.current() {
+		if r := p.GetReport(); r.GetReleased() {
+			if p.Closed = end; !r.GetLocked() {
+				p.Resolved = end
+			}
+		}
+	}
+}
+
+// update applies the report of one partition, which closes the read epochs before readEpoch.
+func (f *Frontier) update(r *rkcyv1.PartitionReport, readEpoch, end uint64) error {
+	if f.index[partitionOf(r)] == nil {
+		f.retire(r)
+	}
+	p := f.index[partitionOf(r)]
+	if p == nil { // its first owner
+		p = f.insert(&rkcyv1.FrontierPartition{Report: r, Closed: end, Resolved: end})
+	}
+	last := p.GetReport()
+	if contradicts(r, last) {
+		return fmt.Errorf("%w: partition %d of %s had %d changes in ownership epoch %d, but an owner with epoch %d has resumed after change %d",
+			ErrDiverged, r.GetPartition(), r.GetConcern(), last.GetChanges(), last.GetEpoch(), r.GetEpoch(), r.GetStart())
+	}
+	if p.GetRetired() || r.GetEpoch() < last.GetEpoch() || r.GetEpoch() == last.GetEpoch() && last.GetReleased() {
+		return nil // a late report of a former owner
+	}
+	r.Changes = max(r.GetChanges(), last.GetChanges()) // the reports of one owner can arrive out of order
+	p.Report, p.Closed = r, max(p.GetClosed(), readEpoch)
+	p.Resolved = max(p.GetResolved(), f.closedBefore(r.GetBarrier()))
+	if !r.GetLocked() {
+		p.Resolved = max(p.GetResolved(), readEpoch)
+	}
+	return nil
+}
+
+// contradicts reports whether two reports of a partition cannot both come from an intact log.
+func contradicts(r, last *rkcyv1.PartitionReport) bool {
+	switch {
+	case r.GetEpoch() > last.GetEpoch(): // a takeover recovers every committed change
+		return r.GetStart() < last.GetChanges()
+	case r.GetEpoch() < last.GetEpoch(): // a former owner commits nothing after the takeover
+		return r.GetChanges() > last.GetChanges()
+	}
+	return r.GetWriter() != last.GetWriter() // only one bid wins an epoch
+}
+
+// retire retires the earlier generations of r's Concern. If they may have had locks, these have moved
+// to unknown partitions of the new generation. All of its partitions then hold the frontier back
+// until their first owners report.
+func (f *Frontier) retire(r *rkcyv1.PartitionReport) {
+	var locked *rkcyv1.FrontierPartition
+	for p := range f.current() {
+		if old := p.GetReport(); old.GetConcern() == r.GetConcern() && old.GetGeneration() < r.GetGeneration() {
+			p.Retired = true
+			if (old.GetLocked() || !old.GetReleased()) && (locked == nil || p.GetResolved() < locked.GetResolved()) {
+				locked = p
+			}
+		}
+	}
+	if locked == nil {
+		return
+	}
+	for i := range r.GetCount() {
+		f.insert(&rkcyv1.FrontierPartition{
+			Report: &rkcyv1.PartitionReport{Concern: r.GetConcern(), Generation: r.GetGeneration(), Partition: i, Count: r.GetCount(), Locked: true, Released: true},
+			Closed: locked.GetClosed(), Resolved: locked.GetResolved(),
+		})
+	}
+}
+
+func (f *Frontier) insert(p *rkcyv1.FrontierPartition) *rkcyv1.FrontierPartition {
+	f.index[partitionOf(p.GetReport())], f.state.Partitions = p, append(f.state.Partitions, p)
+	return p
+}
+
+// recordClosed records the read epoch that all partitions have closed as of the last report.
+func (f *Frontier) recordClosed(closed uint64) {
+	s := f.state
+	if n := len(s.GetClosed()); n == 0 || closed > s.GetClosed()[n-1].GetReadEpoch() {
+		s.Closed = append(s.Closed, &rkcyv1.ClosedEpoch{Offset: s.GetNext(), ReadEpoch: closed})
+	}
+	s.Closed = slices.DeleteFunc(s.Closed, func(c *rkcyv1.ClosedEpoch) bool { return c.GetReadEpoch() <= s.GetReadEpoch() })
+	if n := len(s.GetClosed()); n > maxClosed {
+		// Dropping an entry only makes some barriers resolve an earlier epoch. Keep the oldest entries
+		// for the barriers in a long backlog, and the newest for the barriers to come.
+		s.Closed = slices.Delete(s.Closed, n/2, n/2+1)
+	}
+}
+
+// closedBefore returns the read epoch that all partitions had closed with the reports before an
+// offset, or 0 if that is unknown or no longer matters.
+func (f *Frontier) closedBefore(offset int64) uint64 {
+	for _, c := range slices.Backward(f.state.GetClosed()) {
+		if c.GetOffset() <= offset {
+			return c.GetReadEpoch()
+		}
+	}
+	return 0
+}
+
+func partitionOf(r *rkcyv1.PartitionReport) storage.Partition {
+	return storage.Partition{Concern: r.GetConcern(), Generation: r.GetGeneration(), Partition: r.GetPartition()}
+}

@@ -1,0 +1,206 @@
+package frontier
+
+import (
+	"errors"
+	"maps"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// owner describes the report of one of two partitions. The zero value is partition 0 of the first
+// generation, as its first owner reports it.
+type owner struct {
+	partition int32
+	// repartitions and takeovers count the earlier generations and the earlier owners.
+	repartitions           uint32
+	takeovers              uint64
+	writer, start, changes uint64
+	barrier                int64
+	locked, released       bool
+}
+
+// report is a record of the epoch topic, with the read epoch of the frontier after it.
+type report struct {
+	readEpoch uint64
+	of        []owner
+	want      uint64
+}
+
+func marshal(t *testing.T, m proto.Message) []byte {
+	t.Helper()
+	raw, err := proto.Marshal(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raw
+}
+
+func decode(t *testing.T, raw []byte) *Frontier {
+	t.Helper()
+	f, err := Decode(raw)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+func (r report) encode(t *testing.T, timeMs int64) []byte {
+	t.Helper()
+	m := &rkcyv1.EpochReport{ReadEpoch: r.readEpoch, TimeMs: timeMs}
+	for _, o := range r.of {
+		m.Partitions = append(m.Partitions, &rkcyv1.PartitionReport{
+			Concern: "c", Generation: o.repartitions + 1, Partition: o.partition, Count: 2, Epoch: o.takeovers + 1,
+			Writer: o.writer, Start: o.start, Changes: o.changes, Barrier: o.barrier, Locked: o.locked, Released: o.released,
+		})
+	}
+	return marshal(t, m)
+}
+
+// replay checks the frontier after each report. It serializes the frontier every time, as if the
+// storage worker had restarted.
+func replay(t *testing.T, reports []report) *Frontier {
+	t.Helper()
+	f := decode(t, nil)
+	for i, r := range reports {
+		offset := int64(i)
+		value, before, wantTime := r.encode(t, 1000+offset), f.ReadEpoch(), f.TimeMs()
+		if err := f.Add(value); err != nil {
+			t.Fatalf("offset %d: %v", offset, err)
+		}
+		raw, err := f.Encode()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r.want > before {
+			wantTime = 1000 + offset
+		}
+		if f = decode(t, raw); f.ReadEpoch() != r.want || f.TimeMs() != wantTime || f.Next() != offset+1 {
+			t.Fatalf("offset %d: read epoch %d, time %d, next %d; want read epoch %d, time %d", offset, f.ReadEpoch(), f.TimeMs(), f.Next(), r.want, wantTime)
+		}
+		if !f.Follows(value) || f.Follows(r.encode(t, 1)) {
+			t.Fatalf("offset %d: Follows does not identify the last report", offset)
+		}
+	}
+	return f
+}
+
+func TestFrontierAdvances(t *testing.T) {
+	first, second := []owner{{}}, []owner{{partition: 1}}
+	takeOne, takeBoth := report{0, first, 1}, report{0, []owner{{}, {partition: 1}}, 1}
+	for name, reports := range map[string][]report{
+		"to the lowest closed read epoch": {
+			takeBoth, {1, first, 1}, {2, first, 1}, {2, second, 2}, {4, second, 2}, {4, first, 4},
+		},
+		"until a new partition's first read epoch": {
+			takeOne, {0, second, 1}, {2, first, 2}, {3, first, 2}, {3, second, 3},
+		},
+		"past locks only with a barrier that follows all reports": {
+			takeBoth, {1, first, 1}, {2, []owner{{locked: true}}, 1}, {2, second, 1},
+			{2, []owner{{locked: true, barrier: 3}}, 1},
+			{2, []owner{{locked: true, barrier: 4}}, 2},
+		},
+		"past a released partition until its takeover": {
+			takeBoth, {1, []owner{{partition: 1, released: true}}, 1}, {2, first, 2}, {3, first, 3},
+			{0, []owner{{partition: 1, takeovers: 1}}, 3}, {5, first, 5}, {6, first, 5},
+			{7, []owner{{partition: 1, takeovers: 1}}, 6},
+		},
+		"past released locks only with the next owner's barrier": {
+			takeBoth, {1, []owner{{partition: 1, released: true, locked: true}}, 1}, {2, first, 1}, {3, first, 1},
+			{0, []owner{{partition: 1, takeovers: 1, locked: true}}, 1},
+			{5, []owner{{partition: 1, takeovers: 1, locked: true, barrier: 5}}, 3},
+		},
+		"without the reports of a former owner": {
+			takeOne, {0, []owner{{takeovers: 1}}, 1}, {2, first, 1}, {3, []owner{{takeovers: 1}}, 3},
+		},
+		"despite a report that its owner's release has overtaken": {
+			takeBoth, {1, []owner{{partition: 1, released: true}}, 1}, {1, second, 1}, {3, first, 3},
+		},
+		"past a retired generation without locks": {
+			takeOne, {1, []owner{{released: true}}, 2},
+			{0, []owner{{repartitions: 1}}, 3}, {3, []owner{{repartitions: 1}}, 3}, {4, []owner{{repartitions: 1}}, 4},
+		},
+		"past retired locks only when every new partition has reported": {
+			takeOne, {1, []owner{{released: true, locked: true}}, 1},
+			{0, []owner{{repartitions: 1, locked: true}}, 1}, {3, []owner{{repartitions: 1}}, 1},
+			{0, []owner{{repartitions: 1, partition: 1, locked: true}}, 1}, {5, []owner{{repartitions: 1, partition: 1}}, 3},
+		},
+		"past a generation that was not released only when every new partition has reported": {
+			takeOne, {0, []owner{{repartitions: 1}}, 1}, {2, []owner{{repartitions: 1}}, 1},
+			{0, []owner{{repartitions: 1, partition: 1, locked: true}}, 1}, {4, []owner{{repartitions: 1, partition: 1}}, 2},
+		},
+	} {
+		t.Run(name, func(t *testing.T) { replay(t, reports) })
+	}
+}
+
+func TestFrontierDetectsDivergence(t *testing.T) {
+	history := []report{{0, []owner{{takeovers: 1, start: 3, changes: 3}}, 1}, {1, []owner{{takeovers: 1, start: 3, changes: 5}}, 1}}
+	for name, c := range map[string]struct {
+		last     report
+		diverged bool
+	}{
+		"read epoch at its own offset":       {report{readEpoch: 2}, false},
+		"read epoch beyond its own offset":   {report{readEpoch: 3}, true},
+		"takeover with all changes":          {report{of: []owner{{takeovers: 2, start: 5, changes: 5}}}, false},
+		"takeover that has lost a change":    {report{of: []owner{{takeovers: 2, start: 4, changes: 9}}}, true},
+		"former owner with known changes":    {report{of: []owner{{changes: 3}}}, false},
+		"former owner with unknown changes":  {report{of: []owner{{changes: 6}}}, true},
+		"two writers in one ownership epoch": {report{of: []owner{{takeovers: 1, writer: 7, start: 3, changes: 5}}}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			err := replay(t, history).Add(c.last.encode(t, 0))
+			if c.diverged && !errors.Is(err, ErrDiverged) || !c.diverged && err != nil {
+				t.Errorf("Add returned %v; want divergence: %v", err, c.diverged)
+			}
+		})
+	}
+}
+
+func TestChangesSurviveReorderingAndRetirement(t *testing.T) {
+	f := replay(t, []report{
+		{0, []owner{{}}, 1}, {1, []owner{{changes: 5}}, 1}, {1, []owner{{changes: 2}}, 1},
+		{1, []owner{{changes: 4, released: true}}, 4}, {0, []owner{{repartitions: 1, changes: 1}}, 5},
+	})
+	want := map[storage.Partition]uint64{{Concern: "c", Generation: 1}: 5, {Concern: "c", Generation: 2}: 1}
+	if got := maps.Collect(f.Changes()); !maps.Equal(got, want) {
+		t.Errorf("Changes = %v, want %v", got, want)
+	}
+}
+
+func TestLaggardPrefersPartitionWithOpenReadEpoch(t *testing.T) {
+	if got := decode(t, nil).Laggard(); got != nil {
+		t.Errorf("an empty frontier waits for %v", got)
+	}
+	f := replay(t, []report{{0, []owner{{}, {partition: 1}}, 1}, {1, []owner{{}}, 1}, {2, []owner{{locked: true}}, 1}})
+	if got := f.Laggard(); got.GetPartition() != 1 {
+		t.Errorf("the frontier waits for %v, want partition 1", got)
+	}
+}
+
+func TestLongWaitForBarrierKeepsStateSmall(t *testing.T) {
+	const last = 4 * maxClosed
+	reports := []report{{0, []owner{{}}, 1}}
+	for n := uint64(1); n <= last; n++ {
+		reports = append(reports, report{n, []owner{{locked: true}}, 1})
+	}
+	if n := len(replay(t, reports).state.GetClosed()); n != maxClosed {
+		t.Errorf("%d closed read epochs are kept, want %d", n, maxClosed)
+	}
+	// Both the oldest and the newest barriers still take effect.
+	replay(t, append(reports, report{last, []owner{{locked: true, barrier: 4}}, 3}, report{last, []owner{{locked: true, barrier: last + 1}}, last}))
+}
+
+func TestGarbageOnlyTakesUpItsOffset(t *testing.T) {
+	garbage := []byte{0xff, 0xff, 0xff}
+	f := replay(t, []report{{0, []owner{{}}, 1}})
+	if err := f.Add(garbage); err != nil || f.Next() != 2 || f.ReadEpoch() != 1 || !f.Follows(garbage) {
+		t.Errorf("next %d, read epoch %d, error %v", f.Next(), f.ReadEpoch(), err)
+	}
+	if _, err := Decode(garbage); err == nil {
+		t.Error("garbage was decoded as a frontier")
+	}
+}

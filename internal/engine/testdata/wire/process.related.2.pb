@@ -1,0 +1,3 @@
+2.
+parent
+concernkeyvalue"concern(0

@@ -1,0 +1,3 @@
+*.
+parent
+concernkeyvalue"concern(0

@@ -1,0 +1,79 @@
+package kafka
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// Follower reads a changing set of partitions without joining a consumer group. It is not safe for
+// concurrent use.
+type Follower struct {
+	reader  *Reader
+	c       *kafka.Consumer
+	started map[record.TopicPartition]bool
+}
+
+// NewFollower returns a Follower that reads no partition yet. It succeeds even if no broker is
+// reachable.
+func NewFollower(cfg Config) (*Follower, error) {
+	r, err := NewReader(cfg)
+	if err != nil {
+		return nil, err
+	}
+	// A partition that is started waits for the fetch in progress, so keep fetches short.
+	c, err := r.consumer(kafka.ConfigMap{"fetch.wait.max.ms": 100})
+	if err != nil {
+		return nil, err
+	}
+	return &Follower{reader: r, c: c, started: map[record.TopicPartition]bool{}}, nil
+}
+
+// Started reports whether a partition is being read.
+func (f *Follower) Started(tp record.TopicPartition) bool { return f.started[tp] }
+
+// Start starts to read partitions at the given offsets. None of them may be started. If an offset is
+// not in the log, reading starts at the oldest retained record.
+func (f *Follower) Start(from map[record.TopicPartition]int64) error {
+	var tps []kafka.TopicPartition
+	for tp, offset := range from {
+		tps, f.started[tp] = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(offset)}), true
+	}
+	if err := f.c.IncrementalAssign(tps); err != nil {
+		return fmt.Errorf("kafka: assign %d partitions: %w", len(tps), err)
+	}
+	return nil
+}
+
+// Stop stops reading a partition, if it is started, and discards its prefetched records.
+func (f *Follower) Stop(tp record.TopicPartition) error {
+	if !f.started[tp] {
+		return nil
+	}
+	delete(f.started, tp)
+	if err := f.c.IncrementalUnassign(toKafkaPartitions([]record.TopicPartition{tp})); err != nil {
+		return fmt.Errorf("kafka: unassign %s[%d]: %w", tp.Topic, tp.Partition, err)
+	}
+	return nil
+}
+
+// Poll waits up to the given duration for a Kafka record, and appends its inner records to a slice.
+// It appends nothing if there is none. Any error is fatal for the Follower.
+func (f *Follower) Poll(to []record.Record, wait time.Duration) ([]record.Record, error) {
+	switch e := f.c.Poll(int(wait.Milliseconds())).(type) {
+	case *kafka.Message:
+		return recordOf(e).SplitTo(to), nil
+	case kafka.Error:
+		if e.IsFatal() || IsDenied(e) {
+			return to, fmt.Errorf("kafka: follow: %w", denied(e))
+		}
+		f.reader.cfg.Logger.Debug("follower", "error", e)
+	}
+	return to, nil
+}
+
+// Close closes the Follower's client.
+func (f *Follower) Close() { f.reader.closeClient(f.c) }

@@ -1,0 +1,148 @@
+package processor
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// reportInterval is the minimum time between the epoch reports of a worker. A database applies
+// whole read epochs, so the interval adds to its lag.
+const reportInterval = 100 * time.Millisecond
+
+// epochReporter connects a worker to the epoch topic: it writes the worker's reports, and follows
+// those of the other workers. See docs/design/read-epochs.md.
+type epochReporter struct {
+	member *member
+	// wake is signaled when a report is queued.
+	wake chan struct{}
+	// following starts the goroutine that follows the topic.
+	following sync.Once
+	// lastReport is when the engine last returned a report. It belongs to the worker goroutine.
+	lastReport time.Time
+
+	// mu guards the remaining fields.
+	mu  sync.Mutex
+	log engine.EpochLog
+	// queued is the next report to write, or nil.
+	queued *rkcyv1.EpochReport
+}
+
+// permit returns the value for engine.Input.EpochLog, which is nil until the next report is allowed.
+// It must be called on the worker goroutine.
+func (r *epochReporter) permit() *engine.EpochLog {
+	if time.Since(r.lastReport) < reportInterval {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return new(r.log)
+}
+
+// enqueue writes a report in the background. The report replaces one that is still waiting, because
+// it says everything that the older one does.
+func (r *epochReporter) enqueue(report *rkcyv1.EpochReport) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.queued = merged(r.queued, report)
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+}
+
+// merged returns the report that replaces two unwritten ones. Either may be nil.
+func merged(older, newer *rkcyv1.EpochReport) *rkcyv1.EpochReport {
+	switch {
+	case newer == nil:
+		return older
+	case older.GetCloses() && !newer.GetCloses():
+		newer = proto.CloneOf(newer)
+		newer.Closes = true
+	}
+	return newer
+}
+
+// run writes the queued reports until ctx ends, and retries those that fail.
+func (r *epochReporter) run(ctx context.Context) {
+	var failed *rkcyv1.EpochReport
+	var retry <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.wake:
+		case <-retry:
+		}
+		r.mu.Lock()
+		report := merged(failed, r.queued)
+		r.queued = nil
+		r.mu.Unlock()
+		if failed, retry = nil, nil; report == nil {
+			continue
+		}
+		if _, err := r.write(ctx, report); err != nil && ctx.Err() == nil {
+			r.member.cfg.Logger.Warn("cannot write an epoch report; retrying", "error", err)
+			failed, retry = report, time.After(time.Second)
+		}
+	}
+}
+
+// write appends a report to the epoch topic, and returns its offset.
+func (r *epochReporter) write(ctx context.Context, report *rkcyv1.EpochReport) (int64, error) {
+	offset, err := WriteReport(ctx, r.member.fast, r.member.cfg.EpochTopic, report)
+	if err != nil {
+		return 0, err
+	}
+	r.observe(offset, report)
+	r.following.Do(func() { r.member.wg.Go(func() { r.follow(r.member.base, offset+1) }) })
+	return offset, nil
+}
+
+// WriteReport appends a report to an epoch topic, and returns its offset.
+func WriteReport(ctx context.Context, p *kafka.Producer, topic string, report *rkcyv1.EpochReport) (int64, error) {
+	value, err := proto.Marshal(report)
+	if err != nil {
+		return 0, err
+	}
+	offsets, err := p.Deliver(ctx, []record.Record{{Topic: topic, Value: value}}).Wait(ctx)
+	return offsets[record.TopicPartition{Topic: topic}], err
+}
+
+func (r *epochReporter) observe(offset int64, report *rkcyv1.EpochReport) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.log.Add(offset, report)
+}
+
+// follow reads the epoch topic from the given offset until ctx ends.
+func (r *epochReporter) follow(ctx context.Context, from int64) {
+	for {
+		reader, err := kafka.NewReader(r.member.cfg.Stream)
+		if err == nil {
+			err = reader.Follow(ctx, record.TopicPartition{Topic: r.member.cfg.EpochTopic}, from, nil, func(rec record.Record) {
+				report := &rkcyv1.EpochReport{}
+				if from = rec.Offset + 1; proto.Unmarshal(rec.Value, report) == nil {
+					r.observe(rec.Offset, report)
+				}
+			})
+			reader.Close()
+		}
+		if err == nil {
+			return
+		}
+		r.member.cfg.Logger.Warn("cannot read the epoch topic; retrying", "error", err)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(5 * time.Second):
+		}
+	}
+}

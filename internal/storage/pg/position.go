@@ -1,0 +1,137 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+const (
+	positionTable      = "rkcy_position"
+	appliedOffsetTable = "rkcy_applied_offset"
+
+	selectPosition = `SELECT platform, environment, log_id, read_epoch, time, frontier, diverged FROM ` + positionTable
+	selectBinding  = `SELECT platform, environment, log_id, read_epoch, diverged FROM ` + positionTable
+	// advancePosition is a compare-and-set. A missing row counts as read epoch 0 of any log.
+	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, read_epoch, time, frontier, diverged)
+SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + positionTable + `)
+ON CONFLICT (single) DO UPDATE SET read_epoch = EXCLUDED.read_epoch, time = EXCLUDED.time, frontier = EXCLUDED.frontier, diverged = EXCLUDED.diverged
+WHERE p.log_id = EXCLUDED.log_id AND p.read_epoch = $8 AND p.diverged = ''`
+
+	// selectAppliedOffsets omits the rows of the history and the flags of unique indexes.
+	selectAppliedOffsets = `SELECT concern, generation, partition, next_offset, last_number FROM ` + appliedOffsetTable + ` WHERE partition >= 0 AND concern NOT LIKE ':%'`
+	upsertAppliedOffsets = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
+SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[], $5::bigint[])
+ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now()`
+)
+
+// Position implements storage.Target.
+func (t *Target) Position(ctx context.Context) (storage.Position, error) {
+	p := storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}}
+	work := &pgx.Batch{}
+	work.Queue(beginRead)
+	work.Queue(selectPosition).Query(func(rows pgx.Rows) error {
+		var at *time.Time
+		_, err := pgx.ForEachRow(rows, []any{&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.ReadEpoch, &at, &p.Frontier, &p.Diverged}, func() error {
+			if at != nil {
+				p.Time = *at
+			}
+			return nil
+		})
+		return err
+	})
+	work.Queue(selectAppliedOffsets).Query(func(rows pgx.Rows) error {
+		var of storage.Partition
+		var at storage.AppliedOffset
+		_, err := pgx.ForEachRow(rows, []any{&of.Concern, &of.Generation, &of.Partition, &at.Next, &at.Number}, func() error {
+			p.Applied[of] = at
+			return nil
+		})
+		return err
+	})
+	work.Queue("COMMIT")
+	// The pool closes the connection if it is released with an open transaction.
+	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
+		return storage.Position{}, fmt.Errorf("postgres: read the position: %w", Describe(err))
+	}
+	return p, nil
+}
+
+// queuePosition adds the statements that advance the position. Reading their results yields
+// storage.ErrStale if the database is not at the position that u expects.
+func queuePosition(work *pgx.Batch, u *storage.Update) {
+	to := &u.To
+	var at *time.Time
+	if !to.Time.IsZero() {
+		at = &to.Time
+	}
+	work.Queue(advancePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.ReadEpoch, at, to.Frontier, to.Diverged, u.From).Exec(func(tag pgconn.CommandTag) error {
+		if tag.RowsAffected() != 1 {
+			return storage.ErrStale
+		}
+		return nil
+	})
+	if len(to.Applied) == 0 {
+		return
+	}
+	var concerns []string
+	var generations []uint32
+	var partitions []int32
+	var offsets []int64
+	var numbers []uint64
+	for _, p := range slices.SortedFunc(maps.Keys(to.Applied), storage.Partition.Compare) {
+		concerns, generations, partitions = append(concerns, p.Concern), append(generations, p.Generation), append(partitions, p.Partition)
+		offsets, numbers = append(offsets, to.Applied[p].Next), append(numbers, to.Applied[p].Number)
+	}
+	work.Queue(upsertAppliedOffsets, concerns, generations, partitions, offsets, numbers)
+}
+
+// Bind makes all later reads fail with errcode.Unavailable if the database belongs to another
+// log, or has diverged from this one.
+func (t *Target) Bind(log storage.Log) { t.log.Store(&log) }
+
+// Require implements processor.Loader.
+func (t *Target) Require(readEpoch uint64) {
+	for have := t.required.Load(); readEpoch > have && !t.required.CompareAndSwap(have, readEpoch); have = t.required.Load() {
+	}
+}
+
+// queueCheck adds a statement that fails if the database does not meet the conditions of Bind and
+// Require. It must precede the reads that it protects, on the same connection: those then see a
+// state that is at least as recent.
+func (t *Target) queueCheck(work *pgx.Batch) {
+	log, required := t.log.Load(), t.required.Load()
+	work.Queue(selectBinding).QueryRow(func(row pgx.Row) error {
+		var p storage.Position
+		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.ReadEpoch, &p.Diverged); err != nil && !errors.Is(err, pgx.ErrNoRows) {
+			return err
+		}
+		if log != nil {
+			if err := p.Check(*log); err != nil {
+				return txn.Errorf(errcode.Unavailable, "the database cannot be used: %w", err)
+			}
+		}
+		if p.ReadEpoch < required {
+			return txn.Errorf(errcode.Unavailable, "the database is behind the log, probably because it was restored or a standby was promoted; "+
+				"it is at read epoch %d, and can be used again when a storage worker has brought it to %d", p.ReadEpoch, required)
+		}
+		return nil
+	})
+}
+
+// check runs the statement of queueCheck by itself.
+func (t *Target) check(ctx context.Context, db querier) error {
+	work := &pgx.Batch{}
+	t.queueCheck(work)
+	return db.SendBatch(ctx, work).Close()
+}

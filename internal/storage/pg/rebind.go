@@ -1,0 +1,128 @@
+package pg
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// countClients counts the other clients of the database. PostgreSQL hides the backend_type of
+	// other roles' sessions.
+	countClients = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
+AND usesysid IS NOT NULL AND coalesce(backend_type, 'client backend') = 'client backend'`
+
+	// replacePosition is a compare-and-set on the log ID and the read epoch.
+	replacePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, read_epoch, diverged) VALUES ($1, $2, $3, $4, $5)
+ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
+ read_epoch = EXCLUDED.read_epoch, diverged = EXCLUDED.diverged
+WHERE p.log_id = $6 AND p.read_epoch = $7`
+	resetFrontier = `UPDATE ` + positionTable + ` SET time = NULL, frontier = NULL`
+
+	// Any applied offset of a unique index counts as its backfill flag; see isComplete. keepComplete
+	// writes the flag itself, so that the offsets can be deleted.
+	keepComplete = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
+SELECT DISTINCT concern, 0, -1, 0, 0 FROM ` + appliedOffsetTable + ` WHERE concern = ANY($1::text[]) ON CONFLICT DO NOTHING`
+	resetAppliedOffsets = `DELETE FROM ` + appliedOffsetTable + ` WHERE partition >= 0`
+	// The new log reuses generation numbers, but may have other partition counts. No log has a
+	// generation 0, so every partition scans these rows; see scanKeys.
+	resetKeys     = `UPDATE ` + idempotencyTable + ` SET generation = 0 WHERE hashed AND generation <> 0`
+	resetRejected = `UPDATE ` + rejectedTable + ` SET generation = 1, partition = 0`
+	cancelInbox   = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1, error = 'the database was cloned while the command was pending' WHERE answered IS NULL`
+	// The database may have the effect of a started command without its idempotency record.
+	abandonInbox = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1,
+ error = 'the platform was recovered while the command was running, so its outcome is unknown; check the instance before you repeat it'
+WHERE answered IS NULL AND begun IS NOT NULL`
+
+	selectKeyRows = `SELECT terms, CASE WHEN hashed THEN blocks END FROM ` + idempotencyTable
+)
+
+// OtherClients returns the number of other sessions in the database. It first closes the target's
+// own idle connections, which the server may continue to list for a moment.
+func (t *Target) OtherClients(ctx context.Context) (n int, err error) {
+	t.pool.Reset()
+	if err := t.pool.QueryRow(ctx, countClients).Scan(&n); err != nil {
+		return 0, fmt.Errorf("postgres: count the clients: %w", Describe(err))
+	}
+	return n, nil
+}
+
+// KeyBounds returns bounds that cover all idempotency records in the database, and all keys that
+// are dated before now.
+func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.IdempotencyBounds, error) {
+	bounds := &rkcyv1.IdempotencyBounds{HorizonMs: now.UnixMilli()}
+	rows, err := t.pool.Query(ctx, selectKeyRows)
+	if err == nil {
+		var r idempotency.Row
+		_, err = pgx.ForEachRow(rows, []any{&r.Terms, &r.Blocks}, func() error { return idempotency.ExtendWithRow(bounds, r, now.UnixMilli()) })
+	}
+	if err != nil {
+		return nil, fmt.Errorf("postgres: scan %s: %w", idempotencyTable, Describe(err))
+	}
+	return bounds, nil
+}
+
+// Detach replaces the log, the read epoch and the Diverged text of the position from with those of
+// to. With such a text, no process can use the database until Rebind is called. In the same
+// transaction, Detach rebuilds the parents' copies of their children, unless copies is empty. It
+// returns storage.ErrStale if the database is not at from.
+func (t *Target) Detach(ctx context.Context, from, to storage.Position, copies map[string]CopyFunc) error {
+	err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
+		if err := setPosition(ctx, tx, from, to); err != nil || len(copies) == 0 {
+			return err
+		}
+		return relatedRebuilder{target: t, tx: tx}.run(ctx, copies)
+	})
+	if err != nil {
+		return fmt.Errorf("postgres: detach the database from its log: %w", Describe(err))
+	}
+	return nil
+}
+
+// Rebind binds the database to the beginning of a new log, and keeps its instances. It fails the
+// started commands in the inbox and, if clone is true, cancels the others. It returns storage.ErrStale
+// if the database is not at from.
+func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.Log, clone bool) error {
+	var indexes []string
+	for _, m := range t.cfg.Mappings {
+		if m.Unique != nil {
+			indexes = append(indexes, m.Concern)
+		}
+	}
+	err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
+		if err := setPosition(ctx, tx, from, storage.Position{Log: log}); err != nil {
+			return err
+		}
+		work := &pgx.Batch{}
+		work.Queue(resetFrontier)
+		work.Queue(keepComplete, indexes)
+		work.Queue(resetAppliedOffsets)
+		work.Queue(resetKeys)
+		work.Queue(resetRejected)
+		work.Queue(abandonInbox, errcode.Name(errcode.DataLoss))
+		if clone {
+			work.Queue(cancelInbox, errcode.Name(errcode.Cancelled))
+		}
+		return tx.SendBatch(ctx, work).Close()
+	})
+	if err != nil {
+		return fmt.Errorf("postgres: bind the database to %v: %w", log, Describe(err))
+	}
+	return nil
+}
+
+// setPosition runs replacePosition.
+func setPosition(ctx context.Context, tx pgx.Tx, from, to storage.Position) error {
+	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.ReadEpoch, to.Diverged, from.Log.ID, from.ReadEpoch)
+	if err == nil && tag.RowsAffected() != 1 {
+		return storage.ErrStale
+	}
+	return err
+}

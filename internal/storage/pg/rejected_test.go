@@ -1,0 +1,191 @@
+package pg
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Constraints on the tables of the Concerns First (first) and Second ("user").
+const (
+	decent        = `ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude')`
+	firstToSecond = `ALTER TABLE first ADD CONSTRAINT there FOREIGN KEY ("user") REFERENCES "user" (id)`
+	secondToFirst = `ALTER TABLE "user" ADD CONSTRAINT back FOREIGN KEY ("user") REFERENCES first (id)`
+	deferrable    = ` DEFERRABLE`
+)
+
+// constrained returns a target whose tables the given statements have altered.
+func constrained(t *testing.T, k storagetest.Kind, statements ...string) *Target {
+	t.Helper()
+	target := ready(t, storagetest.Mappings(k))
+	execute(t, target.cfg.DSN, strings.Join(statements, ";"))
+	return target
+}
+
+// named returns a change that sets the column "user".
+func named(k storagetest.Kind, key, user string) *rkcyv1.Change {
+	return storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1)
+}
+
+// sift writes batches whose rows may be rejected.
+func sift(t *testing.T, target *Target, batches ...storage.Batch) {
+	t.Helper()
+	if err := storagetest.Write(t.Context(), target, batches...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantRows checks the keys in the tables of First and Second.
+func wantRows(t *testing.T, target *Target, first, second string) {
+	t.Helper()
+	for table, want := range map[string]string{"first": first, `"user"`: second} {
+		if got := query[string](t, target, `SELECT coalesce(string_agg(id, ' ' ORDER BY id), '') FROM `+table); got != want {
+			t.Errorf("table %s has the rows %q, want %q", table, got, want)
+		}
+	}
+}
+
+// wantRejected checks the keys of the rejected rows, and that each reason names a constraint.
+func wantRejected(t *testing.T, target *Target, constraint string, want ...string) {
+	t.Helper()
+	rows, err := target.RejectedRows(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, r := range rows {
+		if got = append(got, r.Key); !strings.Contains(r.Reason, "constraint "+constraint) {
+			t.Errorf("the reason does not name the constraint %s: %v", constraint, r)
+		}
+	}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		t.Errorf("the rejected rows are %q, want %q", got, want)
+	}
+}
+
+func retryRejected(t *testing.T, target *Target) {
+	t.Helper()
+	if _, err := target.RetryRejected(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestRejectedRowsAreSifted(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, decent)
+	sift(t, target,
+		batch(storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", ""), named(k, "d", ""), named(k, "e", "rude")),
+		batch(storagetest.Second, named(k, "b", "rude")))
+	wantRows(t, target, "a c d", "b")
+	wantRejected(t, target, "decent", "b", "e")
+	// An instance that is rejected again does not affect the others.
+	sift(t, target, batch(storagetest.First, named(k, "b", "rude"), named(k, "f", ""), storagetest.Delete("a")))
+	retryRejected(t, target)
+	wantRows(t, target, "c d f", "b")
+	wantRejected(t, target, "decent", "b", "e")
+	execute(t, target.cfg.DSN, "ALTER TABLE first DROP CONSTRAINT decent")
+	retryRejected(t, target)
+	wantRows(t, target, "b c d e f", "b")
+	wantRejected(t, target, "")
+}
+
+// A deferred constraint fails only the COMMIT, but its row is found like any other.
+func TestDeferredConstraintIsSifted(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, firstToSecond+deferrable+" INITIALLY DEFERRED")
+	sift(t, target, batch(storagetest.First, named(k, "a", "p"), named(k, "b", "q"), named(k, "c", "p")), batch(storagetest.Second, named(k, "p", "")))
+	wantRows(t, target, "a c", "p")
+	wantRejected(t, target, "there", "b")
+	sift(t, target, batch(storagetest.Second, named(k, "q", "")))
+	retryRejected(t, target)
+	wantRows(t, target, "a b c", "p q")
+	wantRejected(t, target, "")
+}
+
+func TestTooManyRejectedRowsFailTheUpdate(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, decent)
+	execute(t, target.cfg.DSN, fmt.Sprintf(`INSERT INTO %s (concern, generation, partition, key, change, reason)
+SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) AS n`, rejectedTable, maxRejected))
+	err := target.Apply(t.Context(), update(0, storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", "rude")))
+	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) || !strings.Contains(err.Error(), "decent") {
+		t.Errorf("one row beyond the limit gave %v", err)
+	}
+	wantRows(t, target, "", "")
+	// The position has not moved, and the limit itself is allowed.
+	if err := target.Apply(t.Context(), update(0, storagetest.First, named(k, "a", ""), named(k, "b", "rude"))); err != nil {
+		t.Fatal(err)
+	}
+	wantRows(t, target, "a", "")
+	if n := query[int](t, target, "SELECT count(*)::int FROM "+rejectedTable); n != maxRejected {
+		t.Errorf("%d rows are rejected, want %d", n, maxRejected)
+	}
+}
+
+// Sifting would also find a valid order, so the test forbids it by calling apply directly.
+func TestConcernsAreWrittenInForeignKeyOrder(t *testing.T) {
+	for _, c := range []struct{ constraint, child, parent string }{
+		{firstToSecond, storagetest.First, storagetest.Second},
+		{secondToFirst, storagetest.Second, storagetest.First},
+	} {
+		t.Run(c.child+" refers to "+c.parent, func(t *testing.T) {
+			k := storagetest.NewKind()
+			target := constrained(t, k, c.constraint)
+			for from, step := range []struct {
+				child, parent []*rkcyv1.Change
+				want          string
+			}{
+				{[]*rkcyv1.Change{named(k, "a", "a")}, []*rkcyv1.Change{named(k, "a", "")}, "a"},
+				{[]*rkcyv1.Change{storagetest.Delete("a"), named(k, "b", "b")}, []*rkcyv1.Change{storagetest.Delete("a"), named(k, "b", "")}, "b"},
+				{[]*rkcyv1.Change{storagetest.Delete("b")}, []*rkcyv1.Change{storagetest.Delete("b")}, ""},
+			} {
+				u := update(uint64(from), c.child, step.child...) //nolint:gosec // an index is not negative
+				u.Batches = append(u.Batches, batch(c.parent, step.parent...))
+				if err := target.apply(t.Context(), &u, false); err != nil {
+					t.Fatalf("update %d: %v", from, err)
+				}
+				wantRows(t, target, step.want, step.want)
+			}
+		})
+	}
+}
+
+func TestForeignKeyAddedLaterRejectsNothing(t *testing.T) {
+	k := storagetest.NewKind()
+	target := ready(t, storagetest.Mappings(k))
+	sift(t, target, batch(storagetest.Second, named(k, "p", ""))) // caches the order
+	execute(t, target.cfg.DSN, firstToSecond)
+	sift(t, target, batch(storagetest.First, named(k, "a", "q")), batch(storagetest.Second, named(k, "q", "")))
+	wantRows(t, target, "a", "p q")
+	wantRejected(t, target, "")
+}
+
+// Rows that refer to each other are written if they arrive together. If they were rejected, a retry
+// writes those of one transaction together.
+func TestRowsThatReferToEachOther(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable)
+	sift(t, target, batch(storagetest.First, named(k, "x", "y")), batch(storagetest.Second, named(k, "y", "x")))
+	wantRows(t, target, "x", "y")
+	park := func(id txn.ID, concern, key, to string) {
+		t.Helper()
+		c := named(k, key, to)
+		c.TxnId = id[:]
+		sift(t, target, batch(concern, c))
+	}
+	id := txn.NewID()
+	park(id, storagetest.First, "a", "b")
+	park(id, storagetest.Second, "b", "a")
+	park(txn.NewID(), storagetest.First, "lost", "nobody") // an unrelated failure must not block them
+	wantRows(t, target, "x", "y")
+	retryRejected(t, target)
+	wantRows(t, target, "a x", "b y")
+	wantRejected(t, target, "there", "lost")
+}

@@ -1,0 +1,225 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// maxListed limits the length of Losses.Transactions.
+const maxListed = 10_000
+
+// brokerTimeout limits a request for metadata or offsets.
+const brokerTimeout = 30 * time.Second
+
+// Losses describes what a recovery discards.
+type Losses struct {
+	// Known describes what was found in the old log, one kind of loss per entry.
+	Known []string
+	// Unknown describes what may be lost, but cannot be determined.
+	Unknown []string
+	// Transactions lists the IDs of up to 10,000 committed or unfinished transactions that are lost.
+	Transactions []string
+}
+
+// lossFinder reads an old log, any part of which may be missing.
+type lossFinder struct {
+	admin  *kafka.Admin
+	reader *kafka.Reader
+	names  topology.Names
+	topics map[string]int
+	// at is the database's position in this log; zero if it belongs to another one.
+	at  storage.Position
+	ids map[string]bool
+	out Losses
+}
+
+// findLosses compares the log on the brokers, whose platform topic has the given state, with a database.
+func findLosses(ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State, at storage.Position) (Losses, error) {
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		return Losses{}, registry.Unavailable(err)
+	}
+	reader, err := kafka.NewReader(log)
+	if err != nil {
+		return Losses{}, err
+	}
+	defer reader.Close()
+	config := state.Current.GetConfig()
+	f := &lossFinder{admin: admin, reader: reader, names: names, topics: topics, ids: map[string]bool{}}
+	if at.Log == topology.LogOf(config) {
+		f.at = at
+		f.unknown("requests that no processor has read, and changes that a crashed processor left in its journal, are not counted")
+		if at.Diverged != "" {
+			f.unknown("the counts may be wrong, because the database has diverged from the log: %s", at.Diverged)
+		}
+	} else {
+		f.unknown("the brokers do not have the log of the database, %v. Transactions that were acknowledged after the database was last written, "+
+			"timers, sagas, waiting transactions, unhandled changes, dead letters and pauses are lost, and cannot be listed", at.Log)
+		f.unknown("the instances of config Concerns are not in the database; check them with \"config show\"")
+	}
+	for _, c := range config.GetConcerns() {
+		for _, g := range c.GetRetired() {
+			// Maintenance deletes a retired generation once all its readers have finished it.
+			if _, exists := topics[names.Of(c.GetName(), topology.KindStorage, g.GetGeneration())]; exists {
+				f.storageTopic(ctx, c, g.GetGeneration(), g.GetPartitions())
+			}
+		}
+		f.storageTopic(ctx, c, c.GetGeneration(), c.GetPartitions())
+		f.stateTopic(ctx, c)
+		if r, ok := f.rangeOf(ctx, names.DeadLetterTopic(c.GetName()), 1, "dead letters"); ok {
+			f.count(r.end[r.tps[0]]-r.low[r.tps[0]], "dead letters of Concern %s, including those already redriven", c.GetName())
+		}
+	}
+	for _, op := range state.Pauses {
+		f.out.Known = append(f.out.Known, "the pause of "+registry.ScopeText(op.GetScope()))
+	}
+	f.count(int64(len(state.Operations)), "entries of the audit log")
+	f.out.Transactions = slices.Sorted(maps.Keys(f.ids))
+	return f.out, ctx.Err()
+}
+
+func (f *lossFinder) unknown(format string, args ...any) {
+	f.out.Unknown = append(f.out.Unknown, fmt.Sprintf(format, args...))
+}
+
+// count reports a loss, unless n is 0.
+func (f *lossFinder) count(n int64, format string, args ...any) {
+	if n > 0 {
+		f.out.Known = append(f.out.Known, fmt.Sprintf("%s: %d", fmt.Sprintf(format, args...), n))
+	}
+}
+
+// list adds a transaction to Losses.Transactions.
+func (f *lossFinder) list(raw []byte) {
+	if id, err := protocol.IDFromBytes(raw); err == nil && len(f.ids) < maxListed {
+		f.ids[id.String()] = true
+	}
+}
+
+// offsetRange holds the first and the end offset of each partition of a topic.
+type offsetRange struct {
+	tps      []record.TopicPartition
+	low, end map[record.TopicPartition]int64
+}
+
+// rangeOf returns the offsets of a topic. If that fails, it reports the topic's contents as unknown.
+func (f *lossFinder) rangeOf(ctx context.Context, topic string, partitions int32, contents string) (r offsetRange, ok bool) {
+	if f.topics[topic] < int(partitions) {
+		f.unknown("topic %s is missing or has no leader, so its %s cannot be listed", topic, contents)
+		return r, false
+	}
+	for i := range partitions {
+		r.tps = append(r.tps, record.TopicPartition{Topic: topic, Partition: i})
+	}
+	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
+	defer cancel()
+	var lowErr, endErr error
+	r.low, lowErr = f.admin.LowWatermarks(ctx, r.tps)
+	r.end, endErr = f.admin.EndOffsets(ctx, r.tps)
+	if err := errors.Join(lowErr, endErr); err != nil {
+		f.unknown("the %s in topic %s cannot be listed: %v", contents, topic, err)
+		return r, false
+	}
+	return r, true
+}
+
+// read calls fn for the records of a partition in [from, end). It reports a failure as unknown.
+func (f *lossFinder) read(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) {
+	if from >= end {
+		return
+	}
+	if _, err := f.reader.ReadUntil(ctx, tp, from, end, fn); err != nil {
+		f.unknown("%s[%d] cannot be read to its end: %v", tp.Topic, tp.Partition, err)
+	}
+}
+
+// storageTopic counts the changes of one generation that the database or a change handler lacks.
+func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, generation uint32, partitions int32) {
+	topic := f.names.Of(c.GetName(), topology.KindStorage, generation)
+	r, ok := f.rangeOf(ctx, topic, partitions, "acknowledged changes")
+	if !ok {
+		return
+	}
+	var changes int64
+	for _, tp := range r.tps {
+		applied := f.at.Applied[storage.Partition{Concern: c.GetName(), Generation: generation, Partition: tp.Partition}]
+		if applied.Next < r.low[tp] || applied.Next > r.end[tp] {
+			f.unknown("%s[%d] has the offsets %d to %d, but the database resumes at %d, so lost changes may be missing from the count",
+				topic, tp.Partition, r.low[tp], r.end[tp], applied.Next)
+		}
+		// Unlike a storage worker, continue after a gap in the sequence numbers.
+		last := applied.Number
+		f.read(ctx, tp, max(applied.Next, r.low[tp]), r.end[tp], func(rec record.Record) error {
+			if rec.Sequence <= last {
+				return nil
+			}
+			last = rec.Sequence
+			change, err := wire.Change(rec.Value)
+			if err != nil {
+				return err
+			}
+			copied := slices.ContainsFunc(rec.Headers, func(h record.Header) bool { return h.Key == record.Again })
+			if !copied && len(change.GetTxnId()) > 0 && change.GetReadEpoch() >= f.at.ReadEpoch {
+				changes++
+				f.list(change.GetTxnId())
+			}
+			return nil
+		})
+	}
+	f.count(changes, "acknowledged changes in %s that the database lacks", topic)
+	for _, h := range c.GetChangeHandlers() {
+		limited, cancel := context.WithTimeout(ctx, brokerTimeout)
+		positions, err := f.admin.GroupPositions(limited, f.names.HandlerGroup(c.GetName(), h.GetName()), r.tps)
+		cancel()
+		if err != nil {
+			f.unknown("the progress of change handler %s in %s cannot be read: %v", h.GetName(), topic, err)
+			continue
+		}
+		var records int64
+		for _, tp := range r.tps {
+			records += max(0, r.end[tp]-max(r.low[tp], positions[tp].Done()))
+		}
+		f.count(records, "records in %s, each with one or more changes, that change handler %s has not handled", topic, h.GetName())
+	}
+}
+
+// stateTopic counts the unfinished transactions of a Concern.
+func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
+	r, ok := f.rangeOf(ctx, f.names.Of(c.GetName(), topology.KindState, c.GetGeneration()), c.GetPartitions(), "timers, sagas and waiting transactions")
+	if !ok {
+		return
+	}
+	var sagas, timers, waiting int64
+	for _, tp := range r.tps {
+		state := engine.NewRestorer(tp, nil)
+		f.read(ctx, tp, r.low[tp], r.end[tp], state.AddState)
+		for _, v := range state.SuspendedVisits() {
+			f.list(v.GetVisit().GetTxn().GetId())
+			switch {
+			case v.GetVisit().GetTxn().GetMode() == rkcyv1.Mode_MODE_SAGA:
+				sagas++
+			case v.GetDueMs() > 0:
+				timers++
+			default:
+				waiting++
+			}
+		}
+	}
+	f.count(sagas, "sagas in Concern %s that will be neither finished nor compensated", c.GetName())
+	f.count(timers, "timers in Concern %s", c.GetName())
+	f.count(waiting, "transactions that wait for a lock in Concern %s", c.GetName())
+}

@@ -1,0 +1,324 @@
+// Package recovery starts a new log from the primary database; see docs/guide/recovery.md. Its tests
+// need whole programs, and are the drills in test/integration.
+//
+// A recovery first marks the databases as diverged, and binds the primary to the new log last. No
+// process starts in between, so an interrupted recovery can be repeated.
+package recovery
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// action is the name of a recovery in the audit log.
+const action = "recover"
+
+// unfinished is the value of storage.Position.Diverged during a recovery.
+const unfinished = `a recovery has not finished; run "recover" again`
+
+// Config describes a recovery.
+type Config struct {
+	Log      kafka.Config
+	Platform platformfile.Config
+	// Definitions lists all Concerns of the application.
+	Definitions []concern.Definition
+	// Targets holds every storage target of the platform, by name.
+	Targets map[string]*pg.Target
+	// Clone accepts a primary database that is bound to another platform or environment.
+	Clone bool
+	// Author and Reason are recorded in the audit log.
+	Author, Reason string
+}
+
+// Plan is a recovery that can be inspected before it is applied.
+type Plan struct {
+	// From is the position of the primary database.
+	From storage.Position
+	// Log is the new log.
+	Log storage.Log
+	// Removal lists the topics and groups to delete.
+	Removal *rollout.Removal
+	// Losses describes what only the old log has.
+	Losses Losses
+	// Rebound names the targets that continue with the new log, ending with the primary.
+	Rebound []string
+	// Stale names the other targets, which need a copy of the primary.
+	Stale []string
+	// Pauses lists the schedules, sources and change handlers that start paused.
+	Pauses []*rkcyv1.PauseScope
+
+	cfg       Config
+	config    *rkcyv1.PlatformConfig      // of the new log
+	old       storage.Log                 // the log on the brokers; zero if there is none
+	positions map[string]storage.Position // by target
+}
+
+// Prepare plans a recovery without changing anything. It returns a FailedPrecondition error if a
+// process is running, or if the primary database is not one to recover from.
+func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
+	admin, err := kafka.NewAdmin(cfg.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer admin.Close()
+	p := &Plan{cfg: cfg, positions: map[string]storage.Position{}}
+	limited, cancel := context.WithTimeout(ctx, brokerTimeout)
+	defer cancel()
+	if p.config, err = rollout.FirstConfig(limited, admin, cfg.Platform); err != nil {
+		return nil, err
+	}
+	p.Log, p.config.Recovered = topology.LogOf(p.config), true
+	state, err := registry.Read(limited, cfg.Log, cfg.Platform.Names())
+	if err != nil {
+		return nil, err
+	}
+	p.old = topology.LogOf(state.Current.GetConfig())
+	if err := p.chooseTargets(ctx); err != nil {
+		return nil, err
+	}
+	if err := p.checkStopped(ctx); err != nil {
+		return nil, err
+	}
+	if err := p.choosePauses(ctx, admin); err != nil {
+		return nil, err
+	}
+	p.Losses, err = findLosses(ctx, cfg.Log, admin, cfg.Platform.Names(), state, p.From)
+	return p, err
+}
+
+// chooseTargets reads the positions, and sorts the targets into Rebound and Stale.
+func (p *Plan) chooseTargets(ctx context.Context) error {
+	for name, target := range p.cfg.Targets {
+		err := target.CheckSchema(ctx)
+		if err == nil {
+			p.positions[name], err = target.Position(ctx)
+		}
+		if err != nil {
+			return fmt.Errorf("storage target %s: %w", name, err)
+		}
+	}
+	primary := p.cfg.Platform.Primary().GetName()
+	p.From = p.positions[primary]
+	switch own := p.From.Log.Platform == p.Log.Platform && p.From.Log.Environment == p.Log.Environment; {
+	case p.From.Log == storage.Log{}:
+		return txn.Errorf(errcode.FailedPrecondition,
+			"no platform has written to the database of storage target %s, so there is nothing to recover from; correct its address, or restore a backup", primary)
+	case !own && !p.cfg.Clone:
+		return p.From.Check(p.Log)
+	}
+	for _, t := range p.cfg.Platform.GetStorage().GetTargets() {
+		at := p.positions[t.GetName()]
+		// An interrupted recovery may already have bound the target to the log that it published.
+		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old && at.ReadEpoch == 0 && at.Diverged == ""
+		switch {
+		case t.GetName() == primary:
+		case at.Log == p.From.Log && at.ReadEpoch > p.From.ReadEpoch:
+			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is at read epoch %d, so it has transactions that the primary, at %d, lacks; "+
+				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), at.ReadEpoch, p.From.ReadEpoch)
+		case resumed, at.Log == p.From.Log && at.ReadEpoch == p.From.ReadEpoch:
+			p.Rebound = append(p.Rebound, t.GetName())
+		default:
+			p.Stale = append(p.Stale, t.GetName())
+		}
+	}
+	p.Rebound = append(p.Rebound, primary)
+	return nil
+}
+
+// checkStopped returns an error if a process may be using the log or the databases. It sets Removal.
+func (p *Plan) checkStopped(ctx context.Context) error {
+	names := p.cfg.Platform.Names()
+	removal, err := rollout.PrepareDeletion(ctx, p.cfg.Log, names)
+	if err != nil {
+		return err
+	}
+	removal.Topics = slices.DeleteFunc(removal.Topics, func(topic string) bool { return topic == names.ConfigTopic() })
+	removal.Groups = slices.DeleteFunc(removal.Groups, func(group string) bool { return strings.HasPrefix(group, names.SourceGroup("")) })
+	p.Removal = removal
+	for _, name := range p.Rebound {
+		// These brokers know nothing about the processes of another log.
+		if log := p.positions[name].Log; log != p.old {
+			if err := checkUnused(ctx, name, p.cfg.Targets[name], log); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkUnused returns an error if a database has other clients. It allows a few seconds for closed
+// sessions to end.
+func checkUnused(ctx context.Context, name string, target *pg.Target, log storage.Log) error {
+	for end := time.Now().Add(3 * time.Second); ; {
+		n, err := target.OtherClients(ctx)
+		switch {
+		case err != nil:
+			return fmt.Errorf("storage target %s: %w", name, err)
+		case n == 0:
+			return nil
+		case time.Now().After(end):
+			return txn.Errorf(errcode.FailedPrecondition, "the database of storage target %s has %d other sessions, so %v may still be using it; "+
+				"correct its address, or disconnect all clients, including connection poolers", name, n, log)
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(250 * time.Millisecond):
+		}
+	}
+}
+
+// choosePauses sets Pauses. A clone pauses everything that acts without a request, or that tells
+// other systems about changes. Any recovery pauses the sources whose offsets may be lost, because
+// they would skip or repeat records.
+func (p *Plan) choosePauses(ctx context.Context, admin *kafka.Admin) error {
+	names := p.cfg.Platform.Names()
+	groups, err := admin.Groups(ctx, names.SourceGroup(""))
+	if err != nil {
+		return registry.Unavailable(err)
+	}
+	for _, s := range p.config.GetSources() {
+		if p.cfg.Clone || p.old != p.From.Log || !slices.Contains(groups, names.SourceGroup(s.GetName())) {
+			p.Pauses = append(p.Pauses, &rkcyv1.PauseScope{Source: s.GetName(), Partition: -1})
+		}
+	}
+	if !p.cfg.Clone {
+		return nil
+	}
+	for _, s := range p.config.GetSchedules() {
+		p.Pauses = append(p.Pauses, &rkcyv1.PauseScope{Schedule: s.GetName(), Partition: -1})
+	}
+	for _, c := range p.config.GetConcerns() {
+		for _, h := range c.GetChangeHandlers() {
+			if !slices.ContainsFunc(p.Pauses, func(s *rkcyv1.PauseScope) bool { return s.GetTarget() == h.GetName() }) {
+				p.Pauses = append(p.Pauses, &rkcyv1.PauseScope{Target: h.GetName(), Partition: -1})
+			}
+		}
+	}
+	return nil
+}
+
+// Apply performs the recovery. After a failure, prepare and apply it again.
+func (p *Plan) Apply(ctx context.Context) error {
+	if err := p.checkStopped(ctx); err != nil { // a process may have started since Prepare
+		return err
+	}
+	detached := storage.Position{Log: p.From.Log, ReadEpoch: p.From.ReadEpoch, Diverged: unfinished}
+	copies := map[string]pg.CopyFunc{}
+	for _, d := range p.cfg.Definitions {
+		if len(d.Relations) > 0 {
+			copies[d.Name] = func(key string, value []byte) ([]*rkcyv1.Related, error) { return engine.ParentCopies(&d, key, value) }
+		}
+	}
+	for _, name := range slices.Backward(p.Rebound) {
+		if err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached, copies); err != nil {
+			return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", name, err)
+		}
+	}
+	op := p.operation(action, fmt.Sprintf("new log from the database of %v at read epoch %d", p.From.Log, p.From.ReadEpoch))
+	err := p.replaceLog(ctx, op)
+	if err == nil {
+		err = p.rebind(ctx, detached)
+	}
+	if err != nil {
+		return fmt.Errorf("%w; the platform cannot start until \"recover\" has been run again", err)
+	}
+	op.Outcome = "log " + p.Log.ID
+	if _, err := registry.Announce(ctx, p.cfg.Log, p.cfg.Platform.Names(), op); err != nil {
+		return fmt.Errorf("the platform is recovered and can be started, but the audit log lacks the outcome: %w", err)
+	}
+	return nil
+}
+
+// operation returns a new entry for the audit log.
+func (p *Plan) operation(kind, subject string) *rkcyv1.Operation {
+	return &rkcyv1.Operation{Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: p.cfg.Author, Action: kind, Subject: subject, Reason: p.cfg.Reason}
+}
+
+// replaceLog deletes the old log and creates the new one, with op as its first operation. It publishes
+// the configuration last, so no process can see the log without its initial state.
+func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
+	bounds, err := p.cfg.Targets[p.cfg.Platform.Primary().GetName()].KeyBounds(ctx, time.Now())
+	if err != nil {
+		return err
+	}
+	if err := p.Removal.Apply(ctx); err != nil {
+		return err
+	}
+	admin, err := kafka.NewAdmin(p.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	if _, err := admin.EnsureTopics(ctx, topology.Topics(p.config)); err != nil {
+		return registry.Unavailable(err)
+	}
+	if err := p.writeBounds(ctx, bounds); err != nil {
+		return err
+	}
+	ops := []*rkcyv1.Operation{op}
+	for _, scope := range p.Pauses {
+		pause := p.operation(registry.ActionPause, registry.ScopeText(scope))
+		pause.Scope, pause.Reason, pause.Outcome = scope, `paused by "recover"`, "done"
+		ops = append(ops, pause)
+	}
+	for _, o := range ops {
+		if _, err := registry.Announce(ctx, p.cfg.Log, p.cfg.Platform.Names(), o); err != nil {
+			return err
+		}
+	}
+	return registry.Publish(ctx, p.cfg.Log, &rkcyv1.PlatformVersion{
+		Version: 1, Config: p.config, TimeMs: time.Now().UnixMilli(), Author: p.cfg.Author, Reason: p.cfg.Reason,
+	})
+}
+
+// writeBounds writes the initial state of the idempotency coordinator's partitions.
+func (p *Plan) writeBounds(ctx context.Context, bounds *rkcyv1.IdempotencyBounds) error {
+	c, err := topology.ConcernOf(p.config, p.config.GetIdempotencyCoordinator())
+	if err != nil {
+		return err
+	}
+	topic := topology.NewNames(p.config).StateTopic(c.GetName())
+	var records []record.Record
+	for i := range c.GetPartitions() {
+		records = append(records, engine.CoordinatorRecords(record.TopicPartition{Topic: topic, Partition: i}, bounds)...)
+	}
+	producer, err := kafka.NewProducer(p.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	if _, err := producer.Deliver(ctx, records).Wait(ctx); err != nil {
+		return registry.Unavailable(err)
+	}
+	return nil
+}
+
+// rebind binds the detached databases to the new log. The primary's transaction is the commit point.
+func (p *Plan) rebind(ctx context.Context, detached storage.Position) error {
+	for _, name := range p.Rebound {
+		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, p.cfg.Clone); err != nil {
+			return fmt.Errorf("storage target %s: %w", name, err)
+		}
+	}
+	return nil
+}

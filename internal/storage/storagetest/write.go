@@ -1,0 +1,34 @@
+package storagetest
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// Write applies batches to a target as the next read epoch of the log that the target is bound to.
+// It leaves the applied offsets and the frontier as they are, so it is for tests that run no storage
+// worker.
+func Write(ctx context.Context, target storage.Target, batches ...storage.Batch) error {
+	at, err := target.Position(ctx)
+	if err != nil {
+		return err
+	}
+	next := at
+	next.ReadEpoch, next.Applied = at.ReadEpoch+1, nil
+	return target.Apply(ctx, storage.Update{From: at.ReadEpoch, To: next, Batches: batches})
+}
+
+// WriteAll is like Write, but fails if the target has a rejected row afterwards. Loads return the
+// changes of such rows, so reading an instance back does not prove that its row was written.
+func WriteAll(ctx context.Context, target storage.Target, batches ...storage.Batch) error {
+	if err := Write(ctx, target, batches...); err != nil {
+		return err
+	}
+	rejected, err := target.RejectedRows(ctx)
+	if len(rejected) > 0 {
+		return fmt.Errorf("the target has rejected %d rows, for example %v", len(rejected), rejected[0])
+	}
+	return err
+}

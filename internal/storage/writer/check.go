@@ -1,0 +1,124 @@
+package writer
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ErrTrimmed is wrapped by the error for a database that is so far behind that the log no longer has
+// the changes that it lacks.
+var ErrTrimmed = errors.New("the log no longer has the changes that the database lacks")
+
+// errShort is wrapped by the error for a log that ends before a database's position. A deposed leader
+// can report a stale end, so unlike frontier.ErrDiverged, this is no proof of a loss.
+var errShort = errors.New("the log is behind the database")
+
+// shortChecks is how often Check finds the log too short, a second apart, before it says so.
+const shortChecks = 3
+
+// Check returns an error with errcode.FailedPrecondition if a database at the given position cannot
+// continue with the published log: it belongs to another log, contains records that the log has
+// lost, or needs records that the log has deleted (ErrTrimmed). Any other error means that the
+// brokers did not respond. The position must have been read before the call.
+func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storage.Position) error {
+	if err := checkBinding(config, at); err != nil {
+		return err
+	}
+	f, err := frontier.Decode(at.Frontier)
+	if err != nil {
+		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
+	}
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	for n := 1; ; n++ {
+		if err = checkOffsets(ctx, admin, config, at, f); !errors.Is(err, errShort) || n == shortChecks {
+			break
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second):
+		}
+	}
+	if err != nil || f.Next() == 0 {
+		return err
+	}
+	return checkLastReport(ctx, log, topology.NewNames(config), f)
+}
+
+// checkBinding is the part of Check that needs no brokers.
+func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
+	if config.GetRecovered() && at.Log == (storage.Log{}) {
+		return txn.Errorf(errcode.FailedPrecondition, "the database has never been written, and the log lacks the rows from before the last recovery; "+
+			"restore a backup from after that recovery, or a copy of another storage target")
+	}
+	return at.Check(topology.LogOf(config))
+}
+
+// checkOffsets checks that the offsets at which a database resumes are in the log. It skips retired
+// generations, whose topics may have been deleted.
+func checkOffsets(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, at storage.Position, f *frontier.Frontier) error {
+	names := topology.NewNames(config)
+	tps := []record.TopicPartition{{Topic: names.EpochTopic()}}
+	next := []int64{f.Next()}
+	for _, c := range config.GetConcerns() {
+		for i := range c.GetPartitions() {
+			tps = append(tps, record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: i})
+			next = append(next, at.Applied[storage.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}].Next)
+		}
+	}
+	return checkRange(ctx, admin, tps, next)
+}
+
+// checkRange returns an error if a partition cannot be read from the offset with the same index.
+func checkRange(ctx context.Context, admin *kafka.Admin, tps []record.TopicPartition, next []int64) error {
+	low, err := admin.LowWatermarks(ctx, tps)
+	if err != nil {
+		return err
+	}
+	end, err := admin.EndOffsets(ctx, tps)
+	if err != nil {
+		return err
+	}
+	for i, tp := range tps {
+		switch {
+		case next[i] > end[tp]:
+			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic ends at offset %d; "+
+				"bring back the brokers that have the records, or %s", errShort, tp.Topic, tp.Partition, next[i], end[tp], storage.RecoverRemedy)
+		case next[i] < low[tp]:
+			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic begins at offset %d; "+
+				"restore a more recent backup, or a copy of another storage target", ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp])
+		}
+	}
+	return nil
+}
+
+// checkLastReport checks that the epoch topic still has the last record that f has consumed.
+func checkLastReport(ctx context.Context, log kafka.Config, names topology.Names, f *frontier.Frontier) error {
+	reader, err := kafka.NewReader(log)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	_, err = reader.ReadUntil(ctx, record.TopicPartition{Topic: names.EpochTopic()}, f.Next()-1, f.Next(), func(r record.Record) error {
+		if r.Offset != f.Next()-1 || f.Follows(r.Value) {
+			return nil
+		}
+		return txn.Errorf(errcode.FailedPrecondition, "%w: the record at offset %d of %s is not the one that the database has applied; %s",
+			frontier.ErrDiverged, r.Offset, r.Topic, storage.RecoverRemedy)
+	})
+	return err
+}

@@ -1,0 +1,185 @@
+package writer_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// beforeTruncation returns the position of a database that has applied a report at offset 0, which
+// the epoch topic has since lost and replaced with another one.
+func beforeTruncation(r *rig) storage.Position {
+	r.Helper()
+	f, err := frontier.Decode(nil)
+	if err != nil {
+		r.Fatal(err)
+	}
+	if err := f.Add(r.marshal(&rkcyv1.EpochReport{TimeMs: 1})); err != nil {
+		r.Fatal(err)
+	}
+	state, err := f.Encode()
+	if err != nil {
+		r.Fatal(err)
+	}
+	return storage.Position{Log: r.log(), ReadEpoch: f.ReadEpoch(), Frontier: state}
+}
+
+// trim deletes the first records of partition 0.
+func trim(r *rig) {
+	r.Helper()
+	if err := r.admin.DeleteRecordsBefore(r.Context(), map[record.TopicPartition]int64{r.tp(0): 10}); err != nil {
+		r.Fatal(err)
+	}
+}
+
+// mismatch is a database that cannot continue with the log.
+type mismatch struct {
+	name string
+	// position returns the position of the database. It may also damage the log.
+	position func(*rig) storage.Position
+	reason   string
+	// diverged is true if the writer must mark the database, and fatal if a Guard must fail.
+	diverged, fatal bool
+}
+
+func mismatches() []mismatch {
+	return []mismatch{
+		{name: "another platform", reason: "recover --clone", fatal: true, position: func(*rig) storage.Position {
+			return storage.Position{Log: storage.Log{Platform: "other", Environment: "test", ID: "other"}, ReadEpoch: 1}
+		}},
+		{name: "wiped brokers", reason: "they were wiped", fatal: true, position: func(r *rig) storage.Position {
+			log := r.log()
+			log.ID = "former"
+			return storage.Position{Log: log, ReadEpoch: 1}
+		}},
+		{name: "truncated and regrown epoch topic", reason: "is not the one that the database has applied", diverged: true, fatal: true, position: beforeTruncation},
+		{name: "short storage topic", reason: "the topic ends at offset", fatal: true, position: func(r *rig) storage.Position {
+			return storage.Position{Log: r.log(), ReadEpoch: 1, Applied: map[storage.Partition]storage.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}}}
+		}},
+		{name: "trimmed storage topic", reason: writer.ErrTrimmed.Error(), position: func(r *rig) storage.Position {
+			trim(r)
+			return storage.Position{Log: r.log(), ReadEpoch: 1}
+		}},
+	}
+}
+
+func TestWriterRefusesMismatchedDatabase(t *testing.T) {
+	for _, c := range mismatches() {
+		t.Run(c.name, func(t *testing.T) {
+			r := newRig(t, 1)
+			r.random(50)
+			before := c.position(r)
+			target := memoryAt(r, before)
+			w, stop := r.start(target, nil)
+			r.awaitStopped(w, c.reason)
+			stop()
+			at := r.position(target)
+			if at.Log != before.Log || at.ReadEpoch != before.ReadEpoch || len(target.Applied()) > 0 {
+				t.Errorf("the target has moved from %+v to %+v", before, at)
+			}
+			if (at.Diverged != "") != c.diverged || c.diverged && strings.Count(at.Diverged, storage.RecoverRemedy) != 1 {
+				t.Errorf("the mark is %q; want one that names the remedy: %v", at.Diverged, c.diverged)
+			}
+		})
+	}
+}
+
+// A new owner resumes before a change that its predecessor has reported.
+func TestContradictoryReportMarksTheDatabase(t *testing.T) {
+	r := newRig(t, 1)
+	target := memory(r)
+	r.random(50)
+	w, _ := r.start(target, nil)
+	r.awaitOffsets()
+	takeover := r.progress()
+	p := takeover.GetPartitions()[0]
+	takeover.ReadEpoch, p.Epoch, p.Start, p.Changes = 0, 2, 49, 49
+	r.writeReport(takeover)
+	r.awaitStopped(w, "the database has diverged from the log")
+	if at := r.position(target); at.ReadEpoch != r.readEpoch || !strings.Contains(at.Diverged, "resumed after change 49") || !strings.Contains(at.Diverged, storage.RecoverRemedy) {
+		t.Errorf("the target is at %+v", at)
+	}
+	r.check(target)
+}
+
+func TestGuardStopsOnlyIfTheLogCannotCatchUp(t *testing.T) {
+	for _, c := range mismatches() {
+		t.Run(c.name, func(t *testing.T) {
+			r := newRig(t, 1)
+			r.random(50)
+			g := &writer.Guard{Log: r.cfg, Published: r.config, Target: memoryAt(r, c.position(r))}
+			err := g.Poll(t.Context())
+			if c.fatal && (txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), c.reason)) || !c.fatal && err != nil {
+				t.Errorf("Poll returned %v; want a failure with %q: %v", err, c.reason, c.fatal)
+			}
+			if (g.Position() == nil) != c.fatal {
+				t.Errorf("the position is %+v", g.Position())
+			}
+		})
+	}
+}
+
+// A recovered log lacks the earlier rows, so an empty database would never become complete.
+func TestRecoveredLogRefusesEmptyDatabase(t *testing.T) {
+	r := newRig(t, 1)
+	config := proto.CloneOf(r.config())
+	if err := writer.Check(t.Context(), r.cfg, config, storage.Position{}); err != nil {
+		t.Fatalf("a log with all changes: %v", err)
+	}
+	config.Recovered = true
+	if err := writer.Check(t.Context(), r.cfg, config, storage.Position{}); txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("an empty database: got %v, want FAILED_PRECONDITION", err)
+	}
+	if err := writer.Check(t.Context(), r.cfg, config, storage.Position{Log: r.log()}); err != nil {
+		t.Errorf("the recovered database: %v", err)
+	}
+}
+
+// unreachable is a target that does not reveal its position.
+type unreachable struct{ storage.Target }
+
+func (unreachable) Position(context.Context) (storage.Position, error) {
+	return storage.Position{}, errors.New("connection refused")
+}
+
+func TestGuardFollowsTheTargetUntilItIsMarked(t *testing.T) {
+	r := newRig(t, 1)
+	target := memory(r)
+	g := &writer.Guard{Log: r.cfg, Published: r.config, Target: unreachable{target}}
+	if err := g.Poll(t.Context()); err != nil || g.Position() != nil {
+		t.Fatalf("an unavailable database gave %v at %+v", err, g.Position())
+	}
+	g.Target = target
+	if err := g.Poll(t.Context()); err != nil || g.Position() == nil || g.Position().ReadEpoch != 0 {
+		t.Fatalf("a new database gave %v at %+v", err, g.Position())
+	}
+	r.random(50)
+	_, stop := r.start(target, nil)
+	r.awaitOffsets()
+	stop()
+	if err := g.Poll(t.Context()); err != nil || g.Position().ReadEpoch != r.readEpoch {
+		t.Fatalf("a current database gave %v at %+v", err, g.Position())
+	}
+	at := r.position(target)
+	at.Diverged = "records were lost"
+	if err := target.Apply(t.Context(), storage.Update{From: at.ReadEpoch, To: at}); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := g.Run(ctx); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), at.Diverged) {
+		t.Errorf("Run returned %v, want the mark", err)
+	}
+}

@@ -1,0 +1,70 @@
+package writer
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Guard watches the position of the primary target on behalf of a process that serves from it. Any
+// goroutine may call Position; Poll and Run must not overlap.
+type Guard struct {
+	Log kafka.Config
+	// Published returns the current configuration of the platform.
+	Published func() *rkcyv1.PlatformConfig
+	Target    storage.Target
+
+	position atomic.Pointer[storage.Position]
+	// checked is true once the position has been compared with the records in the log. After that,
+	// the storage worker repeats the comparison, and marks the database if it fails.
+	checked bool
+}
+
+// Position returns the position that the target had when it was last reached, or nil.
+func (g *Guard) Position() *storage.Position { return g.position.Load() }
+
+// Poll reads the target's position. It returns an error, with errcode.FailedPrecondition, only if the
+// process must stop: the database belongs to another log, or has changes that the log has lost. A
+// database that is unavailable or behind is no reason to stop, because reads from it fail.
+func (g *Guard) Poll(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, checkInterval)
+	defer cancel()
+	at, err := g.Target.Position(ctx)
+	if err != nil {
+		return nil //nolint:nilerr // an unavailable database is reported elsewhere
+	}
+	config := g.Published()
+	if err = checkBinding(config, at); err == nil && !g.checked && at.ReadEpoch > 0 {
+		err = Check(ctx, g.Log, config, at)
+		g.checked = err == nil || errors.Is(err, ErrTrimmed)
+	}
+	if txn.CodeOf(err) == errcode.FailedPrecondition && !errors.Is(err, ErrTrimmed) {
+		return err
+	}
+	g.position.Store(&at)
+	return nil
+}
+
+// Run calls Poll once a second, until ctx ends or Poll finds proof that the process must stop.
+func (g *Guard) Run(ctx context.Context) error {
+	tick := time.NewTicker(positionInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+		// A log that seems too short keeps a process from starting, but is no reason to stop one.
+		if err := g.Poll(ctx); err != nil && !errors.Is(err, errShort) {
+			return err
+		}
+	}
+}

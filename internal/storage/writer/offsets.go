@@ -1,0 +1,67 @@
+package writer
+
+import (
+	"context"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// stage queues applied offsets, and the position in the epoch topic, for the next offset commit.
+func (w *Writer) stage(applied map[storage.Partition]storage.AppliedOffset) {
+	s := w.session
+	for p, at := range applied {
+		w.uncommitted[s.topicPartition(p)] = kafka.AppliedPosition(record.AppliedOffset(at), s.position.ReadEpoch)
+	}
+	if f, err := frontier.Decode(s.position.Frontier); err == nil {
+		w.uncommitted[w.epochs] = kafka.AppliedPosition(record.AppliedOffset{Next: f.Next()}, s.position.ReadEpoch)
+	}
+}
+
+// stageAll queues the applied offsets of all existing partitions. That repairs offsets that were
+// reset, and keeps the brokers from expiring them, which they do for topics that the group has not
+// subscribed to. Offsets of 0 are included, because the database may have been replaced by an empty
+// one.
+func (w *Writer) stageAll(ctx context.Context) error {
+	topics, err := w.admin.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	s := w.session
+	all := map[storage.Partition]storage.AppliedOffset{}
+	add := func(concern string, generation uint32, partitions int32) {
+		for i := range partitions {
+			p := storage.Partition{Concern: concern, Generation: generation, Partition: i}
+			if _, exists := topics[s.topicPartition(p).Topic]; exists {
+				all[p] = s.position.Applied[p]
+			}
+		}
+	}
+	for _, c := range w.cfg.Published().GetConcerns() {
+		add(c.GetName(), c.GetGeneration(), c.GetPartitions())
+		for _, r := range c.GetRetired() {
+			add(c.GetName(), r.GetGeneration(), r.GetPartitions())
+		}
+	}
+	clear(w.uncommitted)
+	w.stage(all)
+	return nil
+}
+
+// commit commits the queued offsets to the consumer group.
+func (w *Writer) commit() {
+	if len(w.uncommitted) == 0 || !w.commitRetry.due() {
+		return
+	}
+	if err := w.group.Commit(w.uncommitted); err != nil {
+		w.commitRetry.fail(w.cfg.RetryMax, err)
+		w.cfg.Logger.Debug("cannot commit the group offsets", "error", err)
+		w.nextCheck = time.Time{} // a topic may have been deleted, which stageAll notices
+		return
+	}
+	w.commitRetry = backoff{}
+	clear(w.uncommitted)
+}

@@ -1,0 +1,301 @@
+package writer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+const (
+	// pollWait is the longest that one step of the writer waits for a record.
+	pollWait = 50 * time.Millisecond
+	// maxReadAhead is the size of the changes, read for later cuts, above which the writer reads only
+	// the partitions that the current cut needs.
+	maxReadAhead = 32 << 20
+	// maxPostponed is the overflow limit of the frontier.Collector.
+	maxPostponed = 64 << 20
+)
+
+// errRestart ends a session that has not failed.
+var errRestart = errors.New("the session must start again")
+
+// session follows the log from one position of the target. It belongs to the goroutine of Run.
+type session struct {
+	w     *Writer
+	names topology.Names
+	began time.Time
+	// position is the target's position after the last update.
+	position storage.Position
+
+	// reports lists the records of the epoch topic that the frontier has not consumed yet.
+	reports   []record.Record
+	frontier  *frontier.Frontier
+	collector *frontier.Collector
+	follower  *kafka.Follower
+	// partitions maps the storage partitions that the session knows to their names in the target.
+	partitions map[record.TopicPartition]storage.Partition
+	// polled is a buffer for the follower.
+	polled []record.Record
+
+	// cut is the position that the cut being collected leads to, or nil if there is none.
+	cut *storage.Position
+	// update is the finished cut that has yet to be applied, or nil.
+	update *storage.Update
+	// nextCut is the time until which changes accumulate, unless they fill a batch.
+	nextCut time.Time
+	// progress is when the session last read a change of the current cut, or had nothing to wait for.
+	progress time.Time
+	backlog  backlog
+}
+
+func newSession(w *Writer, at storage.Position) (*session, error) {
+	f, err := frontier.Decode(at.Frontier)
+	if err != nil {
+		return nil, err
+	}
+	follower, err := kafka.NewFollower(w.cfg.Stream)
+	if err != nil {
+		return nil, err
+	}
+	if at.Applied == nil {
+		at.Applied = map[storage.Partition]storage.AppliedOffset{}
+	}
+	return &session{
+		w: w, names: w.names, began: time.Now(), position: at, frontier: f, collector: frontier.NewCollector(at.Applied, maxPostponed), follower: follower,
+		partitions: map[record.TopicPartition]storage.Partition{}, progress: time.Now(),
+	}, nil
+}
+
+func (s *session) topicPartition(p storage.Partition) record.TopicPartition {
+	return record.TopicPartition{Topic: s.names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
+}
+
+// wait returns how long the writer may wait for the next report.
+func (s *session) wait() time.Duration {
+	switch {
+	case s.update != nil: // the target has failed
+		return pollWait
+	case s.cut != nil:
+		return 0
+	case s.frontier.ReadEpoch() > s.position.ReadEpoch:
+		return min(max(time.Until(s.nextCut), 0), pollWait)
+	case len(s.reports) > 0:
+		return 0
+	}
+	return pollWait
+}
+
+// prepare consumes the available reports and changes, and sets s.update once a cut is complete.
+func (s *session) prepare(ctx context.Context) error {
+	if s.update != nil {
+		return nil
+	}
+	if s.cut == nil {
+		if err := s.advance(); err != nil {
+			return err
+		}
+	}
+	if err := s.follow(ctx); err != nil {
+		return err
+	}
+	if err := cmp.Or(s.read(), s.collector.Err()); err != nil || len(s.collector.Missing()) > 0 {
+		return err
+	}
+	if s.cut == nil && time.Now().Before(s.nextCut) {
+		return nil
+	}
+	u := storage.Update{From: s.position.ReadEpoch, To: s.position}
+	if s.cut != nil {
+		u.To = *s.cut
+	}
+	if u.Batches, u.To.Applied = s.collector.Finish(); s.cut != nil || len(u.To.Applied) > 0 {
+		s.update, s.cut = &u, nil
+	}
+	return nil
+}
+
+// advance passes reports to the frontier, and begins a cut if one is due. It stops at the first cut
+// that fills a batch, so that a writer that is far behind catches up in steps.
+func (s *session) advance() error {
+	full := s.isFull()
+	for ; len(s.reports) > 0 && !full; s.reports = s.reports[1:] {
+		r := &s.reports[0]
+		if r.Offset != s.frontier.Next() { // the topic was trimmed or truncated, which the next session's check reports
+			return fmt.Errorf("%s continues at offset %d instead of %d", r.Topic, r.Offset, s.frontier.Next())
+		}
+		if err := s.frontier.Add(r.Value); err != nil {
+			return err
+		}
+		full = s.isFull()
+	}
+	if s.frontier.ReadEpoch() == s.position.ReadEpoch || !full && time.Now().Before(s.nextCut) {
+		return nil
+	}
+	state, err := s.frontier.Encode()
+	if err != nil {
+		return err
+	}
+	s.cut = &storage.Position{Log: s.position.Log, ReadEpoch: s.frontier.ReadEpoch(), Frontier: state}
+	if ms := s.frontier.TimeMs(); ms != 0 {
+		s.cut.Time = time.UnixMilli(ms)
+	}
+	s.collector.Begin(s.frontier)
+	s.progress = time.Now()
+	return nil
+}
+
+// isFull reports whether the frontier stands at a new cut that fills a batch.
+func (s *session) isFull() bool {
+	return s.frontier.ReadEpoch() > s.position.ReadEpoch && s.unapplied() >= uint64(s.w.cfg.BatchMax) //nolint:gosec // validated
+}
+
+// unapplied returns the number of reported changes beyond the applied offsets.
+func (s *session) unapplied() (n uint64) {
+	for p, reported := range s.frontier.Changes() {
+		n += reported - min(reported, s.position.Applied[p].Number)
+	}
+	return n
+}
+
+// follow starts to read the partitions that have become relevant, and stops reading those that are
+// far ahead or whose generation has been applied completely.
+func (s *session) follow(ctx context.Context) error {
+	current, missing := topology.NewNames(s.w.cfg.Published()), s.collector.Missing()
+	from := map[record.TopicPartition]int64{}
+	var unchecked []record.TopicPartition
+	for p, reported := range s.frontier.Changes() {
+		tp, read := s.topicPartition(p), s.collector.Read(p)
+		done := p.Generation < current.Generation(p.Concern) && read.Number >= reported
+		ahead := s.collector.Bytes() > maxReadAhead && !slices.Contains(missing, p)
+		if done || ahead {
+			if err := s.follower.Stop(tp); err != nil {
+				return err
+			}
+		} else if !s.follower.Started(tp) {
+			from[tp] = read.Next
+			if _, known := s.partitions[tp]; !known && p.Generation < current.Generation(p.Concern) { // Check covers the current generation
+				unchecked = append(unchecked, tp)
+			}
+			s.partitions[tp] = p
+		}
+	}
+	if len(from) == 0 {
+		return nil
+	}
+	if err := s.checkRetired(ctx, unchecked, from); err != nil {
+		return err
+	}
+	return s.follower.Start(from)
+}
+
+// checkRetired checks that partitions of retired generations can be read from the given offsets.
+func (s *session) checkRetired(ctx context.Context, tps []record.TopicPartition, from map[record.TopicPartition]int64) error {
+	if len(tps) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.w.cfg.ApplyTimeout)
+	defer cancel()
+	topics, err := s.w.admin.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	next := make([]int64, len(tps))
+	for i, tp := range tps {
+		if _, exists := topics[tp.Topic]; !exists {
+			return fmt.Errorf("%w: topic %s has been deleted; restore a more recent backup, or a copy of another storage target", ErrTrimmed, tp.Topic)
+		}
+		next[i] = from[tp]
+	}
+	return checkRange(ctx, s.w.admin, tps, next)
+}
+
+// read passes the available records to the collector. It waits only for changes of the current cut,
+// and returns when the cut is complete, or after pollWait at the latest.
+func (s *session) read() (err error) {
+	for end := time.Now().Add(pollWait); ; {
+		wait := time.Until(end)
+		switch {
+		case wait <= 0, s.cut != nil && len(s.collector.Missing()) == 0:
+			return nil
+		case s.cut == nil:
+			wait = 0
+		}
+		if s.polled, err = s.follower.Poll(s.polled[:0], wait); err != nil || len(s.polled) == 0 {
+			return err
+		}
+		p := s.partitions[record.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
+		needed := slices.Contains(s.collector.Missing(), p)
+		for i := range s.polled {
+			added, err := s.collector.Add(p, &s.polled[i])
+			if err != nil {
+				return err
+			}
+			if added {
+				s.backlog.add(p, &s.polled[i], s.w.telemetry)
+			}
+			if added && needed {
+				s.progress = time.Now()
+			}
+		}
+	}
+}
+
+// applied records that s.update has been written. It returns errRestart if the session cannot
+// continue.
+func (s *session) applied() error {
+	u, all := s.update, s.position.Applied
+	maps.Copy(all, u.To.Applied)
+	s.position, s.update = u.To, nil
+	s.position.Applied = all
+	if u.To.ReadEpoch > u.From {
+		s.progress = time.Now()
+	}
+	s.nextCut = time.Now().Add(s.w.cfg.Linger * time.Duration(min(1+countChanges(u)/1000, maxLingers)))
+	if s.collector.Overflowed() {
+		return errRestart
+	}
+	return nil
+}
+
+// maxLingers is the longest interval between updates, as a multiple of Config.Linger.
+const maxLingers = 4
+
+func countChanges(u *storage.Update) (n int) {
+	for _, b := range u.Batches {
+		n += len(b.Changes)
+	}
+	return n
+}
+
+// obstacleGrace is how long a session waits for a cut before it reports what it is waiting for.
+const obstacleGrace = 2 * time.Second
+
+// obstacle describes what keeps the session from completing the next cut, or returns "".
+func (s *session) obstacle() string {
+	if s.update != nil || s.cut == nil && (s.unapplied() == 0 || s.frontier.ReadEpoch() > s.position.ReadEpoch) {
+		s.progress = time.Now()
+	}
+	if time.Since(s.progress) < obstacleGrace {
+		return ""
+	}
+	if missing := s.collector.Missing(); len(missing) > 0 {
+		tp := s.topicPartition(missing[0])
+		return fmt.Sprintf("%s[%d] waits for change number %d, which was committed but has not arrived", tp.Topic, tp.Partition, s.collector.Read(missing[0]).Number+1)
+	}
+	r := s.frontier.Laggard()
+	reason := "its owner has stopped reporting, or is still processing its backlog"
+	if r.GetReleased() {
+		reason = "it has unfinished transactions, and is paused or has no owner"
+	}
+	return fmt.Sprintf("the database takes only whole transactions, so it waits for partition %d of %s: %s", r.GetPartition(), r.GetConcern(), reason)
+}

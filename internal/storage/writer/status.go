@@ -1,0 +1,117 @@
+package writer
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// Status is a snapshot of a writer's progress and failures, as they affect one Concern.
+type Status struct {
+	// Batches is the number of successful updates that included the Concern, and Changes the number
+	// of its changes that they covered.
+	Batches, Changes uint64
+	// Failing describes the current failures of the target, of the log and of rows. It is empty if
+	// there are none.
+	Failing string
+	// Unavailable is true while the target cannot be written.
+	Unavailable bool
+	// Stopped is the part of Failing that describes why the writer cannot follow the log.
+	Stopped string
+	// Oldest is the log timestamp of the oldest change that has been read but not written, or zero
+	// if there is none.
+	Oldest time.Time
+}
+
+// statusBoard holds the status of a writer for other goroutines.
+type statusBoard struct {
+	mu sync.Mutex
+	// counts holds Batches and Changes, by Concern.
+	counts map[string]Status
+	// oldest holds Status.Oldest, by Concern.
+	oldest map[string]time.Time
+	// outage and stopped are the current failures of the target and of the log, or "".
+	outage, stopped string
+	rejected        []storage.RejectedRow
+}
+
+// Status returns the writer's current status for a Concern. It is safe for concurrent use.
+func (w *Writer) Status(concern string) Status {
+	b := &w.status
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	s := b.counts[concern]
+	s.Unavailable, s.Stopped, s.Oldest = b.outage != "", b.stopped, b.oldest[concern]
+	reasons := []string{b.outage, b.stopped}
+	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r storage.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
+		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s", len(rows), concern, rows[0].Key, rows[0].Reason))
+	}
+	s.Failing = strings.Join(slices.DeleteFunc(reasons, func(r string) bool { return r == "" }), "; ")
+	return s
+}
+
+// count adds an update that took the target from the given applied offsets.
+func (b *statusBoard) count(before map[storage.Partition]storage.AppliedOffset, u *storage.Update) {
+	changes := map[string]uint64{}
+	for p, at := range u.To.Applied {
+		changes[p.Concern] += at.Number - before[p].Number
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for concern, n := range changes {
+		s := b.counts[concern]
+		s.Batches, s.Changes = s.Batches+1, s.Changes+n
+		b.counts[concern] = s
+	}
+}
+
+// publish updates the failures and ages for Status.
+func (w *Writer) publish() {
+	stopped := w.blockage.reason
+	var oldest map[string]time.Time
+	if s := w.session; s != nil {
+		oldest = s.backlog.oldest()
+		if obstacle := s.obstacle(); stopped == "" {
+			stopped = obstacle
+		}
+	}
+	b := &w.status
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.outage, b.stopped, b.oldest = w.outage.reason, stopped, oldest
+}
+
+// backoff tracks a series of consecutive failures, and schedules the next attempt.
+type backoff struct {
+	reason string
+	pause  time.Duration
+	until  time.Time
+	logged string
+}
+
+// ok reports whether the last attempt succeeded.
+func (s *backoff) ok() bool { return s.reason == "" }
+
+// due reports whether it is time for the next attempt.
+func (s *backoff) due() bool { return s.reason == "" || !time.Now().Before(s.until) }
+
+// fail records a failure. It reports whether the error differs from the previous one, and so should
+// be logged.
+func (s *backoff) fail(longest time.Duration, err error) (changed bool) {
+	s.reason = err.Error()
+	s.pause = min(max(2*s.pause, 50*time.Millisecond), longest)
+	s.until = time.Now().Add(s.pause/2 + rand.N(s.pause/2+1)) //nolint:gosec // jitter needs no secure randomness
+	same := digits.ReplaceAllString(s.reason, "#")
+	changed = same != s.logged
+	s.logged = same
+	return changed
+}
+
+// digits matches numbers, such as ports and process IDs, that vary between otherwise equal errors.
+var digits = regexp.MustCompile(`[0-9]+`)
