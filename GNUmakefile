@@ -36,6 +36,10 @@ test-all: ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lis
 	$(GO) build -C test -o ../build/tools/testrun ./run
 	build/tools/testrun $(SLICE)
 
+.PHONY: drill
+drill: ## lose Kafka, restore a database and make other mistakes under load, and check the remedies
+	$(MAKE) test-all SLICE=drill
+
 .PHONY: simulate
 simulate: ## run the deterministic simulation with 10,000 seeds
 	$(GO) test ./internal/engine -run 'TestSimulation$$' -sim.seeds=10000 -v -timeout 30m

@@ -84,7 +84,7 @@ var all = []slice{
 		flags:    []string{"-race"}, kafka: true,
 	}, {packages: []string{"test/isolation/...", "test/features/..."}, flags: []string{"-race"}, kafka: true}}},
 	{"kafka-programs", "nodes and programs, on Apache Kafka", []call{
-		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^TestEmbedded"}, flags: []string{"-race"}, kafka: true},
+		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"}, flags: []string{"-race"}, kafka: true},
 		{packages: []string{"internal/node", "examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
 		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"}, flags: []string{"-race"}, kafka: true},
 	}},
@@ -104,6 +104,7 @@ var all = []slice{
 	{"faults-networks", "networks fail, and records arrive late or twice", chaos("all", "-run", networks)},
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
 	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, brokers, networks, unguarded}, "|"))},
+	{"drill", "disasters and operator mistakes, each followed by its remedy", []call{{packages: []string{"test/integration"}, choice: []string{"-run", "^TestDrill"}}}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 }
 
