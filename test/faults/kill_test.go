@@ -98,15 +98,21 @@ func killAtPoints(t *testing.T) {
 // transaction. It resumes the process after another one has taken over.
 func zombie(t *testing.T) {
 	a := shared(t)
-	steady := a.launch("steady", both)
+	steady := a.launch("steady", processor)
 	edge := a.launch("edge", edger)
+	writer := a.launch("storage", storer)
 	steady.await()
+	writer.await()
 	l := startLoad(t, edge)
 	rng := source(3)
 	for _, point := range failpoint.Points() {
+		database := point == failpoint.DatabaseBeforeCommit || point == failpoint.DatabaseAfterCommit
 		victim := a.launch(string(point), both, func(s *site) {
 			s.FreezeAt = map[failpoint.Name]int{point: 5 + rng.IntN(20)}
 		})
+		if database { // only one storage worker is active, and it must be the victim
+			writer.kill()
+		}
 		eventually(t, "the victim freezes", func() error {
 			if !victim.says("chaos: frozen at " + string(point)) {
 				return fmt.Errorf("failpoint %s was not reached", point)
@@ -114,7 +120,10 @@ func zombie(t *testing.T) {
 			return nil
 		})
 		began := time.Now()
-		// Before resuming the victim, wait until the other process has taken over its partitions
+		if database {
+			writer = a.launch("storage", storer)
+		}
+		// Before resuming the victim, wait until the other processes have taken over its partitions
 		// and its database writes.
 		ownsAll(steady)
 		l.succeed(60)
