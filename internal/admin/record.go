@@ -115,6 +115,12 @@ func (d *Decoder) Decode(r record.Record) *Record {
 			e.Record = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{
 				"idempotency_records": structpb.NewNumberValue(float64(idempotency.Count(m.GetIdempotency()))),
 			}})
+		case m.GetPending() != nil: // not expanded: the process and state topics have the same visit
+			e.What, e.TxnId, e.Text = "pending", idText(m.GetPending().GetTxnId()), "ended"
+			if next := m.GetPending().GetNext(); next != nil {
+				e.Text = fmt.Sprintf("at visit %d", next.GetVisit().GetVisit()+1)
+			}
+			e.Record = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{"pending": structpb.NewStringValue(e.GetText())}})
 		default:
 			e.What, e.TxnId, e.Key = "change", idText(m.GetTxnId()), m.GetKey()
 			e.Text = fmt.Sprintf("version %d", m.GetAfter().GetVersion())
@@ -237,6 +243,8 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 		e.What, e.TxnId = "cancel", idText(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:
 		e.What, e.TxnId = "retry", idText(k.Retry.GetTxnId())
+	case *rkcyv1.ProcessRecord_End:
+		e.What, e.TxnId, e.Text = "end", idText(k.End.GetTxnId()), "an operator has decided the outcome"
 	case *rkcyv1.ProcessRecord_Related:
 		e.What, e.Key = "related", k.Related.GetParent()
 		e.Text = relatedText(k.Related)

@@ -42,6 +42,8 @@ type resolution struct {
 	// submitted. Like change, it is looked up only if needed.
 	retained bool
 	evidence []string
+	// forced is true if the decision is the operator's, so no processor has ended the transaction.
+	forced bool
 }
 
 // ResolveTransaction implements adminv1.PlatformServiceServer.
@@ -291,6 +293,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		r.decision = txnlog.Decision{AbortedThrough: attempt - 1, Committed: attempt, ReadEpoch: r.change.GetReadEpoch()}
 	}
 	r.decision.Response = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}
+	r.forced = true
 	if !r.recorded() {
 		return r.reject("holds a lock from a later attempt than the one that committed", "this is a bug; please report it")
 	}
@@ -306,6 +309,16 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 		return nil, err
 	}
 	defer producer.Close()
+	if r.forced { // send this first, because an interrupted resolution is repeated only while waits remain
+		tp := r.service.catalog.processPartition(r.waits[0])
+		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_End{End: &rkcyv1.End{TxnId: r.id[:]}}})
+		if err == nil {
+			err = producer.Send(ctx, tp.Topic, tp.Partition, r.id[:], value)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
 	type target struct {
 		tp      record.TopicPartition
 		attempt uint32 // 0 for the idempotency record

@@ -20,6 +20,7 @@ type recoverFlags struct {
 	file                       fileFlags
 	logs                       logFlags
 	clone, yes, dryRun, asJSON bool
+	discardPending             bool
 	reason                     string
 }
 
@@ -47,6 +48,7 @@ commands in its inbox are cancelled, and schedules, sources and change handlers 
 	f.file.add(cmd, app)
 	f.logs.add(cmd, "error")
 	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a copy of the database of another platform or environment")
+	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false, "drop the delayed transactions and running sagas in the database instead of resuming them")
 	cmd.Flags().BoolVar(&f.yes, "yes", false, "skip the confirmation prompt")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "show what would be lost, and change nothing")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the result as JSON; requires --yes or --dry-run")
@@ -67,6 +69,7 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) error {
 		return err
 	}
 	c := recovery.Config{Log: brokers, Platform: cfg, Targets: map[string]*pg.Target{}, Clone: f.clone, Author: author(), Reason: f.reason}
+	c.DiscardPending = f.discardPending
 	for _, own := range app.AllConcerns() {
 		c.Definitions = append(c.Definitions, own.Definition)
 	}
@@ -129,6 +132,9 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 		lines = append(lines, fmt.Sprintf("warning: platform %s in %s can never use this database again, and its pending inbox commands are cancelled; "+
 			"make sure that the address is that of a copy", from.Platform, from.Environment))
 	}
+	if len(plan.Resumed) > 0 {
+		lines = append(lines, fmt.Sprintf("resume: delayed transactions and running sagas: %d", len(plan.Resumed)))
+	}
 	for _, text := range plan.Losses.Known {
 		lines = append(lines, "lost: "+text)
 	}
@@ -161,6 +167,8 @@ type recoverResult struct {
 	Unknown []string `json:"unknown"`
 	// Transactions are the IDs of up to 10,000 committed or unfinished transactions that are lost.
 	Transactions []string `json:"transactions"`
+	// Resumed are the IDs of the delayed transactions and running sagas that continue.
+	Resumed []string `json:"resumed"`
 	// Topics are the deleted topics.
 	Topics []string `json:"topics"`
 	// Groups are the deleted consumer groups.
@@ -176,7 +184,7 @@ type recoverResult struct {
 func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 	list := func(texts []string) []string { return append([]string{}, texts...) } // never null
 	r := recoverResult{
-		Platform: plan.Log.Platform, Environment: plan.Log.Environment,
+		Platform: plan.Log.Platform, Environment: plan.Log.Environment, Resumed: list(plan.Resumed),
 		Lost: list(plan.Losses.Known), Unknown: list(plan.Losses.Unknown), Transactions: list(plan.Losses.Transactions),
 		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound), Stale: list(plan.Stale), Paused: []string{},
 	}

@@ -39,12 +39,12 @@ func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) 
 		due := x.env.retryTime(v.GetTries() + 1)
 		again := startingAt(v, due)
 		again.Tries++
-		p.suspend(&timers.Timer{Visit: withTimeToRun(again, late), DueMs: due}, &x.out.origin)
+		x.out.suspend(p, &timers.Timer{Visit: withTimeToRun(again, late), DueMs: due})
 		return
 	}
 	t := protocol.Die(v)
-	x.resolve(v, t)
-	x.forward(withTimeToRun(startingAt(t.Restart, x.env.retryTime(v.GetAttempt())), late))
+	x.resolve(p, v, t)
+	x.forward(p, withTimeToRun(startingAt(t.Restart, x.env.retryTime(v.GetAttempt())), late))
 }
 
 // startingAt returns a copy of v whose attempt starts at the Unix time ms. The deadline shifts by

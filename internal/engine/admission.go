@@ -17,7 +17,7 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 			if isDirect(&x.env.current.record) {
 				x.via = nil // the visit did not come through the log, so it must not overtake logged updates of a parent
 			}
-			x.forward(first)
+			x.forward(p, first)
 		}
 		return
 	}
@@ -84,7 +84,7 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 	case decision == locktable.Die:
 		x.env.stats.Restarts++
 		t := protocol.Die(v)
-		x.resolve(v, t)
+		x.resolve(p, v, t)
 		// Check at once whether the placeholder can restart: it may have been blocked only by the
 		// locks that were just released.
 		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: t.Restart, Key: key, Write: write, Placeholder: true}))
@@ -99,6 +99,7 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 }
 
 func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Slot {
+	x.out.saveProgress(p, w.Visit)
 	w.Sequence, w.Origin = p.nextSequence(), x.out.origin.Suspended()
 	return p.locks.Enqueue(w)
 }
@@ -125,7 +126,7 @@ func (x *executor) wake(p *partition, s *locktable.Slot) {
 		case w.Err != nil:
 			x.rejectInvalid(p, v, w.Err)
 		case w.Placeholder:
-			x.forward(v)
+			x.forward(p, v)
 		case protocol.DeadlineMs(v) < x.env.nowMs:
 			x.rejectOrRetry(p, v, errDeadline(v))
 		case accessChanged(p, w):

@@ -51,7 +51,7 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	t := &timers.Timer{Visit: v, DueMs: c.env.nowMs, Call: &rkcyv1.CallState{SinceMs: c.env.nowMs}}
-	p.suspend(t, &c.out.origin)
+	c.out.suspend(p, t)
 	c.try(p, t)
 }
 
@@ -186,7 +186,7 @@ func (c *caller) succeed(p *partition, t *timers.Timer, result *rkcyv1.StepResul
 	}
 	c.end(p, t)
 	c.env.stats.Visits++
-	c.executor.proceed(v, next)
+	c.executor.proceed(p, v, next)
 }
 
 // fail handles a call whose effect is unknown: it schedules a retry or abandons the step.

@@ -106,6 +106,7 @@ type Config struct {
 	// detects the resulting bug.
 	locksOff, overtakingOff, readEpochsOff, sizesOff bool
 	keyLookupsOff, keyBoundsOff, evictUnflushedKeys  bool
+	progressOff, outcomesOff                         bool
 }
 
 const (

@@ -93,6 +93,8 @@ func (d *decoder) decodeValue(m *message) error {
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:
 		_, err = protocol.IDFromBytes(k.Retry.GetTxnId())
+	case *rkcyv1.ProcessRecord_End:
+		_, err = protocol.IDFromBytes(k.End.GetTxnId())
 	case *rkcyv1.ProcessRecord_Related:
 		if c, name := k.Related.GetConcern(), m.part.concern.Name(); c != name {
 			err = fmt.Errorf("an update for a parent of Concern %s arrived on a topic of %s", c, name)

@@ -193,6 +193,8 @@ func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done boo
 		d.executor.cancel(p, k.Cancel)
 	case *rkcyv1.ProcessRecord_Retry:
 		d.executor.retryStuck(p, k.Retry)
+	case *rkcyv1.ProcessRecord_End:
+		d.out.endPending(p, k.End.GetTxnId())
 	case *rkcyv1.ProcessRecord_Related:
 		d.parents.apply(p, k.Related)
 	case *rkcyv1.ProcessRecord_PositionRequest:

@@ -133,9 +133,11 @@ func (e *Engine) add(p *partition) {
 	p.state.Meter(&e.out.bytes)
 	env.cache.Attach(p.instances)
 	env.partitions[p.tp], env.sorted = p, append(env.sorted, p)
-	slices.SortFunc(env.sorted, func(a, b *partition) int {
-		return cmp.Or(strings.Compare(a.tp.Topic, b.tp.Topic), cmp.Compare(a.tp.Partition, b.tp.Partition))
-	})
+	slices.SortFunc(env.sorted, comparePartitions)
+}
+
+func comparePartitions(a, b *partition) int {
+	return cmp.Or(strings.Compare(a.tp.Topic, b.tp.Topic), cmp.Compare(a.tp.Partition, b.tp.Partition))
 }
 
 // Drop removes a partition and declines its queued submissions. The batch being built must not have

@@ -63,24 +63,29 @@ type wakeup struct {
 	slot *locktable.Slot
 }
 
-// forward passes a visit to the partition of its instance, in memory if possible and otherwise through the log.
-func (x *executor) forward(v *rkcyv1.Visit) {
+// forward passes a visit from p to the partition of its instance, in memory if possible and otherwise
+// through the log.
+func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	concern, key := protocol.Instance(v)
 	topic, partition, err := x.env.cfg.Router.Route(concern, key)
 	if err != nil {
-		x.rejectUnroutable(v, txn.AsError(err).With(errdetail.Concern, concern))
+		x.rejectUnroutable(p, v, txn.AsError(err).With(errdetail.Concern, concern))
 		return
 	}
-	p := x.env.partition(topic, partition)
-	if p == nil || !x.canStayLocal(p, v, concern, key) {
+	to := x.env.partition(topic, partition)
+	if to == nil || !x.canStayLocal(to, v, concern, key) {
+		x.out.saveProgress(p, v)
 		x.out.sendVisit(topic, partition, key, v)
 		return
 	}
 	x.env.stats.LocalVisits++
-	next := localVisit{part: p, visit: v, bytes: x.sized.bytesOf(v), via: x.via}
+	next := localVisit{part: to, visit: v, bytes: x.sized.bytesOf(v), via: x.via}
 	if len(x.local) > 0 { // reserve room in the batch; sizeLimits already allows for the first local visit
 		if next.reserved = next.bytes; next.reserved == 0 {
 			next.reserved = proto.Size(v)
+		}
+		if hasEffects(v) { // see saveProgress
+			next.reserved *= 2
 		}
 		x.out.reserved += next.reserved
 	}
@@ -124,6 +129,7 @@ func (x *executor) drain() {
 			x.out.origin = origin.Origin{}
 			if x.out.reserved -= l.reserved; x.out.mustPause() {
 				_, key := protocol.Instance(l.visit)
+				x.out.saveProgress(l.part, l.visit)
 				x.out.sendVisit(l.part.tp.Topic, l.part.tp.Partition, key, l.visit)
 				continue
 			}

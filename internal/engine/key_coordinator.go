@@ -2,7 +2,6 @@ package engine
 
 import (
 	"bytes"
-	"encoding/binary"
 	"slices"
 	"time"
 
@@ -40,6 +39,8 @@ const (
 type partitionKeys struct {
 	running   *idempotency.Running
 	completed *idempotency.Store
+	// readEpoch is the read epoch of the records in the open block of completed.
+	readEpoch uint64
 	// scanMs is when the filter of completed was last rebuilt, in Unix ms.
 	scanMs int64
 }
@@ -169,12 +170,18 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 			"the partition has reached its limit: more than %d MiB of idempotency records are waiting for their transactions or for the database; try again later", limit>>20))
 		return nil
 	}
-	p.keys.running.Begin(&rkcyv1.IdempotencyRecord{
-		Key: want.GetKey(), Fingerprint: want.GetFingerprint(), Signature: want.GetSignature(), TxnId: t.GetId(), Accepted: accepted,
-	}, digest)
+	p.keys.running.Begin(runningRecord(v), digest)
 	// Reserve room for the state record, which flush writes even if the batch is full.
 	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) + fieldOverhead + statelog.RecordOverhead
 	return &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt()}
+}
+
+// runningRecord returns the idempotency record of the unfinished transaction of v.
+func runningRecord(v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
+	key := v.GetTxn().GetIdempotency()
+	return &rkcyv1.IdempotencyRecord{
+		Key: key.GetKey(), Fingerprint: key.GetFingerprint(), Signature: key.GetSignature(), TxnId: v.GetTxn().GetId(), Accepted: protocol.IsAccepted(v),
+	}
 }
 
 // repeat handles a request whose key has a record.
@@ -228,7 +235,7 @@ func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), CheckIdempotency: true, Tries: v.GetTries() + 1}
-	p.suspend(&timers.Timer{Visit: again, DueMs: k.env.retryTime(again.GetTries())}, &k.out.origin)
+	k.out.suspend(p, &timers.Timer{Visit: again, DueMs: k.env.retryTime(again.GetTries())})
 }
 
 // mayHaveExpired reports whether t took more than half of the idempotency window to reach its
@@ -265,10 +272,10 @@ func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) 
 		return
 	}
 	key := t.GetIdempotency().GetKey()
+	r.ReadEpoch = k.out.readEpoch
 	if p := k.env.partitions[tpOf(coordinator)]; p != nil && k.complete(p, key, r) {
 		return
 	}
-	r.ReadEpoch = k.out.readEpoch // a database must not get the idempotency record before the changes
 	o := &rkcyv1.Outcome{Key: key, Response: r}
 	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: o}})
 }
@@ -304,6 +311,16 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		running.Replace(done) // keep the record mutable, because a retried saga reports a second outcome
 		return true
 	}
+	// An awaited record joins the read epoch of its transaction, so that a database gets both together.
+	// For any other record, a database may already have applied that read epoch.
+	readEpoch := k.out.readEpoch
+	if idempotency.IsAwaited(rec) && !k.env.cfg.outcomesOff {
+		readEpoch = response.GetReadEpoch()
+	}
+	if readEpoch != p.keys.readEpoch {
+		k.finishBlock(p)
+		p.keys.readEpoch = readEpoch
+	}
 	size, err := p.keys.completed.Add(running.End(rec.GetKey()), done)
 	if err != nil {
 		invariant.Fail(p.tp, "the record of idempotency key %q cannot be serialized: %v", rec.GetKey(), err)
@@ -327,7 +344,7 @@ func (k *keyCoordinator) finishBlock(p *partition) {
 		return
 	}
 	p.changes++
-	k.out.effects.Changes = append(k.out.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, k.out.readEpoch, block))
+	k.out.effects.Changes = append(k.out.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.readEpoch, block))
 	k.out.reports.wanted = k.out.readEpoch + 1
 	if !k.env.cfg.keyBoundsOff {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
@@ -344,12 +361,10 @@ func mayBeLarge(r *rkcyv1.Response) bool {
 	return r.GetError() != nil || size > maxOutcomeBytes/2
 }
 
-// blockRecord returns the storage record for a block of idempotency records. Its key starts with
-// NUL, so it cannot collide with an instance key. The key includes the sequence number because the
-// keys within an aggregated record must be distinct.
+// blockRecord returns the storage record for a block of idempotency records.
 func blockRecord(topic string, partition int32, number, readEpoch uint64, block *rkcyv1.IdempotencyBlock) record.Record {
 	return record.Record{
-		Topic: topic, Partition: partition, Sequence: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),
+		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(number),
 		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block, ReadEpoch: readEpoch})),
 	}
 }

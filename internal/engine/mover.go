@@ -100,6 +100,9 @@ func (m *Mover) Change(r record.Record) error {
 	if block := c.GetIdempotency(); block != nil {
 		return m.moveBlock(block, c.GetReadEpoch())
 	}
+	if c.GetPending() != nil { // only databases need it, and they read all generations
+		return nil
+	}
 	old, known := m.changes[c.GetKey()]
 	if !known {
 		m.order = append(m.order, c.GetKey())

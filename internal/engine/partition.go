@@ -6,11 +6,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/relations"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -90,16 +88,6 @@ func (p *partition) hasBacklog() bool { return p.next < p.backlog || len(p.defer
 func (p *partition) isTouched() bool { return p.touched || p.state.Dirty() }
 
 func (p *partition) position() position { return position{p.tp, p.next, p.epoch, p.changes} }
-
-// suspend adds a timer for a visit. The caller sets the fields that say when it resumes.
-func (p *partition) suspend(t *timers.Timer, from *origin.Origin) {
-	_, t.Key = protocol.Instance(t.Visit)
-	if t.Visit.GetCheckIdempotency() {
-		t.Key = protocol.CoordinatorKey(t.Visit.GetTxn().GetIdempotency().GetKey())
-	}
-	t.Sequence, t.Origin = p.nextSequence(), from.Suspended()
-	p.timers.Add(t)
-}
 
 // flush adds the partition's position and changed state records to a batch.
 func (p *partition) flush(b *Batch, number uint64) {

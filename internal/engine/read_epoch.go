@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -103,25 +104,29 @@ func (o *output) report() *rkcyv1.EpochReport {
 	return r
 }
 
-// sendBarrier sends a barrier to a partition with locks. The reports before the given offset were
+// sendBarrier sends a barrier to a locked partition. The reports before the given offset were
 // written after their senders' markers, so the barrier follows all those markers in the log.
 func (o *output) sendBarrier(p *partition, offset int64) {
-	if p.locks.Holders() == 0 || offset <= p.reports.sentBarrier {
+	if !p.isLocked() || offset <= p.reports.sentBarrier {
 		return
 	}
 	p.reports.sentBarrier, p.touched = offset, true
 	o.send(p.tp.Topic, p.tp.Partition, nil, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: offset}}})
 }
 
+// isLocked reports whether the partition waits for a marker or an outcome, either of which can add a
+// change to a closed read epoch.
+func (p *partition) isLocked() bool { return p.locks.Holders() > 0 || p.keys.running.Awaited() > 0 }
+
 // needsReport reports whether the partition has made progress that its last report does not show.
 func (p *partition) needsReport() bool {
 	last := p.reports.last
-	return last == nil || p.changes > last.GetChanges() || last.GetLocked() && (p.locks.Holders() == 0 || p.reports.barrier > last.GetBarrier())
+	return last == nil || p.changes > last.GetChanges() || last.GetLocked() && (!p.isLocked() || p.reports.barrier > last.GetBarrier())
 }
 
 func (p *partition) report() *rkcyv1.PartitionReport {
 	r := partitionReport(p.concern, p.tp.Partition, p.reports.first)
-	r.Changes, r.Locked, r.Barrier = p.changes, p.locks.Holders() > 0, p.reports.barrier
+	r.Changes, r.Locked, r.Barrier = p.changes, p.isLocked(), p.reports.barrier
 	return r
 }
 
@@ -151,10 +156,10 @@ func TakeoverReport(bids []*Bid) *rkcyv1.EpochReport {
 	return r
 }
 
-// hasSavedLocks reports whether the state records of a partition that is being restored include a lock.
+// hasSavedLocks is isLocked for a partition that is being restored.
 func (p *partition) hasSavedLocks() bool {
 	for _, key := range p.state.Keys() {
-		if p.state.Get(key).GetLock() != nil {
+		if r := p.state.Get(key); r.GetLock() != nil || idempotency.IsAwaited(r.GetIdempotencyRecord()) {
 			return true
 		}
 	}

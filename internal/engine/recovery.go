@@ -1,24 +1,105 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// CoordinatorRecords returns the first records of a state partition of the idempotency coordinator,
-// in a log that starts from an existing database. bounds must cover all idempotency records in that
-// database. Without them, the partition would take an old key for a new one.
-func CoordinatorRecords(state record.TopicPartition, bounds *rkcyv1.IdempotencyBounds) []record.Record {
-	return []record.Record{
-		{Topic: state.Topic, Partition: state.Partition, Key: []byte(statelog.KeyIdempotencyBounds), Value: serialized(proto.Marshal(boundsRecord(bounds)))},
-		Checkpoint{Epoch: 1}.Record(state),
+// Recovery describes the initial state of a log that starts from an existing database.
+type Recovery struct {
+	// Concerns maps the name of each Concern to its first generation. Commands need not be set.
+	Concerns map[string]*Concern
+	// Coordinator is the Concern that coordinates idempotency keys.
+	Coordinator string
+	// ResponsePartitions is the partition count of the response topic.
+	ResponsePartitions int32
+	// Bounds must cover all idempotency records in the database. Without them, a partition would take
+	// an old key for a new one.
+	Bounds *rkcyv1.IdempotencyBounds
+	// Pending lists the next visits of the pending transactions in the database.
+	Pending []*rkcyv1.SuspendedVisit
+}
+
+// Records returns the first records of the state partitions, in order. Each pending transaction
+// becomes a timer. Records returns an error if one of them cannot be resumed.
+func (r Recovery) Records() (records []record.Record, err error) {
+	parts := map[record.TopicPartition]*partition{}
+	get := func(c *Concern, i int32) *partition {
+		tp := record.TopicPartition{Topic: c.Topics.Process, Partition: i}
+		if parts[tp] == nil {
+			parts[tp] = newPartition(tp, c)
+		}
+		return parts[tp]
 	}
+	coordinator := r.Concerns[r.Coordinator]
+	for i := range coordinator.Partitions {
+		get(coordinator, i).state.Set(statelog.KeyIdempotencyBounds, boundsRecord(r.Bounds))
+	}
+	for _, s := range r.Pending {
+		v, err := r.resumed(s.GetVisit())
+		if err != nil {
+			return nil, fmt.Errorf("pending transaction %x: %w", s.GetVisit().GetTxn().GetId(), err)
+		}
+		if key := v.GetTxn().GetIdempotency(); key != nil {
+			p := get(coordinator, record.PartitionFor([]byte(protocol.CoordinatorKey(key.GetKey())), coordinator.Partitions))
+			if key.Coordinator = p.self; p.keys.running.Find(key.GetKey()) == nil {
+				rec := runningRecord(v)
+				if s.GetStuck() {
+					rec.Outcome = protocol.Stuck(v, txn.Errorf(errcode.Unavailable, "the compensation's error was lost in a recovery")).Response
+				}
+				p.keys.running.Begin(rec, idempotency.DigestOf(key.GetKey()))
+			}
+		}
+		name, key := protocol.Instance(v)
+		p := get(r.Concerns[name], record.PartitionFor([]byte(key), r.Concerns[name].Partitions))
+		t := &timers.Timer{Sequence: p.nextSequence(), Visit: v, Key: key, Stuck: s.GetStuck(), Call: s.GetCall()}
+		if !t.Stuck {
+			t.DueMs = max(s.GetDueMs(), v.GetTxn().GetSubmitTimeMs(), 1)
+		}
+		p.timers.Add(t)
+	}
+	for _, p := range slices.SortedFunc(maps.Values(parts), comparePartitions) {
+		p.keys.running.SaveFresh()
+		for _, key := range p.state.Keys() {
+			records = append(records, record.Record{Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key), Value: marshal(p.state.Get(key))})
+		}
+		records = append(records, Checkpoint{Epoch: 1}.Record(p.stateTP()))
+	}
+	return records, nil
+}
+
+// resumed returns a copy of a pending visit for the new log. It becomes accepted work, because its
+// caller no longer waits, and because its deadline must not undo a saga that may since have been
+// reported as successful.
+func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
+	if err := cmp.Or(checkWire(v.GetTxn()), protocol.CheckVisit(v)); err != nil {
+		return nil, err
+	}
+	for _, step := range v.GetTxn().GetSteps() {
+		if r.Concerns[step.GetConcern()] == nil {
+			return nil, fmt.Errorf("the platform has no Concern %s", step.GetConcern())
+		}
+	}
+	v = proto.CloneOf(v)
+	v.ReadEpoch, v.Txn.Accepted = 0, true
+	if to := v.GetTxn().GetReplyTo(); to != nil {
+		to.Partition %= r.ResponsePartitions
+	}
+	return v, nil
 }
 
 // ParentCopies returns the copies that its parents keep of an instance, given the instance's key and

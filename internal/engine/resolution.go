@@ -11,16 +11,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// resolve ends an attempt of a transaction: it resolves its locks, and sends the response if there is one.
+// resolve ends an attempt of a transaction in p: it resolves its locks, and sends the response if there is one.
 // Markers for the partitions in viaLog go through the log even if the engine owns them, so that they
 // follow the messages that were just sent there.
-func (x *executor) resolve(v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
+func (x *executor) resolve(p *partition, v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
 	x.out.origin.Follow(v)
 	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, ReadEpoch: x.out.readEpoch}
 	}
 	for _, at := range t.Resolve {
-		if p := x.env.partitions[tpOf(at)]; p != nil && !slices.Contains(viaLog, p.tp) && !x.out.isFull() && x.resolveLocks(p, marker()) {
+		if own := x.env.partitions[tpOf(at)]; own != nil && !slices.Contains(viaLog, own.tp) && !x.out.isFull() && x.resolveLocks(own, marker()) {
 			continue
 		}
 		x.out.send(at.GetTopic(), at.GetPartition(), v.GetTxn().GetId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: marker()}})
@@ -28,6 +28,9 @@ func (x *executor) resolve(v *rkcyv1.Visit, t protocol.Transition, viaLog ...rec
 	if t.Response != nil {
 		t.Response.AbortedLocks = !t.Commit && len(t.Resolve) > 0
 		x.env.stats.countEnd(t.Response)
+		if v.GetTxn().GetPending() && !t.Stuck {
+			x.out.endPending(p, v.GetTxn().GetId())
+		}
 		x.out.respond(v, t.Response)
 		x.keys.sendOutcome(v.GetTxn(), t.Response)
 	}
@@ -58,18 +61,18 @@ func (x *executor) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 		x.retryCompensation(p, v, err)
 		return
 	}
-	x.abort(v, protocol.Reject(v, err))
+	x.abort(p, v, protocol.Reject(v, err))
 }
 
 // abort begins the compensation of a saga, or ends a transaction that has failed.
-func (x *executor) abort(v *rkcyv1.Visit, t protocol.Transition) {
+func (x *executor) abort(p *partition, v *rkcyv1.Visit, t protocol.Transition) {
 	if t.Next != nil {
 		x.env.stats.Undone++
-		x.forward(t.Next)
+		x.forward(p, t.Next)
 		return
 	}
 	x.env.stats.Aborted++
-	x.resolve(v, t)
+	x.resolve(p, v, t)
 }
 
 // rejectInvalid aborts the transaction of a visit that failed validation, using those of its fields
@@ -94,18 +97,19 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	if err.Code != errcode.Unimplemented {
 		err = txn.Errorf(errcode.Internal, "invalid transaction: %w", cause)
 	}
-	x.abort(v, protocol.Transition{Resolve: v.GetParticipants(), Response: &rkcyv1.Response{
+	x.abort(p, v, protocol.Transition{Resolve: v.GetParticipants(), Response: &rkcyv1.Response{
 		TxnId: v.GetTxn().GetId(), Edge: v.GetTxn().GetReplyTo().GetEdge(), Attempts: v.GetAttempt(), Error: err.ToProto(),
 	}})
 }
 
 // rejectUnroutable aborts the transaction of a visit for which the router has no partition.
-func (x *executor) rejectUnroutable(v *rkcyv1.Visit, err *txn.Error) {
+func (x *executor) rejectUnroutable(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if !protocol.Undoing(v) {
-		x.abort(v, protocol.Reject(v, err))
+		x.abort(p, v, protocol.Reject(v, err))
 		return
 	}
 	// The compensation has no partition in which to wait for a retry, so report the saga as stuck.
 	x.env.cfg.Logger.Error("a saga cannot be undone", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "error", err)
-	x.abort(v, protocol.Stuck(v, err))
+	x.out.savePending(p, &rkcyv1.SuspendedVisit{Visit: v, Stuck: true})
+	x.abort(p, v, protocol.Stuck(v, err))
 }

@@ -164,9 +164,12 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	if err := wire.ChangeInto(c, rec.Value); err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
 	}
+	r.p.changes = rec.Sequence
 	if block := c.GetIdempotency(); block != nil {
-		r.p.changes = rec.Sequence
 		r.p.keys.completed.Restore(rec.Sequence, block)
+		return nil
+	}
+	if c.GetPending() != nil { // only databases need it
 		return nil
 	}
 	after := c.GetAfter()
@@ -176,7 +179,6 @@ func (r *Restorer) AddChange(rec record.Record) error {
 	// Copy the value. Otherwise it would keep the whole storage record in memory, and the record is
 	// about twice as large as the value.
 	after.Value = bytes.Clone(after.GetValue())
-	r.p.changes = rec.Sequence
 	r.p.instances.Restore(c.GetKey(), after, rec.Sequence)
 	if r.p.concern.Commands.Definition.Keep != nil { // another program may since have changed the columns that it owns
 		r.p.instances.MarkStale(c.GetKey())

@@ -38,14 +38,14 @@ func (x *executor) retryCompensation(p *partition, v *rkcyv1.Visit, err *txn.Err
 	}
 	if tries < compensationTries {
 		pause := min(int64(compensationPauseMs)<<max(tries, 1)>>1, maxCompensationPauseMs)
-		p.suspend(&timers.Timer{Visit: withTries(v, tries), DueMs: x.env.nowMs + pause}, &x.out.origin)
+		x.out.suspend(p, &timers.Timer{Visit: withTries(v, tries), DueMs: x.env.nowMs + pause})
 		return
 	}
 	x.env.stats.Stuck++
 	x.env.cfg.Logger.Error("a saga is stuck because its compensation keeps failing", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
 		"concern", p.concern.Name(), "error", err)
-	p.suspend(&timers.Timer{Visit: withTries(v, tries), Stuck: true}, &x.out.origin)
-	x.resolve(v, protocol.Stuck(v, err))
+	x.out.suspend(p, &timers.Timer{Visit: withTries(v, tries), Stuck: true})
+	x.resolve(p, v, protocol.Stuck(v, err))
 }
 
 // retryStuck resumes the stuck compensations of a transaction at an operator's request.
@@ -70,8 +70,8 @@ func (x *executor) rejectMisroutedSaga(p *partition, v *rkcyv1.Visit, err *txn.E
 	if !protocol.Undoing(v) {
 		x.reject(p, v, err)
 	} else if again := withTries(v, v.GetTries()+1); again.GetTries() < compensationTries {
-		x.forward(again)
+		x.forward(p, again)
 	} else {
-		x.rejectUnroutable(again, err)
+		x.rejectUnroutable(p, again, err)
 	}
 }

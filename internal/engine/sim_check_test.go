@@ -39,7 +39,7 @@ func (ch *simChecker) check() error {
 		}
 	}
 	if len(errs) == 0 {
-		errs = slices.Concat(ch.checkSequences(), ch.checkKeys(), ch.checkSagas(), ch.checkSeen(), ch.checkPayments(), ch.checkAccepted())
+		errs = slices.Concat(ch.checkSequences(), ch.checkKeys(), ch.checkSagas(), ch.checkSeen(), ch.checkPayments(), ch.checkAccepted(), ch.checkPending())
 	}
 	for _, again := range []bool{false, true} {
 		for _, w := range ch.sim.cluster.workers {
@@ -414,6 +414,8 @@ func TestSimulationFinds(t *testing.T) {
 		},
 		"reads that overtake markers":        func(s *sim) { s.edge.plain, s.edge.readers, s.bugs.overtakingOff = true, true, true },
 		"read epochs are not propagated":     func(s *sim) { s.bugs.readEpochsOff = true },
+		"sagas whose progress is not saved":  func(s *sim) { s.bugs.progressOff = true },
+		"outcomes in a later read epoch":     func(s *sim) { s.bugs.outcomesOff = true },
 		"reports that ignore locks":          func(s *sim) { s.bugs.reportsIgnoreLocks = true },
 		"reports before messages":            func(s *sim) { s.slowDown(); s.bugs.earlyReports = true },
 		"barriers that are not awaited":      func(s *sim) { s.bugs.earlyBarriers = true },

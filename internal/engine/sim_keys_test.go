@@ -115,11 +115,8 @@ func (x *table) flushKeys() {
 					continue
 				}
 				change := &rkcyv1.Change{}
-				if x.unmarshal(r.Value, change); change.GetIdempotency() != nil {
-					x.database.storeKeys(tp, change)
-				} else {
-					x.database.rows[c+"/"+change.GetKey()] = change.GetAfter()
-				}
+				x.unmarshal(r.Value, change)
+				x.database.store(tp, change)
 				x.database.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range x.cluster.workers {

@@ -160,7 +160,7 @@ func (db *simDatabase) restartWriter() {
 	var err error
 	w.frontier, err = frontier.Decode(w.saved)
 	db.sim.must(err)
-	w.collector, w.collecting = frontier.NewCollector(applied, db.sim.rng.IntN(2000)), false
+	w.collector, w.collecting = frontier.NewCollector(storage.Position{ReadEpoch: w.readEpoch, Applied: applied}, db.sim.rng.IntN(2000)), false
 }
 
 // applyCut applies the finished cut, checks the database, and tells the workers how far it is.
@@ -182,6 +182,7 @@ func (db *simDatabase) applyCut(partitions map[storage.Partition]record.TopicPar
 	w.readEpoch, w.collecting = w.frontier.ReadEpoch(), false
 	s.say("the database is at read epoch %d", w.readEpoch)
 	s.checker.checkCut(partitions)
+	s.checker.recordCut()
 	db.notifyWorkers()
 }
 
@@ -208,6 +209,12 @@ func (db *simDatabase) persistEverything() {
 func (db *simDatabase) store(tp record.TopicPartition, c *rkcyv1.Change) {
 	if c.GetIdempotency() != nil {
 		db.storeKeys(tp, c)
+		return
+	}
+	if p := c.GetPending(); p != nil {
+		if !db.sim.table { // see simChecker.remember
+			db.storePending(p)
+		}
 		return
 	}
 	concern, _, _ := strings.Cut(strings.TrimPrefix(tp.Topic, "storage."), ".")

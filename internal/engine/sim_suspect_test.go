@@ -111,7 +111,10 @@ func TestSimulationLethalHandlers(t *testing.T) {
 		first, last = *simSeed, *simSeed
 	}
 	commands := map[string]int{}
-	for seed := first; seed <= last; seed++ {
+	missing := func() bool {
+		return *simSeed == 0 && (commands["Panic"] == 0 || commands["Unappend"] == 0 || commands["Pay"] == 0)
+	}
+	for seed := first; seed <= last || missing() && seed <= last+200; seed++ { // lethal compensations are rare
 		s, err := runSeed(t, seed, func(s *sim) { s.verbose = *simSeed != 0; s.makeLethal(true) })
 		for _, q := range s.checker.lethalDeadLetters() {
 			step := &rkcyv1.Step{}
@@ -126,7 +129,7 @@ func TestSimulationLethalHandlers(t *testing.T) {
 		}
 	}
 	t.Log(commands)
-	if *simSeed == 0 && (commands["Panic"] == 0 || commands["Unappend"] == 0 || commands["Pay"] == 0) {
+	if missing() {
 		t.Errorf("some kinds of handlers were never dead-lettered: %v", commands)
 	}
 }

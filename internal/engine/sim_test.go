@@ -181,6 +181,7 @@ type simDatabase struct {
 	// rows is indexed by "concern/key".
 	rows    map[string]*rkcyv1.Instance
 	applied map[record.TopicPartition]record.AppliedOffset
+	pending map[txn.ID]*rkcyv1.SuspendedVisit
 	// unreadable is a Concern whose instances cannot be loaded.
 	unreadable string
 	writer     simWriter
@@ -196,6 +197,8 @@ type simChecker struct {
 	parts map[txn.ID]*simPart
 	// frontier follows the epoch topic without delay, as the fastest possible storage worker would.
 	frontier *frontier.Frontier
+	// cuts lists the states that the database has had.
+	cuts []simCut
 	// directReads counts the checked direct reads that returned a value, and directWaits those that waited.
 	directReads, directWaits int
 }
@@ -206,7 +209,7 @@ type simBugs struct {
 	sealOff, orderOff, numbersOff, gapsOff, requestsOff  bool
 	earlyResponses, earlyCalls, forgetful                bool
 	readsPastLocks, readsPastCommits, overtakingOff      bool
-	readEpochsOff                                        bool
+	readEpochsOff, progressOff, outcomesOff              bool
 	// These weaken the epoch reports; see simCluster.report.
 	reportsIgnoreLocks, earlyReports, earlyBarriers bool
 	// If acceptedOff is true, accepted work is submitted as an ordinary transaction, so it is not
@@ -336,7 +339,9 @@ func newSim(t *testing.T, seed uint64) *sim {
 		sim: s, log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
 		journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{},
 	}
-	s.database = simDatabase{sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[record.TopicPartition]record.AppliedOffset{}}
+	s.database = simDatabase{
+		sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[record.TopicPartition]record.AppliedOffset{}, pending: map[txn.ID]*rkcyv1.SuspendedVisit{},
+	}
 	s.checker = simChecker{sim: s, history: map[string][]state{}, feed: map[record.TopicPartition][]*rkcyv1.Change{}, parts: map[txn.ID]*simPart{}}
 	s.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
 	s.partitions = int32(1 + s.rng.IntN(3))
@@ -417,6 +422,7 @@ func (cl *simCluster) newEngine() *Engine {
 		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
 		Concerns: cl.sim.served, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000)),
 		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, readEpochsOff: cl.sim.bugs.readEpochsOff,
+		progressOff: cl.sim.bugs.progressOff, outcomesOff: cl.sim.bugs.outcomesOff,
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
 	})
@@ -459,7 +465,10 @@ func (ch *simChecker) remember(r record.Record) {
 	c := &rkcyv1.Change{}
 	ch.sim.unmarshal(r.Value, c)
 	ch.checkReadEpoch(c)
-	if c.GetIdempotency() != nil {
+	if p := c.GetPending(); p != nil && ch.sim.table { // without cuts, only the order of commits shows which record is the last
+		ch.sim.database.storePending(p)
+	}
+	if c.GetKey() == "" {
 		return
 	}
 	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
@@ -561,6 +570,9 @@ func describeRecord(r record.Record) string {
 		c := m.(*rkcyv1.Change)
 		if c.GetIdempotency() != nil {
 			return at + " idempotency records"
+		}
+		if p := c.GetPending(); p != nil {
+			return fmt.Sprintf("%s pending %v, visit %d, ended %v", at, txn.ID(p.GetTxnId()), p.GetNext().GetVisit().GetVisit(), p.GetNext() == nil)
 		}
 		return fmt.Sprintf("%s change of %s version %d by %v attempt %d visit %d", at, c.GetKey(), c.GetAfter().GetVersion(), txn.ID(c.GetTxnId()), c.GetAttempt(), c.GetVisit())
 	case strings.HasPrefix(r.Topic, "process"):

@@ -20,13 +20,15 @@ import (
 // starts only while the batch is below full. Work that remains is resumed in the next batch or sent through
 // the log. The largest step is a last visit:
 //
-//	the batch so far, and queued local visits               2 R
+//	the batch so far, and queued local visits               3 R
 //	its change or lock                                      2.25 R
 //	tombstones of the relation updates in that change       3.5 R
 //	relation updates for parents                            2 R
 //	markers                                                 1 R
 //	the response with its transaction, and the outcome      3 R
 //	the rest of its aggregated input record, put aside      1 R
+//
+// Any other visit has no response, but up to four copies of the transaction; see savePending.
 //
 // No record exceeds 2.25 R plus a few keys, and topics accept 2.5 R.
 type sizeLimits struct{ record int }

@@ -29,7 +29,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 			x.rejectOrRetry(p, v, err)
 		}
 	default:
-		p.suspend(&timers.Timer{Visit: v, DueMs: max(startMs, v.GetTxn().GetSubmitTimeMs())}, &x.out.origin)
+		x.out.suspend(p, &timers.Timer{Visit: v, DueMs: max(startMs, v.GetTxn().GetSubmitTimeMs())})
 	}
 }
 

@@ -114,7 +114,7 @@ func (x *executor) apply(p *partition, v *rkcyv1.Visit, t *target, result *runRe
 			return err
 		}
 		x.out.updateLock(p, p.locks.Acquire(v, t.key, change))
-		x.forward(next.Next)
+		x.forward(p, next.Next)
 		return nil
 	}
 	if err := cfg.checkParentUpdates(updates); err != nil {
@@ -130,21 +130,21 @@ func (x *executor) apply(p *partition, v *rkcyv1.Visit, t *target, result *runRe
 	case change != nil:
 		x.out.write(p, change, x.out.readEpoch)
 	}
-	x.proceed(v, next, parents...)
+	x.proceed(p, v, next, parents...)
 	return nil
 }
 
 // proceed forwards the next visit of a transaction, or ends the transaction. See the resolve method
 // for the meaning of viaLog.
-func (x *executor) proceed(v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
+func (x *executor) proceed(p *partition, v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
 	if t.Next != nil {
-		x.forward(t.Next)
+		x.forward(p, t.Next)
 		return
 	}
 	if t.Commit {
 		x.env.stats.Committed++
 	}
-	x.resolve(v, t, viaLog...)
+	x.resolve(p, v, t, viaLog...)
 }
 
 // changeOf returns the change of a visit that has written, merged with the transaction's earlier change

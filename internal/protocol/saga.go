@@ -95,7 +95,7 @@ func AdvanceUndo(v *rkcyv1.Visit) Transition {
 // Stuck returns the response for a saga whose compensation has failed too often. The saga stays at
 // its current visit.
 func Stuck(v *rkcyv1.Visit, cause *txn.Error) Transition {
-	return Transition{Response: response(v, &rkcyv1.Response{
+	return Transition{Stuck: true, Response: response(v, &rkcyv1.Response{
 		Error: sagaError(v, map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: cause.Error()}),
 	})}
 }

@@ -73,7 +73,7 @@ func Decode(kind Kind, r *record.Record) (*Entry, error) {
 		id, e.Visit, e.Broadcast = processID(m), m.GetVisit(), m.GetCancel() != nil || m.GetRetry() != nil
 	case KindStorage:
 		m := &rkcyv1.Change{}
-		if err = proto.Unmarshal(r.Value, m); m.GetIdempotency() == nil {
+		if err = proto.Unmarshal(r.Value, m); m.GetKey() != "" {
 			id, e.Change = m.GetTxnId(), m
 		}
 	case KindDeadLetter:

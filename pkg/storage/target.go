@@ -97,8 +97,8 @@ type Update struct {
 // Batch holds changes from one partition.
 type Batch struct {
 	Partition Partition
-	// Changes lists the changes. The last change of an instance wins. A change that carries
-	// idempotency records has no key.
+	// Changes lists the changes. The last change of an instance wins. A change without a key carries
+	// idempotency records or a Pending record. An Update has at most one Pending record per transaction.
 	Changes []*rkcyv1.Change
 }
 

@@ -49,7 +49,7 @@ func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 			if err := proto.Unmarshal(r.Value, change); err != nil {
 				return err
 			}
-			if change.GetIdempotency() != nil {
+			if change.GetKey() == "" {
 				return nil
 			}
 			m := newInstance()

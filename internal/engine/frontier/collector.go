@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
@@ -36,6 +37,10 @@ type Collector struct {
 	err error
 	// selected holds the last change of each instance in the current cut.
 	selected map[instance]*entry
+	// pending holds the last Pending record of each transaction in the current cut, by transaction ID.
+	pending map[string]*entry
+	// first is the read epoch that the database had when the Collector was created.
+	first uint64
 	// bytes is the size of the changes in all queues and lists of postponed changes.
 	bytes int
 	// maxPostponed is the size of the postponed changes above which the Collector overflows.
@@ -80,13 +85,33 @@ func (e *entry) follows(other *entry) bool {
 	return cmp.Or(cmp.Compare(e.feed.partition.Generation, other.feed.partition.Generation), cmp.Compare(e.number, other.number)) > 0
 }
 
+// supersedes reports whether e is a later Pending record of a transaction than other. Records from
+// different partitions are ordered by the transaction's progress. The timers of one visit share a
+// partition, so the log orders them.
+func (e *entry) supersedes(other *entry) bool {
+	progress := func(e *entry) []uint32 {
+		switch next := e.change.GetPending().GetNext(); {
+		case next == nil:
+			return []uint32{math.MaxUint32, math.MaxUint32}
+		case next.GetDueMs() > 0 || next.GetStuck():
+			return []uint32{next.GetVisit().GetAttempt(), next.GetVisit().GetVisit(), 1}
+		default:
+			return []uint32{next.GetVisit().GetAttempt(), next.GetVisit().GetVisit(), 0}
+		}
+	}
+	order := slices.Compare(progress(e), progress(other))
+	return order > 0 || order == 0 && e.follows(other)
+}
+
 func (e *entry) instance() instance { return instance{e.feed.partition.Concern, e.change.GetKey()} }
 
-// NewCollector returns a Collector that resumes at the given applied offsets. It overflows if it has
-// to postpone more than maxPostponed bytes of changes.
-func NewCollector(applied map[storage.Partition]storage.AppliedOffset, maxPostponed int) *Collector {
-	c := &Collector{feeds: map[storage.Partition]*feed{}, selected: map[instance]*entry{}, maxPostponed: maxPostponed}
-	for p, at := range applied {
+// NewCollector returns a Collector that resumes at the read epoch and the applied offsets of a
+// database. It overflows if it has to postpone more than maxPostponed bytes of changes.
+func NewCollector(from storage.Position, maxPostponed int) *Collector {
+	c := &Collector{
+		feeds: map[storage.Partition]*feed{}, selected: map[instance]*entry{}, pending: map[string]*entry{}, first: from.ReadEpoch, maxPostponed: maxPostponed,
+	}
+	for p, at := range from.Applied {
 		f := c.feed(p)
 		f.read, f.applied, f.limit = at, at, at.Number
 		f.order.Begin(at.Number)
@@ -133,7 +158,7 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 		return false, nil
 	}
 	change, err := wire.Change(r.Value)
-	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetIdempotency() == nil) {
+	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetIdempotency() == nil && change.GetPending() == nil) {
 		err = errors.New("it lacks a key or a sequence number")
 	}
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
@@ -187,6 +212,13 @@ func (c *Collector) classify(e *entry) {
 		}
 	case e.change.GetIdempotency() != nil:
 		f.blocks = append(f.blocks, e.change)
+	case e.change.GetPending() != nil:
+		// Skip a record that the database has. Its successor may be in a partition that is not read
+		// again, so applying it again could revive a transaction that has ended.
+		id := string(e.change.GetPending().GetTxnId())
+		if last := c.pending[id]; e.change.GetReadEpoch() >= c.first && (last == nil || e.supersedes(last)) {
+			c.pending[id] = e
+		}
 	default:
 		if last := c.selected[e.instance()]; last == nil || e.follows(last) {
 			c.selected[e.instance()] = e
@@ -217,7 +249,9 @@ func (c *Collector) Missing() (missing []storage.Partition) {
 // have moved past duplicates.
 func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Partition]storage.AppliedOffset) {
 	changes := map[*feed][]*rkcyv1.Change{}
-	for _, e := range slices.SortedFunc(maps.Values(c.selected), func(a, b *entry) int { return cmp.Compare(a.number, b.number) }) {
+	entries := slices.AppendSeq(slices.Collect(maps.Values(c.selected)), maps.Values(c.pending))
+	slices.SortFunc(entries, func(a, b *entry) int { return cmp.Compare(a.number, b.number) })
+	for _, e := range entries {
 		changes[e.feed] = append(changes[e.feed], e.change)
 	}
 	applied = map[storage.Partition]storage.AppliedOffset{}
@@ -246,7 +280,7 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 			f.applied, applied[f.partition] = at, at
 		}
 	}
-	c.selected = map[instance]*entry{}
+	c.selected, c.pending = map[instance]*entry{}, map[string]*entry{}
 	return batches, applied
 }
 

@@ -141,10 +141,10 @@ func TestCollectorCuts(t *testing.T) {
 		for _, readAhead := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, read ahead: %v", name, readAhead), func(t *testing.T) {
 				stored := offsets{}
-				collector := NewCollector(nil, c.maxPostponed)
+				collector := NewCollector(storage.Position{}, c.maxPostponed)
 				for i, step := range c.cuts {
 					if step.restart {
-						collector = NewCollector(stored, c.maxPostponed)
+						collector = NewCollector(storage.Position{Applied: stored}, c.maxPostponed)
 					}
 					if readAhead {
 						add(t, collector, step.add...)
@@ -171,7 +171,7 @@ func TestCollectorCuts(t *testing.T) {
 }
 
 func TestCutWaitsForEveryReportedChange(t *testing.T) {
-	c := NewCollector(nil, 0)
+	c := NewCollector(storage.Position{}, 0)
 	c.Begin(frontierAt(t, 2, limits{older: 2, newer: 1}))
 	for _, step := range []struct {
 		change  logged
@@ -203,7 +203,7 @@ func TestInvalidRecordIsNotConsumed(t *testing.T) {
 		"new change at an old offset": {logged{older, 4, 3, "a", 1}.record(t), true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			collector := NewCollector(offsets{older: at}, 0)
+			collector := NewCollector(storage.Position{Applied: offsets{older: at}}, 0)
 			if isNew, err := collector.Add(older, c.record); isNew || err == nil || errors.Is(err, ErrDiverged) != c.diverged {
 				t.Errorf("Add returned %v, %v; want an error, with divergence: %v", isNew, err, c.diverged)
 			}
@@ -219,7 +219,7 @@ func TestInvalidRecordIsNotConsumed(t *testing.T) {
 func TestCollectorDetectsReplacedChange(t *testing.T) {
 	p := storage.Partition{Concern: "c", Generation: 1}
 	at := frontierAt(t, 5, limits{p: 1})
-	collector := NewCollector(nil, 1<<20)
+	collector := NewCollector(storage.Position{}, 1<<20)
 	collector.Begin(at)
 	value := marshal(t, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 1}, ReadEpoch: uint64(at.Next())})
 	if _, err := collector.Add(p, &record.Record{Sequence: 1, Value: value}); err != nil {

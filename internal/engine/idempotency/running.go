@@ -20,6 +20,8 @@ type Running struct {
 	log       *statelog.Log
 	byKey     map[string]*runningRecord
 	bytes     int64
+	// awaited counts the records for which IsAwaited is true.
+	awaited int
 	// fresh lists the records that the batch being built has added. Most transactions end in
 	// the same batch, so their records are never written.
 	fresh []*runningRecord
@@ -45,6 +47,22 @@ func (r *Running) Keys() []string { return slices.Sorted(maps.Keys(r.byKey)) }
 
 // Bytes returns the estimated memory of all records.
 func (r *Running) Bytes() int64 { return r.bytes }
+
+// IsAwaited reports whether cuts wait for the outcome of a running record, as they do for the marker
+// of a lock. Accepted work and stuck sagas are exempt: they can take days, during which a pause of
+// the partition would hold back every database.
+func IsAwaited(rec *rkcyv1.IdempotencyRecord) bool {
+	return rec != nil && !rec.GetAccepted() && rec.GetOutcome() == nil
+}
+
+// Awaited returns the number of records for which IsAwaited is true.
+func (r *Running) Awaited() int { return r.awaited }
+
+func (r *Running) countAwaited(rec *rkcyv1.IdempotencyRecord, delta int) {
+	if IsAwaited(rec) {
+		r.awaited += delta
+	}
+}
 
 // Find returns the record of a key, or nil.
 func (r *Running) Find(key string) *rkcyv1.IdempotencyRecord {
@@ -72,11 +90,14 @@ func (r *Running) add(one *runningRecord) {
 		invariant.Fail(r.partition, "two running transactions have the idempotency key %q", key)
 	}
 	r.bytes += int64(len(key) + runningOverhead)
+	r.countAwaited(one.record, 1)
 }
 
 // Replace replaces the record with the same key.
 func (r *Running) Replace(rec *rkcyv1.IdempotencyRecord) {
 	one := r.mustFind(rec.GetKey())
+	r.countAwaited(one.record, -1)
+	r.countAwaited(rec, 1)
 	one.record = rec
 	r.save(one)
 }
@@ -86,6 +107,7 @@ func (r *Running) End(key string) Digest {
 	one := r.mustFind(key)
 	delete(r.byKey, key)
 	r.bytes -= int64(len(key) + runningOverhead)
+	r.countAwaited(one.record, -1)
 	if one.record = nil; one.saved {
 		r.log.Set(stateKey(key), nil)
 	}

@@ -233,6 +233,9 @@ func (r *Rehearsal) commit(b *engine.Batch) error {
 			}
 			continue
 		}
+		if c.GetPending() != nil {
+			continue
+		}
 		r.changes = append(r.changes, Change{name, r.state[name][c.GetKey()], c})
 		if c.GetAfter().GetVersion() > 0 {
 			r.state[name][c.GetKey()] = c.GetAfter()

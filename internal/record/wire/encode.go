@@ -83,7 +83,7 @@ func (w *Writer) unusual(m proto.Message, rare bool) bool {
 // proto.Marshal's.
 func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	w := Writer{Bytes: to}
-	if w.unusual(c, c.After == nil || c.Idempotency != nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
+	if w.unusual(c, c.After == nil || c.Idempotency != nil || c.Pending != nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
 		return w.Bytes, w.err
 	}
 	w.Text(1, c.Key)
@@ -141,7 +141,7 @@ func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, readEpoch uint64) ([]byt
 }
 
 func (w *Writer) transaction(t *rkcyv1.Transaction) {
-	rare := t.ReplyTo == nil || len(t.Headers) > 0 || t.NotBeforeMs != 0 || t.SubmittedSteps|t.Wire != 0
+	rare := t.ReplyTo == nil || len(t.Headers) > 0 || t.NotBeforeMs != 0 || t.Pending || t.SubmittedSteps|t.Wire != 0
 	if w.unusual(t, rare || !utf8.ValidString(t.Request) || !utf8.ValidString(t.Caller)) {
 		return
 	}

@@ -116,6 +116,9 @@ func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error 
 	if err := queueKeys(work, u.Batches); err != nil {
 		return err
 	}
+	if err := queuePending(work, u.Batches); err != nil {
+		return err
+	}
 	if !sift {
 		if err := t.queueRows(work, changes); err != nil {
 			return err
@@ -166,7 +169,7 @@ func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []bat
 			return nil, fmt.Errorf("postgres: %w: no mapping for the Concern %q; run the storage workers of a program that has this Concern", storage.ErrPermanent, name)
 		}
 		for _, c := range b.Changes {
-			if c.GetIdempotency() == nil {
+			if c.GetKey() != "" {
 				of[name] = append(of[name], batchChange{b.Partition, c})
 			}
 		}

@@ -101,7 +101,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 // transaction. Use it when discarding a platform: its topics restart at offset 0, so old applied
 // offsets would cause new records to be skipped. Imported tables keep their rows.
 func (t *Target) Empty(ctx context.Context) error {
-	names := []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, endedTable, idempotencyTable}
+	names := []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, endedTable, idempotencyTable, pendingTable}
 	for _, m := range t.cfg.Mappings {
 		if m.Existing {
 			continue

@@ -86,10 +86,17 @@ func (t *Target) Detach(ctx context.Context, from, to storage.Position, copies m
 	return nil
 }
 
+// Discard selects the unfinished work that Rebind drops.
+type Discard struct {
+	// Inbox cancels the commands in the inbox that have not started.
+	Inbox bool
+	// Pending deletes the delayed transactions and running sagas.
+	Pending bool
+}
+
 // Rebind binds the database to the beginning of a new log, and keeps its instances. It fails the
-// started commands in the inbox and, if clone is true, cancels the others. It returns storage.ErrStale
-// if the database is not at from.
-func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.Log, clone bool) error {
+// started commands in the inbox. It returns storage.ErrStale if the database is not at from.
+func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.Log, discard Discard) error {
 	var indexes []string
 	for _, m := range t.cfg.Mappings {
 		if m.Unique != nil {
@@ -107,7 +114,10 @@ func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.
 		work.Queue(resetKeys)
 		work.Queue(resetRejected)
 		work.Queue(abandonInbox, errcode.Name(errcode.DataLoss))
-		if clone {
+		if discard.Pending {
+			work.Queue(deleteAllPending)
+		}
+		if discard.Inbox {
 			work.Queue(cancelInbox, errcode.Name(errcode.Cancelled))
 		}
 		return tx.SendBatch(ctx, work).Close()

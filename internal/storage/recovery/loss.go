@@ -35,6 +35,26 @@ type Losses struct {
 	Transactions []string
 }
 
+// discard adds pending transactions of the database that will not be resumed.
+func (l *Losses) discard(pending []*rkcyv1.SuspendedVisit) {
+	if len(pending) == 0 {
+		return
+	}
+	l.Known = append(l.Known, fmt.Sprintf("delayed transactions and sagas in the database that will be neither finished nor compensated: %d", len(pending)))
+	l.Transactions = slices.Sorted(slices.Values(append(l.Transactions, idsOf(pending)...)))
+	l.Transactions = l.Transactions[:min(len(l.Transactions), maxListed)]
+}
+
+// idsOf returns the IDs of pending transactions.
+func idsOf(pending []*rkcyv1.SuspendedVisit) (ids []string) {
+	for _, v := range pending {
+		if id, err := protocol.IDFromBytes(v.GetVisit().GetTxn().GetId()); err == nil {
+			ids = append(ids, id.String())
+		}
+	}
+	return ids
+}
+
 // lossFinder reads an old log, any part of which may be missing.
 type lossFinder struct {
 	admin  *kafka.Admin
@@ -44,11 +64,16 @@ type lossFinder struct {
 	// at is the database's position in this log; zero if it belongs to another one.
 	at  storage.Position
 	ids map[string]bool
-	out Losses
+	// saved is the set of the database's pending transactions, by binary ID.
+	saved map[string]bool
+	out   Losses
 }
 
-// findLosses compares the log on the brokers, whose platform topic has the given state, with a database.
-func findLosses(ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State, at storage.Position) (Losses, error) {
+// findLosses compares the log on the brokers, whose platform topic has the given state, with a database
+// that has the given position and pending transactions.
+func findLosses(
+	ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State, at storage.Position, pending []*rkcyv1.SuspendedVisit,
+) (Losses, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
 		return Losses{}, registry.Unavailable(err)
@@ -59,7 +84,10 @@ func findLosses(ctx context.Context, log kafka.Config, admin *kafka.Admin, names
 	}
 	defer reader.Close()
 	config := state.Current.GetConfig()
-	f := &lossFinder{admin: admin, reader: reader, names: names, topics: topics, ids: map[string]bool{}}
+	f := &lossFinder{admin: admin, reader: reader, names: names, topics: topics, ids: map[string]bool{}, saved: map[string]bool{}}
+	for _, v := range pending {
+		f.saved[string(v.GetVisit().GetTxn().GetId())] = true
+	}
 	if at.Log == topology.LogOf(config) {
 		f.at = at
 		f.unknown("requests that no processor has read, and changes that a crashed processor left in its journal, are not counted")
@@ -68,7 +96,7 @@ func findLosses(ctx context.Context, log kafka.Config, admin *kafka.Admin, names
 		}
 	} else {
 		f.unknown("the brokers do not have the log of the database, %v. Transactions that were acknowledged after the database was last written, "+
-			"timers, sagas, waiting transactions, unhandled changes, dead letters and pauses are lost, and cannot be listed", at.Log)
+			"unhandled changes, dead letters and pauses are lost, and cannot be listed", at.Log)
 		f.unknown("the instances of config Concerns are not in the database; check them with \"config show\"")
 	}
 	for _, c := range config.GetConcerns() {
@@ -103,9 +131,9 @@ func (f *lossFinder) count(n int64, format string, args ...any) {
 	}
 }
 
-// list adds a transaction to Losses.Transactions.
+// list adds a transaction to Losses.Transactions, unless it is pending in the database.
 func (f *lossFinder) list(raw []byte) {
-	if id, err := protocol.IDFromBytes(raw); err == nil && len(f.ids) < maxListed {
+	if id, err := protocol.IDFromBytes(raw); err == nil && !f.saved[string(raw)] && len(f.ids) < maxListed {
 		f.ids[id.String()] = true
 	}
 }
@@ -154,7 +182,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 	if !ok {
 		return
 	}
-	var changes int64
+	var changes, ended int64
 	for _, tp := range r.tps {
 		applied := f.at.Applied[storage.Partition{Concern: c.GetName(), Generation: generation, Partition: tp.Partition}]
 		if applied.Next < r.low[tp] || applied.Next > r.end[tp] {
@@ -172,6 +200,9 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 			if err != nil {
 				return err
 			}
+			if p := change.GetPending(); p.GetNext() == nil && f.saved[string(p.GetTxnId())] {
+				ended++
+			}
 			copied := slices.ContainsFunc(rec.Headers, func(h record.Header) bool { return h.Key == record.Again })
 			if !copied && len(change.GetTxnId()) > 0 && change.GetReadEpoch() >= f.at.ReadEpoch {
 				changes++
@@ -181,6 +212,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 		})
 	}
 	f.count(changes, "acknowledged changes in %s that the database lacks", topic)
+	f.count(ended, "outcomes in %s of transactions that are still pending in the database, and run again unless you pass --discard-pending", topic)
 	for _, h := range c.GetChangeHandlers() {
 		limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 		positions, err := f.admin.GroupPositions(limited, f.names.HandlerGroup(c.GetName(), h.GetName()), r.tps)
@@ -197,7 +229,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 	}
 }
 
-// stateTopic counts the unfinished transactions of a Concern.
+// stateTopic counts the unfinished transactions of a Concern that the database does not know.
 func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 	r, ok := f.rangeOf(ctx, f.names.Of(c.GetName(), topology.KindState, c.GetGeneration()), c.GetPartitions(), "timers, sagas and waiting transactions")
 	if !ok {
@@ -208,6 +240,9 @@ func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 		state := engine.NewRestorer(tp, nil)
 		f.read(ctx, tp, r.low[tp], r.end[tp], state.AddState)
 		for _, v := range state.SuspendedVisits() {
+			if f.saved[string(v.GetVisit().GetTxn().GetId())] {
+				continue
+			}
 			f.list(v.GetVisit().GetTxn().GetId())
 			switch {
 			case v.GetVisit().GetTxn().GetMode() == rkcyv1.Mode_MODE_SAGA:
@@ -219,7 +254,7 @@ func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 			}
 		}
 	}
-	f.count(sagas, "sagas in Concern %s that will be neither finished nor compensated", c.GetName())
-	f.count(timers, "timers in Concern %s", c.GetName())
+	f.count(sagas, "running sagas in Concern %s that the database lacks", c.GetName())
+	f.count(timers, "delayed transactions in Concern %s that the database lacks", c.GetName())
 	f.count(waiting, "transactions that wait for a lock in Concern %s", c.GetName())
 }

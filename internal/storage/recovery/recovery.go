@@ -45,6 +45,9 @@ type Config struct {
 	Targets map[string]*pg.Target
 	// Clone accepts a primary database that is bound to another platform or environment.
 	Clone bool
+	// DiscardPending drops the database's delayed transactions and running sagas instead of resuming
+	// them. Clone implies it.
+	DiscardPending bool
 	// Author and Reason are recorded in the audit log.
 	Author, Reason string
 }
@@ -59,6 +62,8 @@ type Plan struct {
 	Removal *rollout.Removal
 	// Losses describes what only the old log has.
 	Losses Losses
+	// Resumed lists the IDs of the delayed transactions and running sagas that continue in the new log.
+	Resumed []string
 	// Rebound names the targets that continue with the new log, ending with the primary.
 	Rebound []string
 	// Stale names the other targets, which need a copy of the primary.
@@ -101,7 +106,19 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err := p.choosePauses(ctx, admin); err != nil {
 		return nil, err
 	}
-	p.Losses, err = findLosses(ctx, cfg.Log, admin, cfg.Platform.Names(), state, p.From)
+	pending, err := p.pending(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, pending); err != nil {
+		return nil, err
+	}
+	p.Losses, err = findLosses(ctx, cfg.Log, admin, cfg.Platform.Names(), state, p.From, pending)
+	if p.discards() {
+		p.Losses.discard(pending)
+	} else {
+		p.Resumed = idsOf(pending)
+	}
 	return p, err
 }
 
@@ -261,6 +278,14 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	if err != nil {
 		return err
 	}
+	pending, err := p.pending(ctx)
+	if err != nil {
+		return err
+	}
+	state, err := p.initialState(bounds, pending)
+	if err != nil {
+		return err
+	}
 	if err := p.Removal.Apply(ctx); err != nil {
 		return err
 	}
@@ -272,7 +297,7 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	if _, err := admin.EnsureTopics(ctx, topology.Topics(p.config)); err != nil {
 		return registry.Unavailable(err)
 	}
-	if err := p.writeBounds(ctx, bounds); err != nil {
+	if err := p.write(ctx, state); err != nil {
 		return err
 	}
 	ops := []*rkcyv1.Operation{op}
@@ -291,17 +316,37 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	})
 }
 
-// writeBounds writes the initial state of the idempotency coordinator's partitions.
-func (p *Plan) writeBounds(ctx context.Context, bounds *rkcyv1.IdempotencyBounds) error {
-	c, err := topology.ConcernOf(p.config, p.config.GetIdempotencyCoordinator())
+// discards reports whether the database's pending transactions are dropped.
+func (p *Plan) discards() bool { return p.cfg.Clone || p.cfg.DiscardPending }
+
+// pending reads the pending transactions of the primary database.
+func (p *Plan) pending(ctx context.Context) ([]*rkcyv1.SuspendedVisit, error) {
+	return pg.ReadPending(ctx, p.cfg.Targets[p.cfg.Platform.Primary().GetName()])
+}
+
+// initialState returns the first records of the new state topics.
+func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.SuspendedVisit) ([]record.Record, error) {
+	r := engine.Recovery{
+		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(), ResponsePartitions: p.config.GetEdgeSlots(), Bounds: bounds,
+	}
+	if !p.discards() {
+		r.Pending = pending
+	}
+	names := topology.NewNames(p.config)
+	for _, c := range p.config.GetConcerns() {
+		r.Concerns[c.GetName()] = &engine.Concern{
+			Topics: engine.Topics{Process: names.ProcessTopic(c.GetName()), State: names.StateTopic(c.GetName())}, Partitions: c.GetPartitions(),
+		}
+	}
+	records, err := r.Records()
 	if err != nil {
-		return err
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%w; use the program and the platform file that wrote the database, or pass --discard-pending", err)
 	}
-	topic := topology.NewNames(p.config).StateTopic(c.GetName())
-	var records []record.Record
-	for i := range c.GetPartitions() {
-		records = append(records, engine.CoordinatorRecords(record.TopicPartition{Topic: topic, Partition: i}, bounds)...)
-	}
+	return records, nil
+}
+
+// write appends records to the new log.
+func (p *Plan) write(ctx context.Context, records []record.Record) error {
 	producer, err := kafka.NewProducer(p.cfg.Log)
 	if err != nil {
 		return err
@@ -316,7 +361,7 @@ func (p *Plan) writeBounds(ctx context.Context, bounds *rkcyv1.IdempotencyBounds
 // rebind binds the detached databases to the new log. The primary's transaction is the commit point.
 func (p *Plan) rebind(ctx context.Context, detached storage.Position) error {
 	for _, name := range p.Rebound {
-		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, p.cfg.Clone); err != nil {
+		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, pg.Discard{Inbox: p.cfg.Clone, Pending: p.discards()}); err != nil {
 			return fmt.Errorf("storage target %s: %w", name, err)
 		}
 	}

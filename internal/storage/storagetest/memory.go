@@ -108,7 +108,7 @@ func (m *Memory) apply(u storage.Update) error {
 			return err
 		}
 		for _, c := range b.Changes {
-			if c.GetIdempotency() != nil {
+			if c.GetKey() == "" {
 				continue
 			}
 			if rows, err := m.encode(b.Partition.Concern, c); err != nil {

@@ -71,7 +71,7 @@ func newSession(w *Writer, at storage.Position) (*session, error) {
 		at.Applied = map[storage.Partition]storage.AppliedOffset{}
 	}
 	return &session{
-		w: w, names: w.names, began: time.Now(), position: at, frontier: f, collector: frontier.NewCollector(at.Applied, maxPostponed), follower: follower,
+		w: w, names: w.names, began: time.Now(), position: at, frontier: f, collector: frontier.NewCollector(at, maxPostponed), follower: follower,
 		partitions: map[record.TopicPartition]storage.Partition{}, progress: time.Now(),
 	}, nil
 }

@@ -209,7 +209,7 @@ func (p *Platform) feed(name string) map[string]*rkcyv1.Instance {
 			if err := proto.Unmarshal(r.Value, c); err != nil {
 				return err
 			}
-			if c.GetIdempotency() == nil && newest.Take(&r) {
+			if c.GetKey() != "" && newest.Take(&r) {
 				out[c.GetKey()] = c.GetAfter()
 			}
 			return nil

@@ -27,7 +27,9 @@ const (
 // instance's key. Changes that are sent together share an AggregatedRecord.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Empty in the platform's internal records, which set only read_epoch and either idempotency or
+	// pending. Programs that read storage topics must skip those.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The new state; version 0 means that the instance was deleted.
 	After *Instance `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
 	// txn_id, attempt and visit identify the visit that made the change.
@@ -42,8 +44,11 @@ type Change struct {
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
 	// The events that the visit's commands published.
 	Events []*Event `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
-	// If set, the record is not a change of an instance, and only read_epoch is set besides.
-	Idempotency   *IdempotencyBlock `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
+	// If set, the record holds idempotency records instead of a change of an instance.
+	Idempotency *IdempotencyBlock `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
+	// If set, the record holds the state of an unfinished transaction instead of a change of an
+	// instance.
+	Pending       *Pending `protobuf:"bytes,11,opt,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -148,6 +153,67 @@ func (x *Change) GetIdempotency() *IdempotencyBlock {
 	return nil
 }
 
+func (x *Change) GetPending() *Pending {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+// Pending is the point from which a recovery resumes a delayed transaction or a running saga.
+type Pending struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	// The transaction's next visit. Unset if the transaction has ended.
+	Next          *SuspendedVisit `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pending) Reset() {
+	*x = Pending{}
+	mi := &file_rkcy_v1_change_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pending) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pending) ProtoMessage() {}
+
+func (x *Pending) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_change_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pending.ProtoReflect.Descriptor instead.
+func (*Pending) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Pending) GetTxnId() []byte {
+	if x != nil {
+		return x.TxnId
+	}
+	return nil
+}
+
+func (x *Pending) GetNext() *SuspendedVisit {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
 // UniqueEntry reserves one value of a unique field. It is the instance type of the index Concern
 // that enforces uniqueness, and its key is the reserved value.
 type UniqueEntry struct {
@@ -161,7 +227,7 @@ type UniqueEntry struct {
 
 func (x *UniqueEntry) Reset() {
 	*x = UniqueEntry{}
-	mi := &file_rkcy_v1_change_proto_msgTypes[1]
+	mi := &file_rkcy_v1_change_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -173,7 +239,7 @@ func (x *UniqueEntry) String() string {
 func (*UniqueEntry) ProtoMessage() {}
 
 func (x *UniqueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_change_proto_msgTypes[1]
+	mi := &file_rkcy_v1_change_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -186,7 +252,7 @@ func (x *UniqueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UniqueEntry.ProtoReflect.Descriptor instead.
 func (*UniqueEntry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{1}
+	return file_rkcy_v1_change_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *UniqueEntry) GetValue() string {
@@ -207,7 +273,7 @@ var File_rkcy_v1_change_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xe2\x02\n" +
+	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\x8e\x03\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x05after\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\x05after\x12\x15\n" +
@@ -220,8 +286,12 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\x06before\x18\b \x01(\fH\x00R\x06before\x88\x01\x01\x12&\n" +
 	"\x06events\x18\t \x03(\v2\x0e.rkcy.v1.EventR\x06events\x12;\n" +
 	"\vidempotency\x18\n" +
-	" \x01(\v2\x19.rkcy.v1.IdempotencyBlockR\vidempotencyB\t\n" +
-	"\a_before\"9\n" +
+	" \x01(\v2\x19.rkcy.v1.IdempotencyBlockR\vidempotency\x12*\n" +
+	"\apending\x18\v \x01(\v2\x10.rkcy.v1.PendingR\apendingB\t\n" +
+	"\a_before\"M\n" +
+	"\aPending\x12\x15\n" +
+	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
+	"\x04next\x18\x02 \x01(\v2\x17.rkcy.v1.SuspendedVisitR\x04next\"9\n" +
 	"\vUniqueEntry\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05ownerB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
@@ -238,23 +308,27 @@ func file_rkcy_v1_change_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_change_proto_rawDescData
 }
 
-var file_rkcy_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_rkcy_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_rkcy_v1_change_proto_goTypes = []any{
 	(*Change)(nil),           // 0: rkcy.v1.Change
-	(*UniqueEntry)(nil),      // 1: rkcy.v1.UniqueEntry
-	(*Instance)(nil),         // 2: rkcy.v1.Instance
-	(*Event)(nil),            // 3: rkcy.v1.Event
-	(*IdempotencyBlock)(nil), // 4: rkcy.v1.IdempotencyBlock
+	(*Pending)(nil),          // 1: rkcy.v1.Pending
+	(*UniqueEntry)(nil),      // 2: rkcy.v1.UniqueEntry
+	(*Instance)(nil),         // 3: rkcy.v1.Instance
+	(*Event)(nil),            // 4: rkcy.v1.Event
+	(*IdempotencyBlock)(nil), // 5: rkcy.v1.IdempotencyBlock
+	(*SuspendedVisit)(nil),   // 6: rkcy.v1.SuspendedVisit
 }
 var file_rkcy_v1_change_proto_depIdxs = []int32{
-	2, // 0: rkcy.v1.Change.after:type_name -> rkcy.v1.Instance
-	3, // 1: rkcy.v1.Change.events:type_name -> rkcy.v1.Event
-	4, // 2: rkcy.v1.Change.idempotency:type_name -> rkcy.v1.IdempotencyBlock
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	3, // 0: rkcy.v1.Change.after:type_name -> rkcy.v1.Instance
+	4, // 1: rkcy.v1.Change.events:type_name -> rkcy.v1.Event
+	5, // 2: rkcy.v1.Change.idempotency:type_name -> rkcy.v1.IdempotencyBlock
+	1, // 3: rkcy.v1.Change.pending:type_name -> rkcy.v1.Pending
+	6, // 4: rkcy.v1.Pending.next:type_name -> rkcy.v1.SuspendedVisit
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_change_proto_init() }
@@ -270,7 +344,7 @@ func file_rkcy_v1_change_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_change_proto_rawDesc), len(file_rkcy_v1_change_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -126,7 +126,8 @@ type PartitionReport struct {
 	Start uint64 `protobuf:"varint,7,opt,name=start,proto3" json:"start,omitempty"`
 	// Sequence number of the last committed change.
 	Changes uint64 `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
-	// The partition may have locks, so a marker may still add a change to a closed read epoch.
+	// The partition may have locks or running idempotency records, so a marker or an outcome may still
+	// add a change to a closed read epoch.
 	Locked bool `protobuf:"varint,9,opt,name=locked,proto3" json:"locked,omitempty"`
 	// Barrier.offset of the last barrier that the partition has processed.
 	Barrier int64 `protobuf:"varint,10,opt,name=barrier,proto3" json:"barrier,omitempty"`

@@ -919,7 +919,10 @@ type Transaction struct {
 	// Marks accepted work: the submitter does not wait for the outcome and so cannot retry. During an
 	// outage, processors retry the transaction instead of failing it, and deadline_ms limits only a
 	// single attempt. A transaction with not_before_ms is always accepted work.
-	Accepted      bool `protobuf:"varint,16,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	Accepted bool `protobuf:"varint,16,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	// Set by a processor once it has written a Pending record for the transaction. The transaction
+	// must then write another one when it ends.
+	Pending       bool `protobuf:"varint,17,opt,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1062,6 +1065,13 @@ func (x *Transaction) GetCaller() string {
 func (x *Transaction) GetAccepted() bool {
 	if x != nil {
 		return x.Accepted
+	}
+	return false
+}
+
+func (x *Transaction) GetPending() bool {
+	if x != nil {
+		return x.Pending
 	}
 	return false
 }
@@ -1787,6 +1797,7 @@ type ProcessRecord struct {
 	//	*ProcessRecord_Related
 	//	*ProcessRecord_PositionRequest
 	//	*ProcessRecord_Barrier
+	//	*ProcessRecord_End
 	Kind          isProcessRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1901,6 +1912,15 @@ func (x *ProcessRecord) GetBarrier() *Barrier {
 	return nil
 }
 
+func (x *ProcessRecord) GetEnd() *End {
+	if x != nil {
+		if x, ok := x.Kind.(*ProcessRecord_End); ok {
+			return x.End
+		}
+	}
+	return nil
+}
+
 type isProcessRecord_Kind interface {
 	isProcessRecord_Kind()
 }
@@ -1937,6 +1957,10 @@ type ProcessRecord_Barrier struct {
 	Barrier *Barrier `protobuf:"bytes,8,opt,name=barrier,proto3,oneof"`
 }
 
+type ProcessRecord_End struct {
+	End *End `protobuf:"bytes,9,opt,name=end,proto3,oneof"`
+}
+
 func (*ProcessRecord_Visit) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_Marker) isProcessRecord_Kind() {}
@@ -1953,6 +1977,54 @@ func (*ProcessRecord_PositionRequest) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_Barrier) isProcessRecord_Kind() {}
 
+func (*ProcessRecord_End) isProcessRecord_Kind() {}
+
+// End reports that an operator has decided the outcome of a transaction whose visit was lost. The
+// partition writes the Pending tombstone that the transaction's last visit would have written.
+type End struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TxnId         []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *End) Reset() {
+	*x = End{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *End) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*End) ProtoMessage() {}
+
+func (x *End) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use End.ProtoReflect.Descriptor instead.
+func (*End) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *End) GetTxnId() []byte {
+	if x != nil {
+		return x.TxnId
+	}
+	return nil
+}
+
 // PositionRequest asks a partition for the sequence number of its last change. The result covers
 // every transaction whose response was sent before the request.
 type PositionRequest struct {
@@ -1966,7 +2038,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +2050,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +2063,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2019,7 +2091,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2031,7 +2103,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2044,7 +2116,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -2067,7 +2139,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +2151,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2164,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2118,7 +2190,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2202,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2215,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2192,7 +2264,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2276,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2289,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -2259,7 +2331,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2271,7 +2343,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2284,7 +2356,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -2351,7 +2423,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2435,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2448,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -2428,7 +2500,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2440,7 +2512,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2453,7 +2525,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -2518,7 +2590,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2602,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2615,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -2569,7 +2641,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2653,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2666,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -2677,7 +2749,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2761,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2774,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -2733,7 +2805,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2745,7 +2817,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2758,7 +2830,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -2790,7 +2862,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2802,7 +2874,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2815,7 +2887,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -2861,7 +2933,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +2945,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +2958,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -2972,7 +3044,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3056,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3069,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Event) GetType() string {
@@ -3048,7 +3120,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3132,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3145,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3147,7 +3219,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3159,7 +3231,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3172,7 +3244,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -3218,7 +3290,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3302,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3315,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -3317,7 +3389,7 @@ type IdempotencyBlock struct {
 
 func (x *IdempotencyBlock) Reset() {
 	*x = IdempotencyBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3329,7 +3401,7 @@ func (x *IdempotencyBlock) String() string {
 func (*IdempotencyBlock) ProtoMessage() {}
 
 func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3342,7 +3414,7 @@ func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBlock.ProtoReflect.Descriptor instead.
 func (*IdempotencyBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *IdempotencyBlock) GetDigests() []byte {
@@ -3406,7 +3478,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3418,7 +3490,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3431,7 +3503,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -3473,7 +3545,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3485,7 +3557,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3498,7 +3570,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -3537,7 +3609,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3621,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3634,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -3764,7 +3836,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3848,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3861,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -3894,7 +3966,7 @@ type Suspect struct {
 
 func (x *Suspect) Reset() {
 	*x = Suspect{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3906,7 +3978,7 @@ func (x *Suspect) String() string {
 func (*Suspect) ProtoMessage() {}
 
 func (x *Suspect) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3919,7 +3991,7 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
 func (*Suspect) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Suspect) GetTxnId() []byte {
@@ -3973,7 +4045,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3985,7 +4057,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3998,7 +4070,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4065,7 +4137,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4077,7 +4149,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4090,7 +4162,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -4214,7 +4286,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4298,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4311,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -4353,7 +4425,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +4437,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +4450,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -4436,7 +4508,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4448,7 +4520,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4461,7 +4533,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -4487,7 +4559,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4499,7 +4571,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4512,7 +4584,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -4572,7 +4644,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05steps\x18\x01 \x03(\rR\x05steps\";\n" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
-	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\x91\x05\n" +
+	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xab\x05\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -4591,7 +4663,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04wire\x18\r \x01(\rR\x04wire\x12\x18\n" +
 	"\arequest\x18\x0e \x01(\tR\arequest\x12\x16\n" +
 	"\x06caller\x18\x0f \x01(\tR\x06caller\x12\x1a\n" +
-	"\baccepted\x18\x10 \x01(\bR\baccepted\x1a:\n" +
+	"\baccepted\x18\x10 \x01(\bR\baccepted\x12\x18\n" +
+	"\apending\x18\x11 \x01(\bR\apending\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\x01\n" +
@@ -4648,7 +4721,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06commit\x18\x03 \x01(\bR\x06commit\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\x8e\x03\n" +
+	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\xb0\x03\n" +
 	"\rProcessRecord\x12&\n" +
 	"\x05visit\x18\x01 \x01(\v2\x0e.rkcy.v1.VisitH\x00R\x05visit\x12)\n" +
 	"\x06marker\x18\x02 \x01(\v2\x0f.rkcy.v1.MarkerH\x00R\x06marker\x12,\n" +
@@ -4657,8 +4730,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05retry\x18\x05 \x01(\v2\x0e.rkcy.v1.RetryH\x00R\x05retry\x12,\n" +
 	"\arelated\x18\x06 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12E\n" +
 	"\x10position_request\x18\a \x01(\v2\x18.rkcy.v1.PositionRequestH\x00R\x0fpositionRequest\x12,\n" +
-	"\abarrier\x18\b \x01(\v2\x10.rkcy.v1.BarrierH\x00R\abarrierB\x06\n" +
-	"\x04kind\"N\n" +
+	"\abarrier\x18\b \x01(\v2\x10.rkcy.v1.BarrierH\x00R\abarrier\x12 \n" +
+	"\x03end\x18\t \x01(\v2\f.rkcy.v1.EndH\x00R\x03endB\x06\n" +
+	"\x04kind\"\x1c\n" +
+	"\x03End\x12\x15\n" +
+	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\"N\n" +
 	"\x0fPositionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12+\n" +
 	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"!\n" +
@@ -4901,7 +4977,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -4927,42 +5003,43 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*RelatedInstance)(nil),    // 21: rkcy.v1.RelatedInstance
 	(*Marker)(nil),             // 22: rkcy.v1.Marker
 	(*ProcessRecord)(nil),      // 23: rkcy.v1.ProcessRecord
-	(*PositionRequest)(nil),    // 24: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 25: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 26: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 27: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 28: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 29: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 30: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 31: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 32: rkcy.v1.Snapshot
-	(*Received)(nil),           // 33: rkcy.v1.Received
-	(*MessageStream)(nil),      // 34: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 35: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 36: rkcy.v1.Instance
-	(*Lock)(nil),               // 37: rkcy.v1.Lock
-	(*Event)(nil),              // 38: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 39: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 40: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 41: rkcy.v1.IdempotencyRecord
-	(*IdempotencyBlock)(nil),   // 42: rkcy.v1.IdempotencyBlock
-	(*IdempotencyBounds)(nil),  // 43: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 44: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 45: rkcy.v1.StateRecord
-	(*Checkpoint)(nil),         // 46: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 47: rkcy.v1.Suspect
-	(*Deferred)(nil),           // 48: rkcy.v1.Deferred
-	(*Response)(nil),           // 49: rkcy.v1.Response
-	(*DeadLetter)(nil),         // 50: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 51: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 52: rkcy.v1.UpdatePayload
-	(*Empty)(nil),              // 53: rkcy.v1.Empty
-	nil,                        // 54: rkcy.v1.Error.DetailsEntry
-	nil,                        // 55: rkcy.v1.Transaction.HeadersEntry
+	(*End)(nil),                // 24: rkcy.v1.End
+	(*PositionRequest)(nil),    // 25: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 26: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 27: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 28: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 29: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 30: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 31: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 32: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 33: rkcy.v1.Snapshot
+	(*Received)(nil),           // 34: rkcy.v1.Received
+	(*MessageStream)(nil),      // 35: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 36: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 37: rkcy.v1.Instance
+	(*Lock)(nil),               // 38: rkcy.v1.Lock
+	(*Event)(nil),              // 39: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 40: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 41: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 42: rkcy.v1.IdempotencyRecord
+	(*IdempotencyBlock)(nil),   // 43: rkcy.v1.IdempotencyBlock
+	(*IdempotencyBounds)(nil),  // 44: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 45: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 46: rkcy.v1.StateRecord
+	(*Checkpoint)(nil),         // 47: rkcy.v1.Checkpoint
+	(*Suspect)(nil),            // 48: rkcy.v1.Suspect
+	(*Deferred)(nil),           // 49: rkcy.v1.Deferred
+	(*Response)(nil),           // 50: rkcy.v1.Response
+	(*DeadLetter)(nil),         // 51: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 52: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 53: rkcy.v1.UpdatePayload
+	(*Empty)(nil),              // 54: rkcy.v1.Empty
+	nil,                        // 55: rkcy.v1.Error.DetailsEntry
+	nil,                        // 56: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	54, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	55, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	6,  // 3: rkcy.v1.Step.inputs:type_name -> rkcy.v1.Input
 	9,  // 4: rkcy.v1.Step.skip_when:type_name -> rkcy.v1.Condition
@@ -4972,7 +5049,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 8: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,  // 9: rkcy.v1.Transaction.steps:type_name -> rkcy.v1.Step
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
-	55, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	56, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	15, // 13: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
@@ -4980,7 +5057,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	15, // 16: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
 	5,  // 17: rkcy.v1.Visit.undo:type_name -> rkcy.v1.Error
 	20, // 18: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	49, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	50, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	21, // 20: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
 	16, // 21: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	22, // 22: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
@@ -4988,52 +5065,53 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	17, // 24: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
 	18, // 25: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
 	20, // 26: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
-	24, // 27: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	25, // 28: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	11, // 29: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	27, // 30: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	28, // 31: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	30, // 32: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	31, // 33: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	31, // 34: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	31, // 35: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	31, // 36: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	28, // 37: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	34, // 38: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	35, // 39: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	21, // 40: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
-	2,  // 41: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	36, // 42: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	38, // 43: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	16, // 44: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 45: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	40, // 46: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	49, // 47: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	44, // 48: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	43, // 49: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 50: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	37, // 51: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	39, // 52: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	41, // 53: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	17, // 54: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	20, // 55: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
-	33, // 56: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	32, // 57: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	48, // 58: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	46, // 59: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	43, // 60: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	47, // 61: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 62: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	14, // 63: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
-	15, // 64: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	3,  // 65: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 66: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	51, // 67: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	68, // [68:68] is the sub-list for method output_type
-	68, // [68:68] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	25, // 27: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	26, // 28: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	24, // 29: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	11, // 30: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	28, // 31: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	29, // 32: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	31, // 33: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	32, // 34: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	32, // 35: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	32, // 36: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	32, // 37: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	29, // 38: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	35, // 39: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	36, // 40: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	21, // 41: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
+	2,  // 42: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	37, // 43: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	39, // 44: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	16, // 45: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 46: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	41, // 47: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	50, // 48: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	45, // 49: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	44, // 50: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 51: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	38, // 52: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	40, // 53: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	42, // 54: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	17, // 55: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	20, // 56: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
+	34, // 57: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	33, // 58: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	49, // 59: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	47, // 60: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	44, // 61: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	48, // 62: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 63: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	14, // 64: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
+	15, // 65: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	3,  // 66: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 67: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	52, // 68: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	69, // [69:69] is the sub-list for method output_type
+	69, // [69:69] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -5050,14 +5128,15 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_Related)(nil),
 		(*ProcessRecord_PositionRequest)(nil),
 		(*ProcessRecord_Barrier)(nil),
+		(*ProcessRecord_End)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[28].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[29].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[32].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[40].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[33].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[41].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -5075,7 +5154,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   51,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,58 @@
+package engine
+
+import (
+	"encoding/binary"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A pending transaction is a delayed transaction or a saga that has to wait: for a timer, an external
+// call, a lock or the log. The engine writes its next visit to the storage topic, in the read epoch of
+// its last change, and a tombstone when it ends. Every cut therefore tells a recovery where to resume
+// it. A saga that runs to its end without waiting writes neither. See docs/design/pending.md.
+
+// suspend adds a timer for a visit. The caller sets the fields that say when it resumes.
+func (o *output) suspend(p *partition, t *timers.Timer) {
+	t.Sequence, t.Origin = p.nextSequence(), o.origin.Suspended()
+	if t.Visit.GetCheckIdempotency() { // the transaction may turn out to be a duplicate, so it is not pending yet
+		t.Key = protocol.CoordinatorKey(t.Visit.GetTxn().GetIdempotency().GetKey())
+	} else {
+		_, t.Key = protocol.Instance(t.Visit)
+		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})
+	}
+	p.timers.Add(t)
+}
+
+// saveProgress must be called for a visit that is about to wait for a lock or to be sent through the
+// log. An isolated transaction needs no record then, because a cut has all of its changes or none.
+func (o *output) saveProgress(p *partition, v *rkcyv1.Visit) {
+	if hasEffects(v) && !o.env.cfg.progressOff {
+		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: v})
+	}
+}
+
+func (o *output) savePending(p *partition, next *rkcyv1.SuspendedVisit) {
+	t := next.GetVisit().GetTxn()
+	t.Pending = true
+	o.emitPending(p, &rkcyv1.Pending{TxnId: t.GetId(), Next: next})
+}
+
+// endPending writes the tombstone of a transaction.
+func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.Pending{TxnId: id}) }
+
+func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {
+	p.changes++
+	p.touched, o.reports.wanted = true, o.readEpoch+1
+	value := serialized(wire.AppendChange(nil, &rkcyv1.Change{Pending: pending, ReadEpoch: o.readEpoch}))
+	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(p.changes), value)
+	r.Sequence = p.changes
+	o.effects.Changes = append(o.effects.Changes, r)
+}
+
+// internalKey returns the key of the storage record with the given sequence number, if it is not a
+// change of an instance. The key starts with NUL, so it cannot collide with an instance key. It
+// includes the number because the keys within an aggregated record must be distinct.
+func internalKey(number uint64) []byte { return binary.AppendUvarint([]byte{0}, number) }
