@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -170,6 +171,12 @@ type checkpointState struct {
 	// failed is true if the last checkpoint could not be written. It forces a new one even if the
 	// partition is idle.
 	failed bool
+	// postponed is true if the journal has grown since the last checkpoint, but idleCheckpointMs had
+	// not passed yet.
+	postponed bool
+	// snapshotMs is the time of the last snapshot or, after a takeover, of the oldest record in the
+	// state partition, in Unix ms. It is 0 if neither is known yet.
+	snapshotMs int64
 	// offset is the offset of the last acknowledged checkpoint in the state partition.
 	offset int64
 	// suspectsSequence is the sequence number of the last checkpoint that the crash tracker wrote.
@@ -215,6 +222,29 @@ func (e *Engine) recordStorageEnds(last map[record.TopicPartition]int64) {
 // extend the journal. Without them the journal could not be trimmed.
 const idleCheckpointMs = 5000
 
+// SnapshotInterval is the longest time between the snapshots of a state partition. A snapshot deletes
+// only the records before the preceding checkpoint, so an obsolete record lasts up to twice as long.
+const SnapshotInterval = 6 * time.Hour
+
+// CheckpointDue reports whether the engine needs a checkpoint batch even if it has had no input. Without
+// that batch, the journal and the state topics of an idle worker would keep their last records forever.
+func (e *Engine) CheckpointDue() bool {
+	return e.overdueSnapshot() != nil || slices.ContainsFunc(e.env.sorted, func(p *partition) bool {
+		return p.checkpoints.postponed && e.env.nowMs-p.checkpoints.timeMs >= idleCheckpointMs
+	})
+}
+
+// overdueSnapshot returns a partition that has had no snapshot for SnapshotInterval, or nil. Taking one
+// such snapshot per checkpoint spreads their cost.
+func (e *Engine) overdueSnapshot() *partition {
+	for _, p := range e.env.sorted {
+		if last := p.checkpoints.snapshotMs; last != 0 && e.env.nowMs-last >= SnapshotInterval.Milliseconds() && p.concern.Retired == nil {
+			return p
+		}
+	}
+	return nil
+}
+
 // checkpoints returns the checkpoints to write, by process partition, once b and all earlier
 // batches have been delivered. j is the position of the journal after b.
 func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartition]Checkpoint {
@@ -230,9 +260,10 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 		}
 		idle := last.Next == at.next && last.Changes == at.changes && !p.checkpoints.failed && last.Crashes == p.suspects.crashes && slices.Equal(last.suspects, p.suspects.list)
 		if idle && (last.TailStart() == j || e.env.nowMs-p.checkpoints.timeMs < idleCheckpointMs) {
+			p.checkpoints.postponed = last.TailStart() != j
 			continue
 		}
-		p.checkpoints.timeMs, p.checkpoints.failed = e.env.nowMs, false
+		p.checkpoints.timeMs, p.checkpoints.failed, p.checkpoints.postponed = e.env.nowMs, false, false
 		out[at.tp] = p.nextCheckpoint(at, j)
 	}
 	return out

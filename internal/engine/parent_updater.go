@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -110,11 +111,31 @@ func (u *parentUpdater) redeliver() {
 	}
 }
 
-// missing returns the uncached parents that have undelivered updates. They must be loaded before
-// the updates can be redelivered.
+// writeOverdue writes the parents whose rows still have the copy of a removed child, until the batch
+// is full.
+func (u *parentUpdater) writeOverdue() {
+	for _, p := range u.env.sorted {
+		for _, key := range p.relations.Overdue() {
+			if u.out.mustPause() {
+				return
+			}
+			switch parent := p.instances.Peek(key); {
+			case !p.relations.PopOverdue(), parent == nil: // written since the sweep, or the database is unavailable
+			case parent.GetVersion() == 0: // another program has deleted the row
+				p.relations.Written(key)
+			case fits(parent, u.env.cfg.limits.after()):
+				u.out.write(p, &rkcyv1.Change{Key: key, After: parent, EffectiveTimeMs: u.env.nowMs}, u.out.readEpoch)
+			}
+		}
+		p.relations.Sweep(u.env.nowMs) // last, so that the next Step loads the parents before it writes them
+	}
+}
+
+// missing returns the uncached parents that have undelivered updates or are overdue. They must be
+// loaded before the updates can be redelivered or written.
 func (u *parentUpdater) missing() (refs []instanceRef) {
 	for _, p := range u.env.sorted {
-		for _, parent := range p.relations.UndeliveredParents() {
+		for _, parent := range slices.Concat(p.relations.UndeliveredParents(), p.relations.Overdue()) {
 			if p.instances.Peek(parent) == nil {
 				refs = append(refs, instanceRef{p, parent})
 			}

@@ -100,13 +100,13 @@ func (p *partition) flush(b *Batch, number uint64) {
 }
 
 // saveState adds the records that the state topic lacks to a checkpoint batch. limit is Config.StateRecords.
-func (p *partition) saveState(b *Batch, number uint64, limit int) {
+func (p *partition) saveState(b *Batch, number uint64, limit int, nowMs int64) {
 	b.positions = append(b.positions, p.position())
 	if p.state.Save(limit, p.stateEmitter(&b.StateRecords, number)) {
 		if b.Obsolete == nil {
 			b.Obsolete = map[record.TopicPartition]int64{}
 		}
-		b.Obsolete[p.stateTP()] = p.checkpoints.offset
+		b.Obsolete[p.stateTP()], p.checkpoints.snapshotMs = p.checkpoints.offset, nowMs
 	}
 }
 

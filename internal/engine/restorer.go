@@ -87,6 +87,15 @@ func (r *Restorer) StateOffset() int64 { return r.state.Next() }
 // Size returns the number of live state records and of instances.
 func (r *Restorer) Size() (state, instances int) { return r.p.state.Len(), r.p.instances.Len() }
 
+// StateRecords returns the live state records so far. A restorer that is used only for this purpose
+// needs no Concern.
+func (r *Restorer) StateRecords() (records []*rkcyv1.StateRecord) {
+	for _, key := range r.p.state.Keys() {
+		records = append(records, r.p.state.Get(key))
+	}
+	return records
+}
+
 // CheckState returns a DATA_LOSS error if state records before the offset end are missing.
 func (r *Restorer) CheckState(end int64) error { return r.checkComplete(r.p.stateTP(), end) }
 
@@ -111,6 +120,9 @@ func (r *Restorer) Bid(first Checkpoint) *Bid {
 // AddState applies the next record of the state partition. For each key, the record with the
 // highest sequence number wins, because a former owner's records can arrive late.
 func (r *Restorer) AddState(rec record.Record) error {
+	if r.state.Next() == 0 && !rec.Time.IsZero() { // frequent takeovers must not postpone the next snapshot
+		r.p.checkpoints.snapshotMs = rec.Time.UnixMilli()
+	}
 	r.state.Advance(rec.Offset)
 	key := string(rec.Key)
 	if key == CheckpointKey {

@@ -123,6 +123,7 @@ func (e *Engine) missing(messages []*message) (refs []instanceRef) {
 func (e *Engine) begin(now time.Time, config *concern.ConfigSet) {
 	e.env.nowMs, e.env.configSet, e.out.origin = now.UnixMilli(), config, origin.Origin{}
 	e.parents.redeliver()
+	e.parents.writeOverdue()
 	e.executor.drain()
 	e.dispatcher.resumeDeferred()
 	e.executor.calls.resumeDeferred()
@@ -140,6 +141,9 @@ func (e *Engine) tick() {
 		e.crashes.review(p)
 		x.expireCancels(p)
 		x.expireWaiters(p)
+		if last := &p.checkpoints.snapshotMs; *last == 0 || *last > e.env.nowMs {
+			*last = e.env.nowMs
+		}
 	}
 	x.drain()
 }
@@ -176,6 +180,11 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	}
 	b := &Batch{Checkpoint: checkpoint && len(env.sorted) > 0, Report: e.out.report()}
 	f := flight{number: e.out.number, calls: e.out.effects.calls}
+	if checkpoint {
+		if p := e.overdueSnapshot(); p != nil {
+			p.state.RequestSnapshot()
+		}
+	}
 	for _, p := range env.sorted {
 		// Commit a batch with a snapshot even if the partition is unchanged. A successful commit
 		// proves that this writer was not yet sealed when its last checkpoint was acknowledged.
@@ -186,7 +195,7 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 			f.partitions = append(f.partitions, p)
 		}
 		if checkpoint {
-			p.saveState(b, f.number, env.cfg.StateRecords)
+			p.saveState(b, f.number, env.cfg.StateRecords, env.nowMs)
 		}
 	}
 	b.Effects = e.out.finish()

@@ -58,7 +58,7 @@ func (cp *checkpointer) due() bool { return time.Since(cp.lastBatch) >= checkpoi
 
 // begin reports whether the batch that is about to be closed becomes a checkpoint batch. It does if
 // the caller wants a checkpoint and there is progress to record. The changed argument is true if
-// the batch itself has made progress.
+// the batch itself has made progress, or the engine asks for a checkpoint.
 func (cp *checkpointer) begin(wanted, changed bool) bool {
 	cp.dirty = cp.dirty || changed
 	return wanted && cp.dirty

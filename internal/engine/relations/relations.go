@@ -5,7 +5,8 @@
 //
 //   - An undelivered update could not be applied, because the parent could not be loaded.
 //   - An unwritten update is applied in memory. Writing the parent with all its copies for each
-//     update would cost quadratic time, so the engine writes it only now and then.
+//     update would cost quadratic time, so the engine writes it only now and then. A parent that
+//     has lost a child is written within seconds, so that the copy of a deleted child does not last.
 //
 // Only the last update of each child counts. Both kinds are in the state log, under the same key. If a
 // child has both, the log has the undelivered one, which is newer.
@@ -35,12 +36,18 @@ type Table struct {
 	unwritten map[string]*updates
 	// bytes is the size of all unwritten updates.
 	bytes int
+	// overdue lists the parents that the last Sweep has selected for writing.
+	overdue []string
+	// sweepMs is the time of the next sweep in Unix ms, or 0 before the first call of Sweep.
+	sweepMs int64
 }
 
 // updates are the unwritten updates of one parent.
 type updates struct {
 	byStateKey map[string]*rkcyv1.Related
 	bytes      int
+	// removal is set if an update has removed a child.
+	removal bool
 }
 
 // New returns an empty table.
@@ -72,7 +79,7 @@ func (t *Table) Restore(r *rkcyv1.Related) {
 		t.unwritten[parent] = u
 	}
 	growth := proto.Size(r) - proto.Size(u.byStateKey[key])
-	u.byStateKey[key] = r
+	u.byStateKey[key], u.removal = r, u.removal || r.GetRemoved()
 	u.bytes += growth
 	t.bytes += growth
 }
@@ -152,6 +159,41 @@ func (t *Table) Written(parent string) {
 			t.log.Set(key, nil)
 		}
 	}
+}
+
+const (
+	// SweepMs is the interval at which the parents that have lost a child are written, in ms.
+	SweepMs = 10_000
+	// maxOverdue limits the parents that one step of the engine loads for that purpose.
+	maxOverdue = 256
+)
+
+// Sweep makes the parents with an unwritten removal overdue, at most once per SweepMs.
+func (t *Table) Sweep(nowMs int64) {
+	if t.sweepMs == 0 || t.sweepMs > nowMs+SweepMs { // the clock may have been set back
+		t.sweepMs = nowMs + SweepMs
+	}
+	if nowMs < t.sweepMs || len(t.overdue) > 0 {
+		return
+	}
+	t.sweepMs = nowMs + SweepMs
+	for parent, u := range t.unwritten {
+		if u.removal {
+			t.overdue = append(t.overdue, parent)
+		}
+	}
+	slices.Sort(t.overdue)
+}
+
+// Overdue returns the next parents to write. The caller must call PopOverdue for each, in order.
+func (t *Table) Overdue() []string { return t.overdue[:min(len(t.overdue), maxOverdue)] }
+
+// PopOverdue removes the first overdue parent, and reports whether it still has unwritten updates. If
+// the caller does not write the parent, the next sweep selects it again.
+func (t *Table) PopOverdue() bool {
+	parent := t.overdue[0]
+	t.overdue = t.overdue[1:]
+	return t.unwritten[parent] != nil
 }
 
 // WithUnwritten applies the unwritten updates of a parent to its last written state.

@@ -4,7 +4,7 @@
 // That state is a map of records. The parts of the engine update it with Log.Set, and the log writes
 // the differences in two stages: to the journal with each batch, and to the state topic with each
 // checkpoint. A record that is set and deleted within one stage is never written there. When most of
-// the state topic is obsolete, a snapshot replaces it. A Reader rebuilds the map.
+// the state topic is obsolete, or on request, a snapshot replaces it. A Reader rebuilds the map.
 package statelog
 
 import (
@@ -34,6 +34,8 @@ type Log struct {
 	journal, topic stage
 	// topicRecords counts the records in the state topic since the last snapshot, including checkpoints.
 	topicRecords int
+	// snapshotRequested is set from RequestSnapshot until the next Save.
+	snapshotRequested bool
 	// batchBytes points to the size of the batch being built, which Set increases. It is nil during
 	// a restore.
 	batchBytes *int
@@ -127,9 +129,13 @@ func (l *Log) Flush(emit Emit) {
 // CountCheckpoint accounts for a checkpoint record in the state topic.
 func (l *Log) CountCheckpoint() { l.topicRecords++ }
 
-// NeedsSnapshot reports whether the state topic has more than limit records, most of them obsolete.
+// RequestSnapshot makes the next Save write a snapshot.
+func (l *Log) RequestSnapshot() { l.snapshotRequested = true }
+
+// NeedsSnapshot reports whether a snapshot was requested, or the state topic has more than limit
+// records, most of them obsolete.
 func (l *Log) NeedsSnapshot(limit int) bool {
-	return l.topicRecords > limit && l.topicRecords > 4*len(l.live)
+	return l.snapshotRequested || l.topicRecords > limit && l.topicRecords > 4*len(l.live)
 }
 
 // Save emits the records for the state topic. It must follow a Flush. If it returns true, the records
@@ -152,6 +158,6 @@ func (l *Log) Save(limit int, emit Emit) (snapshot bool) {
 		emit(key, l.live[key])
 		l.topic.written[key] = true
 	}
-	l.topicRecords = 1 + len(l.live)
+	l.topicRecords, l.snapshotRequested = 1+len(l.live), false
 	return true
 }

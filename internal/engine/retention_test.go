@@ -1,0 +1,132 @@
+package engine
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/relations"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// snapshots counts the snapshots in the state topic of a Concern.
+func (k *relationRig) snapshots(concern string) (n int) {
+	for _, r := range k.log[tpOfTopic("state."+concern)] {
+		if string(r.Key) == statelog.KeySnapshot {
+			n++
+		}
+	}
+	return n
+}
+
+func TestIdlePartitionsTakeSnapshots(t *testing.T) {
+	inBothLayouts(t, func(k *relationRig) {
+		k.run(0, create("parent", "p", "anna", ""))
+		for want := range 3 {
+			k.now = k.now.Add(SnapshotInterval - time.Second)
+			k.rest()
+			for _, c := range relationConcerns {
+				if got := k.snapshots(c); got != want || k.engines[c].CheckpointDue() {
+					k.t.Fatalf("%s has %d snapshots, want %d and no checkpoint due", c, got, want)
+				}
+			}
+			k.now = k.now.Add(time.Second)
+			e := k.engines["parent"]
+			if e.begin(k.now, nil); !e.CheckpointDue() {
+				k.t.Fatal("no checkpoint is due after the interval")
+			}
+			k.rest()
+		}
+	})
+}
+
+func TestTakeoverDoesNotPostponeSnapshot(t *testing.T) {
+	k := newRelationRig(t, false)
+	first := Checkpoint{Epoch: 1}.Record(tpOfTopic("state.parent"))
+	first.Time = k.now
+	k.append(first)
+	k.now = k.now.Add(SnapshotInterval - time.Second)
+	k.takeOver("parent")
+	k.rest()
+	k.now = k.now.Add(time.Second)
+	if k.rest(); k.snapshots("parent") != 1 {
+		t.Errorf("%d snapshots, want 1", k.snapshots("parent"))
+	}
+}
+
+// An idle partition's checkpoint moves to the end of the journal even if no further batch follows.
+func TestIdleCheckpointReleasesJournal(t *testing.T) {
+	k := newRelationRig(t, false)
+	e := k.engines["parent"]
+	checkpoint := func(from int64) map[record.TopicPartition]Checkpoint {
+		b, err := e.Ready(true)
+		k.must(err)
+		e.Committed()
+		return e.Delivered(b, nil, JournalPosition{Writer: 1, From: from})
+	}
+	e.begin(k.now, nil)
+	checkpoint(1)
+	if got := checkpoint(2); len(got) != 0 || e.CheckpointDue() {
+		t.Fatalf("checkpoints %v, due %v; want them postponed", got, e.CheckpointDue())
+	}
+	if e.begin(k.now.Add(idleCheckpointMs*time.Millisecond), nil); !e.CheckpointDue() {
+		t.Fatal("the postponed checkpoint is not due")
+	}
+	if got := checkpoint(2)[tpOfTopic("process.parent")]; got.From != 2 {
+		t.Errorf("the checkpoint needs the journal from %d, want 2", got.From)
+	}
+	if e.begin(k.now.Add(time.Hour), nil); e.CheckpointDue() {
+		t.Error("a checkpoint is still due")
+	}
+}
+
+func TestParentRowLosesCopyOfDeletedChild(t *testing.T) {
+	for name, disturb := range map[string]func(k *relationRig){
+		"undisturbed": func(*relationRig) {},
+		"takeover":    func(k *relationRig) { k.takeOver("parent") },
+		"outage": func(k *relationRig) {
+			k.unavailable, k.now = true, k.now.Add(relations.SweepMs*time.Millisecond)
+			k.rest()
+			k.rest()
+			k.unavailable = false
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBothLayouts(t, func(k *relationRig) {
+				k.run(0, create("parent", "p", "anna", ""))
+				k.run(0, create("child", "gone", "secret", "p"))
+				for i := range 8 {
+					k.run(0, create("child", fmt.Sprint("c", i), "x", "p"))
+				}
+				k.run(0, rename("parent", "p", "anne"))
+				k.run(0, remove("child", "gone"))
+				copied := func() bool {
+					k.persist()
+					raw, err := proto.Marshal(k.database["parent/p"])
+					k.must(err)
+					return bytes.Contains(raw, []byte("secret"))
+				}
+				if !copied() {
+					k.t.Fatal("the row has no copy to lose")
+				}
+				version := k.database["parent/p"].GetVersion()
+				disturb(k)
+				k.rest()
+				k.now = k.now.Add(relations.SweepMs * time.Millisecond)
+				k.rest() // selects the parent
+				k.rest() // loads and writes it
+				if copied() || len(k.database["parent/p"].GetRelated()) != 8 || k.database["parent/p"].GetVersion() != version {
+					k.t.Errorf("the row is %v, want version %d with 8 children", k.database["parent/p"], version)
+				}
+				if keys := k.part("parent").state.Keys(); slices.ContainsFunc(keys, func(key string) bool { return key[0] == statelog.KindRelated }) {
+					k.t.Errorf("the state still has an update: %q", keys)
+				}
+			})
+		})
+	}
+}
