@@ -116,6 +116,12 @@ func (r *Cache) Answered(response *rkcyv1.Response) {
 		r.queue = append(r.queue, endedAt{id, r.now()})
 		r.bytes += resultOverhead
 	}
+	r.evict()
+}
+
+// evict drops the oldest responses while the cache is over its limit or they have expired. The caller
+// must hold r.mu.
+func (r *Cache) evict() {
 	for len(r.queue) > 0 && (r.bytes > r.limit || r.now().Sub(r.queue[0].time) > resultAge) {
 		oldest := r.queue[0].id
 		r.bytes -= int64(len(r.ended[oldest])) + resultOverhead
@@ -147,6 +153,7 @@ func (r *Cache) admit(id txn.ID, rank txnlog.Rank) bool {
 // Find returns a transaction's final response, or nil if it is not cached.
 func (r *Cache) Find(id txn.ID) *rkcyv1.Response {
 	r.mu.Lock()
+	r.evict()
 	cached, ok := r.ended[id]
 	r.mu.Unlock()
 	if !ok {

@@ -110,3 +110,16 @@ func TestResultsExpire(t *testing.T) {
 		t.Errorf("%d bytes, want %d", r.bytes, want)
 	}
 }
+
+func TestResultsExpireWithoutNewOnes(t *testing.T) {
+	now, id := time.Now(), txn.NewID()
+	r := New(func() time.Time { return now }, 1<<20)
+	r.Answered(end(id))
+	if r.Find(id) == nil {
+		t.Fatal("the result is not cached")
+	}
+	now = now.Add(resultAge + time.Second)
+	if got := r.Find(id); got != nil || len(r.ended) != 0 {
+		t.Errorf("Find = %v with %d results in memory, want none", got, len(r.ended))
+	}
+}

@@ -80,7 +80,7 @@ func (f *directory) suspicion() error {
 }
 
 // moveAside renames the database to make room for a new one, and returns the new path. Only the most
-// recent damaged database is kept for inspection.
+// recent damaged database is kept for inspection, until removeDamaged deletes it.
 func (f *directory) moveAside(now time.Time) (string, error) {
 	old, err := filepath.Glob(filepath.Join(f.path, "damaged-*"))
 	if err != nil {
@@ -91,7 +91,7 @@ func (f *directory) moveAside(now time.Time) (string, error) {
 			return "", err
 		}
 	}
-	aside := filepath.Join(f.path, "damaged-"+now.UTC().Format("20060102T150405.000"))
+	aside := filepath.Join(f.path, "damaged-"+now.UTC().Format(damagedLayout))
 	if err := os.Rename(f.data(), aside); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
 	}
@@ -99,6 +99,20 @@ func (f *directory) moveAside(now time.Time) (string, error) {
 		return "", err
 	}
 	return aside, nil
+}
+
+// damagedLayout is the layout of the time in the name of a damaged database.
+const damagedLayout = "20060102T150405.000"
+
+// removeDamaged deletes the databases that were moved aside before the given time.
+func (f *directory) removeDamaged(before time.Time) error {
+	dirs, err := filepath.Glob(filepath.Join(f.path, "damaged-*"))
+	for _, dir := range dirs {
+		if at, parseErr := time.Parse("damaged-"+damagedLayout, filepath.Base(dir)); parseErr == nil && at.Before(before) {
+			err = errors.Join(err, os.RemoveAll(dir))
+		}
+	}
+	return err
 }
 
 // full reports whether the disk has too little free space for the files that Badger may create at

@@ -13,11 +13,17 @@ import (
 type segment struct {
 	number uint64
 	bytes  int64
-	newest time.Time
+	// oldest and newest are the times of the first and the last write. oldest is set only in the
+	// segment that is being written.
+	oldest, newest time.Time
 }
 
 // segmentsKept is the number of segments in a full store.
 const segmentsKept = 8
+
+// segmentsPerAge limits the time for which a segment is written to a fraction of Config.MaxAge. An
+// expired value stays on the disk for up to that long, until its segment is dropped.
+const segmentsPerAge = 4
 
 // entryOverhead approximates the bytes that an entry uses in addition to its key and value.
 const entryOverhead = 32
@@ -56,6 +62,7 @@ func (s *Store) readSegments() ([]segment, error) {
 	err := s.db.View(func(t *badger.Txn) error {
 		options := badger.DefaultIteratorOptions
 		options.PrefetchValues = false
+		options.AllVersions = true // expired values are still on the disk, so their segments must be dropped
 		it := t.NewIterator(options)
 		defer it.Close()
 		for it.Rewind(); it.Valid(); it.Next() {
@@ -104,6 +111,9 @@ func (s *Store) write() {
 			}
 			s.writeBatch(batch)
 		case <-tick.C:
+			if err := s.dir.removeDamaged(s.cfg.now().Add(-s.cfg.MaxAge)); err != nil {
+				s.recordError("write", err)
+			}
 		}
 		s.evict()
 	}
@@ -141,15 +151,20 @@ func (s *Store) writeBatch(batch []put) {
 	last := &s.segments[len(s.segments)-1]
 	last.bytes += bytes
 	last.newest = s.cfg.now()
-	if last.bytes > s.cfg.MaxBytes/segmentsKept {
-		s.segments = append(s.segments, segment{number: number + 1})
+	if last.oldest.IsZero() {
+		last.oldest = last.newest
 	}
 }
 
-// evict drops the oldest segments while the store is over its size limit or they have expired.
+// evict begins a new segment if the last one is large or old enough. It then drops the oldest segments
+// while the store is over its size limit or they have expired.
 func (s *Store) evict() {
 	for {
 		s.mu.Lock()
+		last := s.segments[len(s.segments)-1]
+		if last.bytes > s.cfg.MaxBytes/segmentsKept || last.bytes > 0 && s.cfg.now().Sub(last.oldest) > s.cfg.MaxAge/segmentsPerAge {
+			s.segments = append(s.segments, segment{number: last.number + 1})
+		}
 		var total int64
 		for _, g := range s.segments {
 			total += g.bytes
@@ -162,9 +177,20 @@ func (s *Store) evict() {
 		}
 		s.segments = append([]segment(nil), s.segments[1:]...)
 		s.mu.Unlock()
-		if err := s.db.DropPrefix(prefixOf(oldest.number)); err != nil {
+		if err := s.drop(oldest.number); err != nil {
 			s.recordError("write", err) // the entries still expire through their TTL
 		}
 		s.evicted.Add(uint64(oldest.bytes)) //nolint:gosec // the value is never negative
 	}
+}
+
+// drop removes a segment from the disk.
+func (s *Store) drop(number uint64) error {
+	// DropPrefix does nothing if all keys with the prefix have expired, so add one that has not.
+	if !s.dir.full() {
+		if err := s.db.Update(func(t *badger.Txn) error { return t.Set(keyOf(number, nil), nil) }); err != nil {
+			return err
+		}
+	}
+	return s.db.DropPrefix(prefixOf(number))
 }

@@ -219,7 +219,7 @@ func (s *Store) Each(f func(key, value []byte) bool) error {
 		defer it.Close()
 		for it.Rewind(); it.Valid(); it.Next() {
 			_, key, ok := parseKey(it.Item().Key())
-			if !ok {
+			if !ok || len(key) == 0 { // an empty key marks a segment that is being dropped
 				continue
 			}
 			more := true

@@ -169,6 +169,64 @@ func TestBoundedByBytes(t *testing.T) {
 	}
 }
 
+// onDisk reports whether any file in dir contains text.
+func onDisk(t *testing.T, dir, text string) (found bool) {
+	t.Helper()
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		var raw []byte
+		if err == nil && !d.IsDir() {
+			raw, err = os.ReadFile(path)
+		}
+		found = found || bytes.Contains(raw, []byte(text)) || os.IsNotExist(err) // the text may have moved to a new file
+		if os.IsNotExist(err) {
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
+
+func TestExpiredValuesLeaveTheDisk(t *testing.T) {
+	const secret = "a value that must not stay"
+	for _, restart := range []bool{false, true} {
+		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
+			t.Parallel()
+			cfg := Config{Dir: t.TempDir(), MaxAge: 3 * time.Second}
+			s := open(t, cfg)
+			s.Put([]byte("k"), []byte(secret))
+			await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
+			expiry := time.After(cfg.MaxAge + time.Second)
+			if restart {
+				if err := s.Close(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if !onDisk(t, cfg.Dir, secret) {
+				t.Fatal("the search does not find the value")
+			}
+			if restart {
+				<-expiry
+				s = open(t, cfg)
+			}
+			await(t, "the segment is not dropped", func() bool { return s.Stats().Evicted > 0 })
+			await(t, "the value is still on the disk", func() bool { return !onDisk(t, cfg.Dir, secret) })
+		})
+	}
+}
+
+func TestDamagedDatabaseExpires(t *testing.T) {
+	dir := t.TempDir()
+	damaged := filepath.Join(dir, "damaged-"+time.Now().UTC().Format(damagedLayout))
+	if err := os.Mkdir(damaged, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	open(t, Config{Dir: dir, MaxAge: time.Second})
+	await(t, "the damaged database is still there", func() bool { _, err := os.Stat(damaged); return os.IsNotExist(err) })
+}
+
 func TestBoundedByAge(t *testing.T) {
 	now := time.Now()
 	s := open(t, Config{Dir: t.TempDir(), MaxAge: time.Hour, now: func() time.Time { return now }})
