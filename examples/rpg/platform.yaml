@@ -6,6 +6,8 @@ environment: dev
 kafka:
   bootstrap: 127.0.0.1:9092          # or RKCY_KAFKA_BOOTSTRAP, or --kafka
 
+# Changes stay in the log for 7 days, so a backup must be younger than that to
+# catch up. To change this for a Concern, add `retention: {storage: 30d}`.
 concerns:
   - name: player
     partitions: 4

@@ -91,7 +91,7 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 	}); i < 0 {
 		t.Errorf("no topic is changed: %+v", c.Actions)
 	}
-	s.want(t, 0, []string{"retention: process 7d, storage forever, dead letters 60d", "storage targets: main"}, "platform", "show")
+	s.want(t, 0, []string{"retention: process 7d, storage 7d, dead letters 60d", "storage targets: main"}, "platform", "show")
 	if c := s.change(t, 0, "rollback", "1", "--ack-timeout", "1m"); c.Result != "published" || c.Version != 3 || len(c.Acknowledged) != 1 {
 		t.Errorf("a rollback: %+v", c)
 	}

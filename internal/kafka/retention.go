@@ -20,8 +20,7 @@ type Retention struct {
 	// If NoReaders is true, records are deleted even though Groups is empty. Otherwise an empty
 	// Groups list keeps all records.
 	NoReaders bool
-	// Margin is the number of records to keep before the slowest group's offset, because the next
-	// owner of a partition may need to read them.
+	// Margin is the number of records to keep before the slowest group's offset, however old they are.
 	Margin int64
 }
 

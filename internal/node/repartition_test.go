@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -231,8 +232,8 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 		}
 	}
 
-	// Retired topics are deleted after a grace period. Storage topics stay, because their retention
-	// is unlimited.
+	// Retired topics are deleted after a grace period. Storage topics stay for their retention
+	// period.
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -265,6 +266,32 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 		}
 	}
 	eventually(t, "the old topics are removed", func() bool { return maps.Equal(exist(2*time.Hour, "main"), old) })
+
+	// Until then they are trimmed like current ones. Let the retirement appear to be a week later than the changes.
+	week := 7 * 24 * time.Hour
+	for _, c := range version.GetConfig().GetConcerns() {
+		for _, r := range c.GetRetired() {
+			r.TimeMs += week.Milliseconds()
+		}
+	}
+	first := []record.TopicPartition{{Topic: "rkcy." + w.cfg.GetName() + ".test.character.storage.0001"}}
+	kept := func() int64 {
+		t.Helper()
+		lows, lowErr := admin.LowWatermarks(t.Context(), first)
+		ends, endErr := admin.EndOffsets(t.Context(), first)
+		if lowErr != nil || endErr != nil {
+			t.Fatal(lowErr, endErr)
+		}
+		return ends[first[0]] - lows[first[0]]
+	}
+	if exist(week+2*time.Hour, "main", "other"); kept() == 0 {
+		t.Error("a retired storage topic was trimmed, but a target has not passed it")
+	}
+	if have := exist(week+2*time.Hour, "main"); !maps.Equal(have, old) || kept() > 0 {
+		t.Errorf("the topics are %v, and %d expired records are left; want %v and none", have, kept(), old)
+	}
+	old["storage.0001"], old["storage.0002"] = false, false
+	eventually(t, "the old storage topics are removed", func() bool { return maps.Equal(exist(2*week+time.Hour, "main"), old) })
 }
 
 // An ordinary update must not change the number of partitions.

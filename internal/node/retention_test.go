@@ -202,7 +202,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		return max(out[changes], 0)
 	}
 	position := copyAt()
-	b.until(t, "more changes than a takeover reads", func() bool { return ends()[changes] > position+13_000 })
+	b.until(t, "the stopped target is far behind", func() bool { return ends()[changes] > position+13_000 })
 	b.until(t, "the state topic has grown", func() bool { return ends()[state] > 3_000 })
 	bounded("while a target is stopped", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic())
 	if low := lows(); low[changes] > copyAt() || low[process] == 0 || low[state] == 0 {
@@ -216,8 +216,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	stopOther()
 	b.progress(t, 500)
 
-	// Once the target has caught up, the changes that were kept for it are deleted, except for the
-	// margin that a new partition owner reads.
+	// Once the target has caught up, the changes that were kept for it are deleted.
 	_, stopCopy = start(node.Roles{Storage: true}, "copy")
 	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 5_000 })
 	eventually(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
@@ -227,11 +226,11 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		trim()
 		low, end := lows(), ends()
 		kept = map[string]int64{"process": end[process] - low[process], "state": end[state] - low[state], "changes": end[changes] - low[changes]}
-		return kept["process"] < 3_000 && kept["state"] < 3_000 && kept["changes"] < 15_000
+		return kept["process"] < 3_000 && kept["state"] < 3_000 && kept["changes"] < 5_000
 	})
 	t.Logf("offsets that are kept: %v of %v", kept, ends())
-	if low := lows()[changes]; low > copyAt()-10_000 {
-		t.Errorf("changes begin at %d, but a takeover reads from %d on", low, copyAt()-10_000)
+	if low := lows()[changes]; low > copyAt() {
+		t.Errorf("changes begin at %d, but a target resumes at %d", low, copyAt())
 	}
 	stop()
 	b.wg.Wait()

@@ -236,7 +236,13 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 	if _, err := reader.ReadUntil(ctx, feed, applied.Next, end, change); err != nil {
 		return fmt.Errorf("read the storage partition: %w", err)
 	}
-	return r.CheckChanges(c.Changes)
+	if err = r.CheckChanges(c.Changes); err != nil {
+		// Maintenance may delete a change as soon as the primary target has it.
+		if now, nowErr := rs.appliedOffset(ctx, tp, feed); nowErr == nil && now.Next > applied.Next {
+			return fmt.Errorf("%s[%d] may have been trimmed during the read, because the applied offset has moved from %d to %d", feed.Topic, feed.Partition, applied.Next, now.Next)
+		}
+	}
+	return err
 }
 
 // checkGenerations returns an error if a repartitioning has replaced the worker's topics, or if the

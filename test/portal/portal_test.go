@@ -145,7 +145,7 @@ func TestPages(t *testing.T) {
 	p.accessible("error")
 
 	p.visit("#/platform")
-	p.shows("idempotency keys", "As published", "forever")
+	p.shows("idempotency keys", "As published", "7 d")
 	p.accessible("platform")
 	p.picture("platform")
 	p.visit("#/platform/change")

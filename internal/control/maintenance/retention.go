@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// takeoverMargin is the number of storage records kept before the applied offset, because a new
-	// owner of the partition reads them.
-	takeoverMargin = 10_000
+	// reportMargin is the number of epoch reports kept before a database's offset. The last of them
+	// proves that the log matches the database. Reports contain no application data.
+	reportMargin = 10_000
 	// retiredGrace is the minimum time for which the topics of a retired generation are kept. Edges
 	// that have not yet seen the new version may still write to them.
 	retiredGrace = time.Hour
@@ -45,13 +45,13 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 	names := w.cfg.Router.Names()
 	for _, c := range w.cfg.Router.Config().GetConcerns() {
 		trim(kafka.Retention{Topic: names.ProcessTopic(c.GetName()), Partitions: c.GetPartitions(), Groups: []string{names.ProcessGroup()}}, c.GetProcessRetentionMs())
-		changes := kafka.Retention{Topic: names.StorageTopic(c.GetName()), Partitions: c.GetPartitions(), Margin: takeoverMargin}
+		changes := kafka.Retention{Topic: names.StorageTopic(c.GetName()), Partitions: c.GetPartitions()}
 		for _, reader := range readers(w.targets(), c) {
 			changes.Groups = append(changes.Groups, names.ReaderGroup(c, reader))
 		}
 		trim(changes, c.GetStorageRetentionMs())
 	}
-	reports := kafka.Retention{Topic: names.EpochTopic(), Partitions: 1, Margin: takeoverMargin}
+	reports := kafka.Retention{Topic: names.EpochTopic(), Partitions: 1, Margin: reportMargin}
 	for _, target := range w.targets() {
 		reports.Groups = append(reports.Groups, names.TargetGroup(target))
 	}
@@ -138,7 +138,8 @@ func (w *Worker) journalPartitions(ctx context.Context) (journals, states []reco
 
 // DeleteRetired deletes the topics of the retired generations that are no longer needed: all
 // targets and change handlers have applied their changes, and the processors have forwarded their
-// requests. A generation that must be kept does not prevent the deletion of the others.
+// requests. A storage topic is trimmed until its retention period has passed, because a restored backup
+// may need its changes. A generation that must be kept does not prevent the deletion of the others.
 func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
 	progress, err := generation.NewProgress(ctx, w.admin, config, w.cfg.State())
 	if err != nil {
@@ -150,7 +151,7 @@ func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfi
 			if now.Sub(time.UnixMilli(r.GetTimeMs())) < retiredGrace {
 				continue
 			}
-			if err := w.deleteGeneration(ctx, progress, topology.NewNames(config), c, r, targets); err != nil {
+			if err := w.deleteGeneration(ctx, progress, topology.NewNames(config), c, r, targets, now); err != nil {
 				errs = append(errs, fmt.Errorf("generation %d of Concern %s: %w", r.GetGeneration(), c.GetName(), err))
 			}
 		}
@@ -159,28 +160,37 @@ func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfi
 }
 
 func (w *Worker) deleteGeneration(
-	ctx context.Context, progress *generation.Progress, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, targets []string,
+	ctx context.Context, progress *generation.Progress, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, targets []string, now time.Time,
 ) error {
 	var topics []string
-	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindJournal} {
-		// If retention is unlimited, keep the storage topic, because a target that is added later
-		// must read it.
-		if topic := names.Of(c.GetName(), kind, r.GetGeneration()); progress.Exists(topic) && (kind != topology.KindStorage || c.GetStorageRetentionMs() > 0) {
+	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal} {
+		if topic := names.Of(c.GetName(), kind, r.GetGeneration()); progress.Exists(topic) {
 			topics = append(topics, topic)
 		}
 	}
-	if len(topics) == 0 {
+	changes := kafka.Retention{Topic: names.Of(c.GetName(), topology.KindStorage, r.GetGeneration()), Partitions: r.GetPartitions(), NoReaders: true}
+	expires := progress.Exists(changes.Topic) && c.GetStorageRetentionMs() > 0
+	if len(topics) == 0 && !expires {
 		return nil
 	}
 	if passed, err := progress.Passed(ctx, c, r, readers(targets, c)...); err != nil || !passed {
 		return err
 	}
+	var trimErr error
+	if before := now.UnixMilli() - c.GetStorageRetentionMs(); expires && r.GetTimeMs() < before {
+		topics = append(topics, changes.Topic)
+	} else if expires {
+		trimErr = changes.Apply(ctx, w.admin, time.UnixMilli(before))
+	}
+	if len(topics) == 0 {
+		return trimErr
+	}
 	if forwarded, err := progress.Forwarded(ctx, c.GetName(), r); err != nil || !forwarded {
-		return err
+		return errors.Join(trimErr, err)
 	}
 	if err := w.admin.DeleteTopics(ctx, topics); err != nil {
-		return err
+		return errors.Join(trimErr, err)
 	}
 	w.cfg.Logger.Info("deleted the topics of a retired generation", "concern", c.GetName(), "generation", r.GetGeneration())
-	return nil
+	return trimErr
 }

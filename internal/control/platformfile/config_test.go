@@ -79,7 +79,7 @@ func TestSmallestFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.GetEnvironment() != "dev" || c.GetEdge().GetGrpc() != "127.0.0.1:11371" || c.GetConcerns()[0].GetRetention().GetStorage() != "forever" {
+	if c.GetEnvironment() != "dev" || c.GetEdge().GetGrpc() != "127.0.0.1:11371" || c.GetConcerns()[0].GetRetention().GetStorage() != "7d" {
 		t.Errorf("defaults: %+v", c)
 	}
 	if err := c.Validate(); err != nil {

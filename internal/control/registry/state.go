@@ -50,6 +50,8 @@ type State struct {
 	decided int64
 	// base is the offset of the last snapshot.
 	base int64
+	// baseTime is the timestamp of the last snapshot, or of the first record if there is none.
+	baseTime time.Time
 	// records counts the records since the last snapshot.
 	records int
 }
@@ -157,6 +159,9 @@ func (b *stateBuilder) add(r record.Record) bool {
 	s := b.state
 	s.Next = r.Offset + 1
 	s.records++
+	if s.baseTime.IsZero() {
+		s.baseTime = r.Time
+	}
 	if string(r.Key) == platformKey {
 		v := &rkcyv1.PlatformVersion{}
 		if err := proto.Unmarshal(r.Value, v); err != nil {
@@ -216,6 +221,7 @@ func (b *stateBuilder) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 			return false
 		}
 		b.state = stateOf(k.Snapshot)
+		b.state.baseTime = r.Time
 	default:
 		b.logger.Debug("ignoring a platform record of an unknown kind", "topic", r.Topic, "offset", r.Offset)
 		return false
@@ -354,12 +360,17 @@ const maxSnapshot = 3 << 20
 // AuditRetention is the retention of operations in the audit log.
 const AuditRetention = 90 * 24 * time.Hour
 
+// SnapshotInterval is the longest time between snapshots of the platform topic. Without it, a quiet
+// platform would keep expired audit entries and past stalls, which can name instances.
+const SnapshotInterval = 24 * time.Hour
+
 // Compact appends a snapshot to the platform topic and deletes the records before it, if at least
-// the given number of records follow the last snapshot. It reports whether it did. If a concurrent
-// record precedes the snapshot, the snapshot is invalid and Compact returns false.
+// the given number of records follow the last snapshot, or if that snapshot is older than
+// SnapshotInterval. It reports whether it did. If a concurrent record precedes the snapshot, the
+// snapshot is invalid and Compact returns false.
 func Compact(ctx context.Context, log kafka.Config, names topology.Names, records int, now time.Time) (bool, error) {
 	s, err := Read(ctx, log, names)
-	if err != nil || s.records < records || s.Current == nil {
+	if err != nil || s.Current == nil || s.records < records && now.Sub(s.baseTime) < SnapshotInterval {
 		return false, err
 	}
 	admin, err := kafka.NewAdmin(log)

@@ -143,6 +143,25 @@ func TestRollback(t *testing.T) {
 	}
 }
 
+// A quiet platform topic is compacted once a day, so that its old records do not stay.
+func TestCompactQuietTopic(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	registrytest.Update(t, log, registrytest.Small)
+	names := registrytest.Parse(t, registrytest.Small).Names()
+	operation(t, log, names, &rkcyv1.Operation{Id: "old", TimeMs: time.Now().Add(-registry.AuditRetention).UnixMilli(), Action: "cancel"})
+	for range 2 { // from the first record, and from a snapshot
+		if did, err := registry.Compact(t.Context(), log, names, 1000, time.Now().Add(registry.SnapshotInterval-time.Hour)); did || err != nil {
+			t.Errorf("within the interval: Compact = %v, %v", did, err)
+		}
+		if did, err := registry.Compact(t.Context(), log, names, 1000, time.Now().Add(registry.SnapshotInterval+time.Hour)); !did || err != nil {
+			t.Fatalf("after the interval: Compact = %v, %v", did, err)
+		}
+	}
+	if ops := state(t, log, names).Operations; len(ops) != 0 {
+		t.Errorf("the audit log still has %v", ops)
+	}
+}
+
 // Compaction shortens the platform topic without changing the state.
 func TestCompact(t *testing.T) {
 	log := registrytest.Broker(t, 1)

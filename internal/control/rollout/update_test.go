@@ -38,7 +38,7 @@ func TestUpdate(t *testing.T) {
 	}
 	for _, want := range []string{
 		"create topic rkcy.rpg.dev.player.process.0001 (partitions 2, replicas 1, retention 7d)",
-		"create topic rkcy.rpg.dev.player.storage.0001 (partitions 2, replicas 1, retention forever)",
+		"create topic rkcy.rpg.dev.player.storage.0001 (partitions 2, replicas 1, retention 7d)",
 		"publish version 1: new platform rpg in dev; add Concern player with 2 partitions",
 	} {
 		if !slices.Contains(shown, want) {

@@ -40,6 +40,9 @@ const (
 	// A segment is rolled after a quarter of the retention, within these bounds. With the brokers'
 	// default, a quiet partition would keep its records for an extra week.
 	shortestRoll, longestRoll = 10 * time.Minute, 7 * quantity.Day
+	// workingRoll is the time after which a segment of a state topic or journal is rolled. These topics
+	// have no retention period, but need their records only briefly.
+	workingRoll = 6 * time.Hour
 )
 
 // Topics returns every topic that a configuration needs.
@@ -57,6 +60,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		maps.Copy(all, config)
 		return kafka.TopicSpec{Name: name, Partitions: int(partitions), Replication: int(p.GetReplicationFactor()), Config: all}
 	}
+	roll := strconv.FormatInt(workingRoll.Milliseconds(), 10)
 	// The platform and config topics are not compacted. If two records have the same version, the
 	// first wins, but compaction would keep the last.
 	specs := []kafka.TopicSpec{
@@ -76,10 +80,10 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			// Trimmed by maintenance, once the processors have read the records.
 			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetProcessRetentionMs())),
 			// Trimmed by the partition's owner, after a snapshot.
-			spec(n.StateTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(stateSegment)}),
+			spec(n.StateTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(stateSegment), "segment.ms": roll}),
 			// Trimmed by maintenance, once no checkpoint needs the commits.
 			spec(n.JournalTopic(c.GetName()), c.GetPartitions(), map[string]string{
-				"segment.bytes": strconv.Itoa(journalSegment), "max.message.bytes": strconv.Itoa(maxCommitBatch),
+				"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll, "max.message.bytes": strconv.Itoa(maxCommitBatch),
 			}),
 			// Trimmed by maintenance, once every target has applied the changes.
 			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetStorageRetentionMs())),

@@ -598,9 +598,9 @@ type Retention struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Retention of requests and markers. Unprocessed records are kept longer.
 	Process *string `protobuf:"bytes,1,opt,name=process,def=7d" json:"process,omitempty"`
-	// Retention of the change feed. Changes that a storage target has not applied yet are kept
-	// longer, as are the 10,000 records before them.
-	Storage *string `protobuf:"bytes,2,opt,name=storage,def=forever" json:"storage,omitempty"`
+	// Retention of the change feed, and so the maximum age of a backup that can catch up. Changes that
+	// a storage target or a change handler still needs are kept longer.
+	Storage *string `protobuf:"bytes,2,opt,name=storage,def=7d" json:"storage,omitempty"`
 	// Retention of dead letters.
 	DeadLetter    *string `protobuf:"bytes,3,opt,name=dead_letter,json=deadLetter,def=30d" json:"dead_letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -610,7 +610,7 @@ type Retention struct {
 // Default values for Retention fields.
 const (
 	Default_Retention_Process    = string("7d")
-	Default_Retention_Storage    = string("forever")
+	Default_Retention_Storage    = string("7d")
 	Default_Retention_DeadLetter = string("30d")
 )
 
@@ -1879,10 +1879,10 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x0fchange_handlers\x18\x04 \x03(\v2\x1f.rkcy.platform.v1.ChangeHandlerR\x0echangeHandlers\"\xb0\x01\n" +
 	"\rChangeHandler\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12-\n" +
-	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xb1\x01\n" +
+	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xac\x01\n" +
 	"\tRetention\x121\n" +
-	"\aprocess\x18\x01 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1h to foreverR\aprocess\x126\n" +
-	"\astorage\x18\x02 \x01(\t:\aforeverB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x129\n" +
+	"\aprocess\x18\x01 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1h to foreverR\aprocess\x121\n" +
+	"\astorage\x18\x02 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x129\n" +
 	"\vdead_letter\x18\x03 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\n" +
 	"deadLetter\"q\n" +
 	"\aStorage\x122\n" +
