@@ -88,6 +88,7 @@ func New(app node.Application) *cobra.Command {
 	if len(app.ConfigConcerns) > 0 {
 		root.AddCommand(newConfig(app))
 	}
+	root.AddCommand(newErase(app))
 	edge := newEdge(app)
 	if app.Services != nil {
 		addEdgeServe(edge, app)

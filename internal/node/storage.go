@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/flows/inbox"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -60,6 +61,9 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 		readers = append(readers, own...)
 		c.supervise(ctx, "storage in "+t.GetName(), func(ctx context.Context) error {
 			return generation.UnlessPaused(ctx, n.member, t.GetName(), func(ctx context.Context) error { return n.runWriter(ctx, t.GetName(), own) })
+		})
+		c.Go(func() {
+			erasure.Expire(ctx, n.targets[t.GetName()], n.published, func() bool { return n.member.TargetPaused(t.GetName()) }, n.cfg.Logger.With("target", t.GetName()))
 		})
 	}
 	for _, h := range n.cfg.Application.changeHandlers() {

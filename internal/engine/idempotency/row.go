@@ -41,10 +41,8 @@ func Rows(changes []*rkcyv1.Change) ([]Row, error) {
 		for i := range Count(block) {
 			r.Hashes = append(r.Hashes, digestAt(block, i).Hash())
 		}
-		stored := &rkcyv1.IdempotencyBlock{Digests: block.GetDigests(), Entries: block.GetEntries()}
 		var err error
-		r.Blocks = protowire.AppendVarint(r.Blocks, uint64(proto.Size(stored))) //nolint:gosec // the value is never negative
-		if r.Blocks, err = (proto.MarshalOptions{}).MarshalAppend(r.Blocks, stored); err != nil {
+		if r.Blocks, err = appendBlock(r.Blocks, block); err != nil {
 			return nil, err
 		}
 	}
@@ -53,6 +51,39 @@ func Rows(changes []*rkcyv1.Change) ([]Row, error) {
 		rows[i].Terms = slices.Compact(rows[i].Terms)
 	}
 	return rows, nil
+}
+
+// appendBlock appends a block to the Blocks of a row.
+func appendBlock(blocks []byte, block *rkcyv1.IdempotencyBlock) ([]byte, error) {
+	stored := &rkcyv1.IdempotencyBlock{Digests: block.GetDigests(), Entries: block.GetEntries()}
+	blocks = protowire.AppendVarint(blocks, uint64(proto.Size(stored))) //nolint:gosec // the value is never negative
+	return proto.MarshalOptions{}.MarshalAppend(blocks, stored)
+}
+
+// EditOutcomes returns the Blocks of a row in which each record has the outcome that edit returns for it,
+// or its old one if edit returns nil. It also returns the number of replaced outcomes. The keys do not
+// change, so the row's Terms and Hashes stay valid.
+func EditOutcomes(blocks []byte, edit func(*rkcyv1.IdempotencyRecord) *rkcyv1.Response) (edited []byte, n int, err error) {
+	var records []*rkcyv1.IdempotencyRecord
+	if err := readRow(blocks, func(Digest) bool { return true }, func(en *rkcyv1.IdempotencyRecord) { records = append(records, en) }); err != nil {
+		return nil, 0, err
+	}
+	var b Builder
+	for i, en := range records {
+		if outcome := edit(en); outcome != nil {
+			en.Outcome = outcome
+			n++
+		}
+		if err := b.Add(DigestOf(en.GetKey()), en); err != nil {
+			return nil, 0, err
+		}
+		if b.Full() || i == len(records)-1 {
+			if edited, err = appendBlock(edited, b.Finish(0, 0)); err != nil {
+				return nil, 0, err
+			}
+		}
+	}
+	return edited, n, nil
 }
 
 // ExtendWithRow widens b to cover the keys of a row, of which it needs Terms and, if any term is a

@@ -74,3 +74,58 @@ func TestIdempotencyRecords(t *testing.T) {
 		t.Errorf("LoadKeys of a corrupt row: %v, want DATA_LOSS", err)
 	}
 }
+
+func TestEraserDeletesOnlyExpiredRows(t *testing.T) {
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	e := Eraser{readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(storagetest.NewKind())})}
+	// More rows have expired than one statement deletes.
+	execute(t, dsn, `INSERT INTO rkcy_idempotency (written, generation, partition, hashed, terms, hashes, blocks)
+SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' END, 1, 0, false, '{}', '{}', '' FROM generate_series(0, 2500) AS n`)
+	execute(t, dsn, `INSERT INTO rkcy_inbox (concern, key, command, created, answered) VALUES
+('thing', 'a', 'delete', now() - interval '9 days', now() - interval '8 days'), ('thing', 'a', 'delete', now(), now() - interval '50 minutes'),
+('thing', 'a', 'delete', now() - interval '9 days', NULL)`)
+	wantBefore := func(age time.Duration, want bool) {
+		t.Helper()
+		if records, commands, err := e.Before(t.Context(), time.Now().Add(-age)); records != want || commands != want || err != nil {
+			t.Errorf("Before(%v ago) = %v, %v, %v; want %v", age, records, commands, err, want)
+		}
+	}
+	wantBefore(time.Hour, true)
+	if err := e.DeleteExpired(t.Context(), time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	wantBefore(time.Hour, false)
+	wantBefore(0, true)
+	if all, pending, err := e.CountCommands(t.Context(), "thing", []string{"a"}); all != 2 || pending != 1 || err != nil {
+		t.Errorf("CountCommands = %d, %d, %v; want 2, 1", all, pending, err)
+	}
+	if err := e.DeleteCommands(t.Context(), "thing", []string{"a"}, false); err != nil {
+		t.Fatal(err)
+	}
+	if all, pending, err := e.CountCommands(t.Context(), "thing", []string{"a"}); all != 1 || pending != 1 || err != nil {
+		t.Errorf("after DeleteCommands, CountCommands = %d, %d, %v; want only the pending command", all, pending, err)
+	}
+}
+
+func TestEditOutcomesKeepsEveryKey(t *testing.T) {
+	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: storagetest.Mappings(storagetest.NewKind())})
+	keys := []string{"order-1", txn.NewID().String(), "order-2", txn.NewID().String()}
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, keys[:3]...), keyBlock(t, keys[3]))); err != nil {
+		t.Fatal(err)
+	}
+	err := Eraser{target}.EditOutcomes(t.Context(), keys[1:3], func(en *rkcyv1.IdempotencyRecord) *rkcyv1.Response {
+		if !slices.Contains(keys[1:3], en.GetKey()) {
+			return nil
+		}
+		return &rkcyv1.Response{Attempts: 2}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	found, _, err := target.LoadKeys(t.Context(), keys, time.Hour)
+	for i, want := range []uint32{1, 2, 2, 1} {
+		if en := found[keys[i]]; err != nil || string(en.GetFingerprint()) != keys[i] || en.GetOutcome().GetAttempts() != want {
+			t.Errorf("record of %q = %v, %v; want %d attempts", keys[i], en, err, want)
+		}
+	}
+}

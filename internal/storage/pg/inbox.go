@@ -24,7 +24,10 @@ WHERE answered IS NULL AND transaction IN (SELECT transaction FROM ` + inboxTabl
 	answerInbox = `UPDATE ` + inboxTable + ` AS i SET answered = CASE WHEN a.code <> '' THEN now() END, begun = CASE WHEN a.code <> '' THEN i.begun END,
  result = nullif(a.result, '')::jsonb, code = nullif(a.code, ''), error = nullif(a.error, '')
 FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[]) AS a(number, result, code, error) WHERE i.number = a.number`
-	trimInbox = `DELETE FROM ` + inboxTable + ` WHERE answered < now() - interval '7 days'`
+	trimInbox = `DELETE FROM ` + inboxTable + ` WHERE answered < now() - $1::interval`
+
+	// InboxRetention is the time for which an answered command stays in the inbox.
+	InboxRetention = 7 * 24 * time.Hour
 )
 
 // Serve implements storage.Inbox.
@@ -71,7 +74,7 @@ func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.
 		if _, err := tx.Exec(ctx, answerInbox, numbers, results, codes, errors); err != nil {
 			return err
 		}
-		_, err = tx.Exec(ctx, trimInbox)
+		_, err = tx.Exec(ctx, trimInbox, InboxRetention)
 		return err
 	})
 	if err != nil {

@@ -29,6 +29,7 @@ const (
 	termError    = "e"
 	termState    = "s" // only for transactions that did not commit
 	termSlow     = "d"
+	termOriginal = "o" // the transaction whose response a retry has received
 )
 
 // slow returns the duration thresholds. A transaction is indexed under each threshold that its
@@ -61,9 +62,9 @@ func words(text string) []string {
 // Protobuf field numbers. Responses arrive by the thousands per second and few are ever searched
 // for, so the recorder reads only these fields instead of decoding whole messages.
 const (
-	responseID, responseError, responsePartition, responseTxn, responseEnded = 1, 3, 7, 15, 16
-	txnSteps, txnRequest, txnCaller                                          = 7, 14, 15
-	stepConcern, stepKey, stepCommand                                        = 1, 2, 3
+	responseID, responseError, responseOriginal, responsePartition, responseTxn, responseEnded = 1, 3, 6, 7, 15, 16
+	txnSteps, txnRequest, txnCaller                                                            = 7, 14, 15
+	stepConcern, stepKey, stepCommand                                                          = 1, 2, 3
 )
 
 // entry holds the attributes of a finished transaction that are available without a full decode.
@@ -91,6 +92,8 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 			add(term(termID, value))
 		case responseError:
 			err = e.readError(response, add)
+		case responseOriginal:
+			add(term(termOriginal, value))
 		case responseTxn:
 			err = fields(value, func(number protowire.Number, _, value []byte) error {
 				switch number {

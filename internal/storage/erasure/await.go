@@ -1,0 +1,285 @@
+package erasure
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// pollInterval is the time between tests of a condition.
+	pollInterval = 250 * time.Millisecond
+	// deletionWait limits the wait for an acknowledged deletion that was not in the log yet.
+	deletionWait = 3 * time.Second
+)
+
+// An obstacle is a reason to refuse an erasure that may go away by itself.
+type obstacle string
+
+func (o obstacle) Error() string { return string(o) }
+
+// await calls check until it returns something other than an obstacle. After the given time, it returns the
+// obstacle as an error with errcode.FailedPrecondition.
+func await(ctx context.Context, until time.Time, check func() error) error {
+	for {
+		err := check()
+		if _, ok := errors.AsType[obstacle](err); !ok {
+			return err
+		}
+		if time.Now().After(until) {
+			return txn.Errorf(errcode.FailedPrecondition, "%w", err)
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", ctx.Err(), err)
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// awaitLastCopy returns nil once the platform will make no further copy of the instances' data.
+func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
+	for _, pause := range p.state.Pauses {
+		if scope := pause.GetScope(); scope.GetConcern() != "" && scope.GetTarget() == "" {
+			return txn.Errorf(errcode.FailedPrecondition, "%s is paused, so its state topic is not trimmed; resume it first", registry.ScopeText(scope))
+		}
+	}
+	until := time.Now().Add(p.Wait)
+	readers := func() error { return p.awaitReaders(ctx, until) }
+	deleted := func() error {
+		return await(ctx, time.Now().Add(deletionWait), func() error { return p.checkDeleted(ctx, r) })
+	}
+	state := func() error { return p.awaitState(ctx, r, until) }
+	steps := []func() error{
+		readers, deleted,
+		// Once a database has a deletion, its messages to the parents are in the process topics.
+		readers, state,
+		// The state partitions are read one by one, so a saga may have moved past the first search.
+		readers, state,
+		// The transactions that were in the state topics have written more records, and may have created an instance.
+		readers, deleted,
+	}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkDeleted returns an obstacle if a database has, or may have, data of one of the instances in its tables.
+func (p *platform) checkDeleted(ctx context.Context, r Request) error {
+	return p.eachTarget(func(name string, t *pg.Target) error {
+		// A rejected row hides an older row, which can belong to an instance, its parent or its unique value.
+		if rejected, err := t.RejectedRows(ctx); err != nil {
+			return err
+		} else if len(rejected) > 0 {
+			return obstacle(`it has rejected rows, so its tables may hold deleted data; fix the cause, then run "db resume"`)
+		}
+		found, err := t.Load(ctx, r.Concern, r.Keys)
+		if err != nil {
+			return err
+		}
+		if len(found) > 0 {
+			return obstacle(fmt.Sprintf("%s %q still exists; delete the instances first", r.Concern, slices.Min(slices.Collect(maps.Keys(found)))))
+		}
+		_, pending, err := pg.Eraser{Target: t}.CountCommands(ctx, r.Concern, r.Keys)
+		if err == nil && pending > 0 && name == p.Primary {
+			return obstacle("its inbox has commands for the instances that have not run yet; wait for their responses")
+		}
+		return err
+	})
+}
+
+// awaitReaders waits until the processors have committed the records that are now in the process topics,
+// and then until the targets, the change handlers and the history have passed the resulting records.
+func (p *platform) awaitReaders(ctx context.Context, until time.Time) error {
+	if err := await(ctx, until, func() error { return p.checkRetired(ctx) }); err != nil {
+		return err
+	}
+	var requests, results []reading
+	for _, c := range p.published.GetConcerns() {
+		requests = append(requests, reading{"the processors", p.Names.ProcessGroup(), partitions(p.Names.ProcessTopic(c.GetName()), c.GetPartitions())})
+		for _, name := range topology.Readers(p.published, c) {
+			reader := "storage target " + name
+			if topology.ChangeHandlerOf(c, name) != nil {
+				reader = "change handler " + name
+			}
+			results = append(results, reading{reader, p.Names.ReaderGroup(c, name), partitions(p.Names.StorageTopic(c.GetName()), c.GetPartitions())})
+		}
+	}
+	if p.History {
+		results = append(results, reading{"the history", p.Names.HistoryGroup(p.Primary), partitions(p.Names.ResponseTopic(), p.published.GetEdgeSlots())})
+	}
+	if err := p.awaitEnds(ctx, requests, until); err != nil {
+		return err
+	}
+	return p.awaitEnds(ctx, results, until)
+}
+
+// reading is a consumer group and the partitions of one topic that it reads.
+type reading struct {
+	// reader describes the group in errors.
+	reader, group string
+	partitions    []record.TopicPartition
+}
+
+// awaitEnds waits until the groups have reached the current ends of their partitions.
+func (p *platform) awaitEnds(ctx context.Context, readings []reading, until time.Time) error {
+	var all []record.TopicPartition
+	for _, r := range readings {
+		if !slices.Contains(all, r.partitions[0]) {
+			all = append(all, r.partitions...)
+		}
+	}
+	ends, err := p.admin.EndOffsets(ctx, all)
+	if err != nil {
+		return err
+	}
+	lows, err := p.admin.LowWatermarks(ctx, all)
+	if err != nil {
+		return err
+	}
+	for _, r := range readings {
+		err := await(ctx, until, func() error {
+			positions, err := p.admin.GroupPositions(ctx, r.group, r.partitions)
+			if err != nil {
+				return err
+			}
+			for _, tp := range r.partitions {
+				if at := max(positions[tp].Done(), lows[tp]); at < ends[tp] {
+					return obstacle(fmt.Sprintf(`the records of %s[%d] from offset %d on are held back for %s; run "status" to find the cause, and then try again`,
+						tp.Topic, tp.Partition, at, r.reader))
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkRetired returns an obstacle if a retired generation still has records to be read.
+func (p *platform) checkRetired(ctx context.Context) error {
+	progress, err := generation.NewProgress(ctx, p.admin, p.published, p.state)
+	if err != nil {
+		return err
+	}
+	for _, c := range p.published.GetConcerns() {
+		for _, r := range c.GetRetired() {
+			done, err := progress.Passed(ctx, c, r, topology.Readers(p.published, c)...)
+			if err == nil && done {
+				done, err = progress.Forwarded(ctx, c.GetName(), r)
+			}
+			if err != nil {
+				return err
+			}
+			if !done {
+				return obstacle(fmt.Sprintf(`generation %d of Concern %s is retired, but has not been read to its end; run "status" to find the cause, and then try again`,
+					r.GetGeneration(), c.GetName()))
+			}
+		}
+	}
+	return nil
+}
+
+// awaitState waits until no live state record names one of the instances. Every snapshot would copy it.
+func (p *platform) awaitState(ctx context.Context, r Request, until time.Time) error {
+	reader, err := kafka.NewReader(p.Log)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	for _, c := range p.published.GetConcerns() {
+		for _, tp := range partitions(p.Names.StateTopic(c.GetName()), c.GetPartitions()) {
+			err := await(ctx, until, func() error {
+				records, err := p.readState(ctx, reader, tp)
+				for _, s := range records {
+					if err == nil {
+						err = r.checkState(c.GetName(), s)
+					}
+				}
+				return err
+			})
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// readState returns the live records of a state partition.
+func (p *platform) readState(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition) ([]*rkcyv1.StateRecord, error) {
+	before, err := p.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	if err != nil {
+		return nil, err
+	}
+	state := engine.NewRestorer(tp, nil)
+	if _, err := reader.ReadTo(ctx, tp, before[tp], state.AddState); err != nil {
+		return nil, err
+	}
+	after, err := p.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	if err == nil && after[tp] != before[tp] {
+		err = obstacle(fmt.Sprintf("%s[%d] was trimmed while it was read; try again", tp.Topic, tp.Partition))
+	}
+	return state.StateRecords(), err
+}
+
+// checkState returns an error if a state record of the given Concern names one of the instances.
+func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
+	named := func(concern, key string) bool {
+		_, found := slices.BinarySearch(r.Keys, key)
+		return found && concern == r.Concern
+	}
+	if v := s.GetSuspendedVisit(); v != nil {
+		t := v.GetVisit().GetTxn()
+		if !slices.ContainsFunc(t.GetSteps(), func(s *rkcyv1.Step) bool { return named(s.GetConcern(), s.GetKey()) }) {
+			return nil
+		}
+		id := txn.ID(t.GetId()) // Restorer.AddState has checked its length
+		switch {
+		case v.GetStuck():
+			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is a stuck saga; end it with "txn retry" first`, id)
+		case v.GetDueMs() > 0:
+			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is waiting for a timer; let it end, or end it with "txn cancel"`, id)
+		}
+		return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and is waiting for a lock; see "txn show"`, id))
+	}
+	if l := s.GetLock(); l != nil && named(concern, l.GetKey()) {
+		return obstacle(fmt.Sprintf(`transaction %v has a lock on one of the instances; see "txn show"`, txn.ID(l.GetTxnId())))
+	}
+	update := s.GetRelated()
+	if deferred := (&rkcyv1.ProcessRecord{}); s.GetDeferred() != nil && proto.Unmarshal(s.GetDeferred().GetValue(), deferred) == nil {
+		update = deferred.GetRelated()
+	}
+	if update != nil && (named(update.GetChild().GetConcern(), update.GetChild().GetKey()) || named(concern, update.GetParent())) {
+		return obstacle(fmt.Sprintf("%s %q has not been written since its children changed, which normally takes up to 10 s; try again", concern, update.GetParent()))
+	}
+	return nil
+}
+
+func partitions(topic string, n int32) (tps []record.TopicPartition) {
+	for i := range n {
+		tps = append(tps, record.TopicPartition{Topic: topic, Partition: i})
+	}
+	return tps
+}

@@ -1,0 +1,269 @@
+package erasure
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// action is the name of the operation in the audit log.
+const action = "erase"
+
+// Config describes a platform. All fields are required unless noted.
+type Config struct {
+	Log   kafka.Config
+	Names topology.Names
+	// Targets maps the name of every published storage target to its database.
+	Targets map[string]*pg.Target
+	// Primary is the name of the primary target.
+	Primary string
+	// History is true if the platform records a transaction history.
+	History bool
+	// EdgeAge is the longest time for which any edge keeps a result.
+	EdgeAge time.Duration
+	// Wait limits the time for which Erase waits for readers and transactions. Check ignores it.
+	Wait time.Duration
+	// Auditor records the erasure. Check ignores it.
+	Auditor Auditor
+	Now     func() time.Time
+}
+
+// Auditor writes the audit log; see admin.Service.
+type Auditor interface {
+	// Begin records the start of an operation.
+	Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error)
+	// End records its outcome.
+	End(ctx context.Context, op *rkcyv1.Operation, outcome string) error
+}
+
+// Request names the instances to erase.
+type Request struct {
+	Concern string
+	Keys    []string
+	// Reason is recorded in the audit log. It must not contain any of the keys.
+	Reason string
+	// DryRun makes all checks, and changes nothing.
+	DryRun bool
+}
+
+// Result describes an erasure.
+type Result struct {
+	Report
+	// Transactions counts the transactions that name the instances in the history.
+	Transactions int
+	// Responses counts the responses removed from idempotency records, in all targets.
+	Responses int
+	// Commands counts the commands removed from the inboxes of all targets.
+	Commands int
+	// Unseen lists the keys that the history does not know. They may be misspelled.
+	Unseen []string
+}
+
+// platform is an open connection to the platform that a Config describes.
+type platform struct {
+	Config
+	admin     *kafka.Admin
+	state     *registry.State
+	published *rkcyv1.PlatformConfig
+}
+
+// open reads the published configuration, and checks that cfg has all its databases. The caller must close
+// the result's admin client.
+func open(ctx context.Context, cfg Config) (*platform, error) {
+	state, err := registry.Read(ctx, cfg.Log, cfg.Names)
+	if err != nil {
+		return nil, err
+	}
+	if state.Current == nil {
+		return nil, txn.Errorf(errcode.NotFound, "no platform configuration has been published")
+	}
+	p := &platform{Config: cfg, state: state, published: state.Current.GetConfig()}
+	p.Names = topology.NewNames(p.published)
+	for _, name := range append([]string{cfg.Primary}, p.published.GetStorageTargets()...) {
+		if cfg.Targets[name] == nil {
+			return nil, txn.Errorf(errcode.FailedPrecondition, "the address of storage target %s is not known; use a platform file that has the addresses of all targets", name)
+		}
+		at, err := cfg.Targets[name].Position(ctx)
+		if err == nil {
+			err = at.Check(topology.LogOf(p.published))
+		}
+		if err != nil {
+			return nil, fmt.Errorf("storage target %s: %w", name, err)
+		}
+	}
+	p.admin, err = kafka.NewAdmin(cfg.Log)
+	return p, err
+}
+
+// Erase removes the data of deleted instances from the history, the idempotency records and the inbox, and
+// reports when the other stores will have lost it. It changes nothing, and returns an error with
+// errcode.FailedPrecondition, if an instance exists or if a store could keep the data indefinitely. If it
+// is interrupted, it can be repeated.
+func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
+	r.Keys = slices.Compact(slices.Sorted(slices.Values(r.Keys)))
+	if err := r.check(); err != nil {
+		return nil, err
+	}
+	p, err := open(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer p.admin.Close()
+	if _, err := topology.ConcernOf(p.published, r.Concern); err != nil {
+		return nil, err
+	}
+	// Refuse an unlimited retention before waiting for anything.
+	if _, err := p.report(ctx, p.Now(), nil); err != nil {
+		return nil, err
+	}
+	if err := p.awaitLastCopy(ctx, r); err != nil {
+		return nil, err
+	}
+	var mention *rkcyv1.Operation
+	for _, op := range p.state.Operations {
+		// The subject and outcome of an erasure have no keys, but their counts can look like one.
+		if text := op.GetSubject() + " " + op.GetOutcome(); r.appearsIn(op.GetReason()) || op.GetAction() != action && r.appearsIn(text) {
+			mention = op
+		}
+	}
+	result, op := &Result{}, &rkcyv1.Operation{TimeMs: p.Now().UnixMilli()}
+	if !r.DryRun {
+		if op, err = p.Auditor.Begin(ctx, r.Reason, action, fmt.Sprintf("instances of %s: %d", r.Concern, len(r.Keys)), nil); err != nil {
+			return nil, err
+		}
+	}
+	err = p.remove(ctx, r, result)
+	if err == nil {
+		result.Report, err = p.report(ctx, time.UnixMilli(op.GetTimeMs()), mention)
+	}
+	result.ID = op.GetId()
+	switch {
+	case r.DryRun:
+	case err != nil: // the error's text could contain a key
+		err = errors.Join(fmt.Errorf("%w; run the command again", err), p.Auditor.End(ctx, op, "failed"))
+	default:
+		err = p.Auditor.End(ctx, op, outcomeOf(result.Deadline, mention))
+	}
+	if err != nil {
+		return nil, err
+	}
+	return result, nil
+}
+
+func (r Request) check() error {
+	if len(r.Keys) == 0 {
+		return txn.Errorf(errcode.InvalidArgument, "no instance is named; pass at least one key")
+	}
+	for _, key := range r.Keys {
+		if err := txnplan.CheckKey(key); err != nil {
+			return txn.Errorf(errcode.InvalidArgument, "%w", err)
+		}
+	}
+	if strings.TrimSpace(r.Reason) == "" && !r.DryRun {
+		return txn.Errorf(errcode.InvalidArgument, "a reason is required for the audit log")
+	}
+	if r.appearsIn(r.Reason) {
+		return txn.Errorf(errcode.InvalidArgument, "the reason contains one of the keys, which would stay in the audit log; refer to a ticket instead")
+	}
+	return nil
+}
+
+// appearsIn reports whether text contains one of the keys other than as part of a longer word.
+func (r Request) appearsIn(text string) bool {
+	return slices.ContainsFunc(r.Keys, func(key string) bool {
+		return strings.Contains(text, key) && regexp.MustCompile(`(^|[^\pL\pN])`+regexp.QuoteMeta(key)+`($|[^\pL\pN])`).MatchString(text)
+	})
+}
+
+// remove removes the copies in the databases, and counts them in result.
+func (p *platform) remove(ctx context.Context, r Request, result *Result) error {
+	instances, unseen := make([]history.Instance, len(r.Keys)), map[string]bool{}
+	for i, key := range r.Keys {
+		instances[i], unseen[key] = history.Instance{Concern: r.Concern, Key: key}, true
+	}
+	// A secondary target has a history if it began as a copy of the primary.
+	ids, idempotencyKeys := map[txn.ID]bool{}, map[string]bool{}
+	err := p.eachTarget(func(_ string, t *pg.Target) error {
+		return history.NewTable(t.Pool()).Naming(ctx, instances, func(id txn.ID, named *rkcyv1.Transaction) {
+			ids[id] = true
+			if key := named.GetIdempotency().GetKey(); key != "" {
+				idempotencyKeys[key] = true
+			}
+			for _, s := range named.GetSteps() {
+				if s.GetConcern() == r.Concern {
+					delete(unseen, s.GetKey())
+				}
+			}
+		})
+	})
+	if err != nil {
+		return err
+	}
+	result.Transactions = len(ids)
+	if p.History {
+		result.Unseen = slices.Sorted(maps.Keys(unseen))
+	}
+	err = p.eachTarget(func(name string, t *pg.Target) error {
+		e := pg.Eraser{Target: t}
+		err := e.EditOutcomes(ctx, slices.Collect(maps.Keys(idempotencyKeys)), func(en *rkcyv1.IdempotencyRecord) *rkcyv1.Response {
+			if len(en.GetTxnId()) != len(txn.ID{}) || !ids[txn.ID(en.GetTxnId())] {
+				return nil
+			}
+			if result.Responses++; r.DryRun {
+				return nil
+			}
+			return erasedOutcome(en.GetOutcome())
+		})
+		if err != nil {
+			return err
+		}
+		commands, _, err := e.CountCommands(ctx, r.Concern, r.Keys)
+		if result.Commands += commands; err != nil || r.DryRun {
+			return err
+		}
+		return e.DeleteCommands(ctx, r.Concern, r.Keys, name != p.Primary) // only the primary's commands ever run
+	})
+	if err != nil || r.DryRun {
+		return err
+	}
+	// The history goes last, because a second attempt needs it to find the idempotency records.
+	return p.eachTarget(func(_ string, t *pg.Target) error {
+		return history.NewTable(t.Pool()).Erase(ctx, slices.Collect(maps.Keys(ids)))
+	})
+}
+
+// erasedOutcome returns the response that a retry gets after an erasure. A success becomes an error, because
+// the caller would take missing results for empty ones.
+func erasedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
+	erased := txnlog.Erased(r)
+	if erased.GetError() == nil {
+		erased.Error = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").ToProto()
+	}
+	return erased
+}
+
+// eachTarget calls fn for the published storage targets until it fails.
+func (p *platform) eachTarget(fn func(name string, t *pg.Target) error) error {
+	for _, name := range p.published.GetStorageTargets() {
+		if err := fn(name, p.Targets[name]); err != nil {
+			return fmt.Errorf("storage target %s: %w", name, err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,85 @@
+package erasure
+
+import (
+	"maps"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func TestEveryTopicHasALifetime(t *testing.T) {
+	const day = 24 * time.Hour
+	cfg, err := platformfile.Parse([]byte(`
+name: shop
+concerns:
+  - name: order
+events:
+  topics:
+    - {name: bills, retention: 4d}
+    - {name: archive, retention: forever}
+`), "platform.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	existing := []string{"foreign", "rkcy.shop.staging.order.storage.0001", "rkcy.shop.dev.order.storage.0002", "rkcy.shop.dev.order.unknown.0001"}
+	for _, spec := range topology.Topics(cfg.Proto()) {
+		existing = append(existing, spec.Name)
+	}
+	want := map[string]time.Duration{
+		"bills": 5 * day, "archive": unlimited,
+		"rkcy.shop.dev.order.process.0001":     7 * day,
+		"rkcy.shop.dev.order.storage.0001":     7 * day,
+		"rkcy.shop.dev.order.storage.0002":     7 * day,
+		"rkcy.shop.dev.order.state.0001":       12 * time.Hour,
+		"rkcy.shop.dev.order.journal.0001":     0,
+		"rkcy.shop.dev.order.dead-letter.0001": 37 * day,
+		"rkcy.shop.dev.order.unknown.0001":     unlimited,
+		"rkcy.shop.dev.platform.response.0001": time.Hour,
+		"rkcy.shop.dev.platform.platform.0001": day,
+	}
+	if got := topicLifetimes(cfg.Proto(), existing); !maps.Equal(got, want) {
+		t.Errorf("got %v\nwant %v", got, want)
+	}
+}
+
+func TestReasonMustNotContainKey(t *testing.T) {
+	for reason, ok := range map[string]bool{"ticket 4711": true, "annals": true, "ann": false, `key "ann"`: false, "for a.b+c": false, " ": false} {
+		if err := (Request{Keys: []string{"a.b+c", "ann"}, Reason: reason}).check(); (err == nil) != ok {
+			t.Errorf("reason %q: error %v, want it accepted: %v", reason, err, ok)
+		}
+	}
+}
+
+func TestLiveStateBlocksErasure(t *testing.T) {
+	id := txn.NewID()
+	r := Request{Concern: "character", Keys: []string{"ann", "bob"}}
+	for _, c := range []struct {
+		key    string
+		blocks bool
+	}{{"bob", true}, {"carl", false}} {
+		visit := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Steps: []*rkcyv1.Step{{Concern: "player", Key: "ann"}, {Concern: "character", Key: c.key}}}}
+		update := &rkcyv1.Related{Parent: "p", Child: &rkcyv1.RelatedInstance{Concern: "character", Key: c.key}}
+		message, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: update}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name, s := range map[string]*rkcyv1.StateRecord{
+			"timer":    {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, DueMs: 1}}},
+			"stuck":    {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Stuck: true}}},
+			"waiter":   {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit}}},
+			"lock":     {Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: c.key}}},
+			"update":   {Kind: &rkcyv1.StateRecord_Related{Related: update}},
+			"deferred": {Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{Value: message}}},
+		} {
+			if err := r.checkState("character", s); (err != nil) != c.blocks {
+				t.Errorf("%s on %s: error %v, want one: %v", name, c.key, err, c.blocks)
+			}
+		}
+	}
+}

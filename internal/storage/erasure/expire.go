@@ -1,0 +1,52 @@
+package erasure
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// expireInterval is the time between deletions of expired rows, and the time limit of each.
+const expireInterval = 10 * time.Minute
+
+// Expire periodically deletes the expired idempotency records and inbox commands of a storage target, except
+// while it is paused, until ctx is done. It returns at once if the target is not a PostgreSQL database.
+func Expire(ctx context.Context, target storage.Target, published func() *rkcyv1.PlatformConfig, paused func() bool, logger *slog.Logger) {
+	t, ok := target.(*pg.Target)
+	if !ok {
+		return
+	}
+	tick := time.NewTicker(expireInterval)
+	defer tick.Stop()
+	for {
+		if !paused() {
+			// The storage worker reports an unavailable or foreign database, and Check reports overdue rows.
+			if err := expire(ctx, t, published()); err != nil && ctx.Err() == nil {
+				logger.Debug("cannot delete expired rows; retrying later", "error", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+func expire(ctx context.Context, t *pg.Target, config *rkcyv1.PlatformConfig) error {
+	ctx, cancel := context.WithTimeout(ctx, expireInterval)
+	defer cancel()
+	at, err := t.Position(ctx)
+	if err != nil {
+		return err
+	}
+	if err := at.Check(topology.LogOf(config)); err != nil { // another platform may have a longer window
+		return err
+	}
+	return pg.Eraser{Target: t}.DeleteExpired(ctx, topology.IdempotencyWindow(config))
+}

@@ -1,0 +1,222 @@
+package erasure
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// slack is added to every lifetime. It covers the intervals of the periodic tasks that delete data, and the
+// hour for which the topics of a retired generation are kept.
+const slack = 2 * time.Hour
+
+// unlimited is the lifetime of the records in a topic that is never trimmed.
+const unlimited time.Duration = -1
+
+// State reports whether a store still has data from before an erasure.
+type State string
+
+// The states of a store.
+const (
+	// Gone means that the store has nothing from before the erasure.
+	Gone State = "gone"
+	// Pending means that it has, and that its deadline has not passed.
+	Pending State = "pending"
+	// Overdue means that it has, although its deadline has passed.
+	Overdue State = "overdue"
+)
+
+// Store is a place in which data stays until it expires.
+type Store struct {
+	Name  string
+	State State
+	// Deadline is the time by which the data expires. It is zero if State is Gone.
+	Deadline time.Time
+}
+
+// Report describes the progress of an erasure.
+type Report struct {
+	// ID identifies the erasure's entry in the audit log. It is empty after a dry run.
+	ID string
+	// Time is the time after which no copy was made.
+	Time   time.Time
+	Stores []Store
+	// Deadline is the latest deadline of any store. It is zero if the erasure is complete.
+	Deadline time.Time
+}
+
+// The outcome of a successful erasure in the audit log begins with outcomeDone. If earlier entries contain a
+// key, it ends with outcomeMention and the ID of the last such entry.
+const (
+	outcomeDone    = "done"
+	outcomeMention = "; waits for audit entry "
+)
+
+func outcomeOf(deadline time.Time, mention *rkcyv1.Operation) string {
+	outcome := outcomeDone + "; complete by " + deadline.UTC().Format(time.RFC3339)
+	if mention != nil {
+		outcome += outcomeMention + mention.GetId()
+	}
+	return outcome
+}
+
+// Check reports the progress of the erasure that has the given ID in the audit log.
+func Check(ctx context.Context, cfg Config, id string) (Report, error) {
+	parsed, err := uuid.Parse(id)
+	if err != nil || parsed.Version() != 7 {
+		return Report{}, txn.Errorf(errcode.InvalidArgument, `%q is not the ID of an audit entry; use the ID that "erase" printed`, id)
+	}
+	p, err := open(ctx, cfg)
+	if err != nil {
+		return Report{}, err
+	}
+	defer p.admin.Close()
+	entry := func(id string) *rkcyv1.Operation {
+		if i := slices.IndexFunc(p.state.Operations, func(op *rkcyv1.Operation) bool { return op.GetId() == id }); i >= 0 {
+			return p.state.Operations[i]
+		}
+		return nil
+	}
+	op := entry(parsed.String())
+	at := time.UnixMilli(op.GetTimeMs())
+	switch created := txn.ID(parsed).Time(); {
+	case op == nil && p.Now().Sub(created) > registry.AuditRetention: // a retention period can outlast the entry
+		at = created
+	case op.GetAction() != action:
+		return Report{}, txn.Errorf(errcode.NotFound, `the audit log has no erasure with the ID %s; see "audit", or run "erase" again`, id)
+	case !strings.HasPrefix(op.GetOutcome(), outcomeDone):
+		return Report{}, txn.Errorf(errcode.FailedPrecondition, `erasure %s did not finish; run "erase" again`, id)
+	}
+	var mention *rkcyv1.Operation
+	if _, other, ok := strings.Cut(op.GetOutcome(), outcomeMention); ok {
+		mention = entry(other)
+	}
+	r, err := p.report(ctx, at, mention)
+	r.ID = id
+	return r, err
+}
+
+// report finds the stores that have data from before the given time. mention is the last audit entry that
+// contains a key, or nil. It returns an error if a store would keep such data forever.
+func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Operation) (Report, error) {
+	r, now := Report{Time: at}, p.Now()
+	add := func(name string, remains bool, expiry time.Time) {
+		s := Store{Name: name, State: Gone}
+		if remains {
+			s.State, s.Deadline = Pending, expiry.Add(slack)
+		}
+		if remains && now.After(s.Deadline) {
+			s.State = Overdue
+		}
+		if r.Stores = append(r.Stores, s); s.Deadline.After(r.Deadline) {
+			r.Deadline = s.Deadline
+		}
+	}
+	topics, err := p.admin.Topics(ctx)
+	if err != nil {
+		return Report{}, err
+	}
+	lifetimes := topicLifetimes(p.published, slices.Collect(maps.Keys(topics)))
+	var tps []record.TopicPartition
+	for topic := range lifetimes {
+		tps = append(tps, partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count fits in an int32
+	}
+	lows, err := p.admin.LowWatermarks(ctx, tps)
+	if err != nil {
+		return Report{}, err
+	}
+	since, err := p.admin.OffsetsSince(ctx, tps, at)
+	if err != nil {
+		return Report{}, err
+	}
+	old := map[string]bool{}
+	for _, tp := range tps {
+		old[tp.Topic] = old[tp.Topic] || lows[tp] < since[tp]
+	}
+	var kept []string
+	for _, topic := range slices.Sorted(maps.Keys(lifetimes)) {
+		if old[topic] && lifetimes[topic] == unlimited {
+			kept = append(kept, topic)
+		}
+		add("topic "+topic, old[topic], at.Add(lifetimes[topic]))
+	}
+	if len(kept) > 0 {
+		return Report{}, txn.Errorf(errcode.FailedPrecondition, `the records of %s are kept forever; set a finite retention in the platform file, and run "platform update"`, strings.Join(kept, ", "))
+	}
+	err = p.eachTarget(func(name string, t *pg.Target) error {
+		records, commands, err := pg.Eraser{Target: t}.Before(ctx, at)
+		add("idempotency records in "+name, records, at.Add(topology.IdempotencyWindow(p.published)))
+		add("inbox in "+name, commands, at.Add(pg.InboxRetention))
+		return err
+	})
+	add("audit log", mention != nil, time.UnixMilli(mention.GetTimeMs()).Add(registry.AuditRetention+registry.SnapshotInterval))
+	// The edges cannot be inspected. An edge drops an expired result from its disk within a quarter of its age.
+	edges := at.Add(p.EdgeAge + p.EdgeAge/4)
+	add("results in the edges", !now.After(edges.Add(slack)), edges)
+	return r, err
+}
+
+// topicLifetimes returns the longest time for which a record stays readable in each of the existing topics
+// that can hold application data, not counting slack.
+func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string]time.Duration {
+	period := func(ms int64) time.Duration {
+		if ms <= 0 {
+			return unlimited
+		}
+		return time.Duration(ms) * time.Millisecond
+	}
+	// The brokers delete a segment when its last record has expired.
+	expiring := map[string]time.Duration{}
+	for _, spec := range topology.Topics(config) {
+		expiring[spec.Name] = period(topology.RetentionMs(config, spec.Name))
+		if roll, err := strconv.ParseInt(spec.Config["segment.ms"], 10, 64); err == nil && expiring[spec.Name] != unlimited {
+			expiring[spec.Name] += period(roll)
+		}
+	}
+	lifetimes := map[string]time.Duration{}
+	for _, topic := range existing {
+		platform, environment, concern, kind, _, ok := topology.ParseTopic(topic)
+		if !ok || platform != config.GetName() || environment != config.GetEnvironment() {
+			if lifetime, isEventTopic := expiring[topic]; isEventTopic {
+				lifetimes[topic] = lifetime
+			}
+			continue
+		}
+		c, _ := topology.ConcernOf(config, concern) // nil for the platform's own topics
+		switch kind {
+		case topology.KindEpoch, topology.KindConfig: // they have no data of instances
+		case topology.KindProcess:
+			lifetimes[topic] = period(c.GetProcessRetentionMs())
+		case topology.KindStorage:
+			lifetimes[topic] = period(c.GetStorageRetentionMs())
+		case topology.KindState:
+			lifetimes[topic] = 2 * engine.SnapshotInterval
+		case topology.KindJournal:
+			lifetimes[topic] = 0
+		case topology.KindResponse:
+			lifetimes[topic] = topology.ResponseRetention
+		case topology.KindPlatform:
+			lifetimes[topic] = registry.SnapshotInterval
+		case topology.KindSource: // it outlasts the last source
+			lifetimes[topic] = cmp.Or(expiring[topic], 2*period(topology.RetentionMs(config, topic)))
+		default:
+			lifetimes[topic] = cmp.Or(expiring[topic], unlimited)
+		}
+	}
+	return lifetimes
+}

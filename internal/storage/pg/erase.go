@@ -1,0 +1,111 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// eraseBatch limits the rows that one statement deletes, and the keys that it searches for.
+	eraseBatch = 1000
+
+	findKeyRows  = `SELECT id FROM ` + idempotencyTable + ` WHERE terms && $1 AND hashes && $2`
+	lockKeyRow   = `SELECT blocks FROM ` + idempotencyTable + ` WHERE id = $1 FOR UPDATE`
+	updateKeyRow = `UPDATE ` + idempotencyTable + ` SET blocks = $2 WHERE id = $1`
+
+	// namingInbox selects the commands of the transactions that have a command for one of the instances.
+	namingInbox  = ` FROM ` + inboxTable + ` WHERE transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE concern = $1 AND key = ANY($2::text[]))`
+	countInbox   = `SELECT count(*), count(*) FILTER (WHERE answered IS NULL)` + namingInbox
+	eraseInbox   = `DELETE` + namingInbox + ` AND (answered IS NOT NULL OR $3::boolean)`
+	selectBefore = `SELECT EXISTS (SELECT FROM ` + idempotencyTable + ` WHERE written < $1), EXISTS (SELECT FROM ` + inboxTable + ` WHERE answered < $1)`
+)
+
+// Eraser removes copies of application data from the platform's own tables in a Target. It is safe for
+// concurrent use.
+type Eraser struct{ Target *Target }
+
+// DeleteExpired deletes the idempotency records that are older than the window, and the answered commands
+// that are older than InboxRetention. Writes to these tables do the same, but may never come.
+func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration) error {
+	for deleted := int64(eraseBatch); deleted == eraseBatch; {
+		tag, err := e.Target.pool.Exec(ctx, deleteKeys, window+expiryMargin, eraseBatch)
+		if err != nil {
+			return fmt.Errorf("postgres: delete expired rows of %s: %w", idempotencyTable, Describe(err))
+		}
+		deleted = tag.RowsAffected()
+	}
+	if _, err := e.Target.pool.Exec(ctx, trimInbox, InboxRetention); err != nil {
+		return fmt.Errorf("postgres: delete expired rows of %s: %w", inboxTable, Describe(err))
+	}
+	return nil
+}
+
+// Before reports whether the database has idempotency records that were written before the given time,
+// and whether it has commands that were answered before it.
+func (e Eraser) Before(ctx context.Context, at time.Time) (records, commands bool, err error) {
+	if err := e.Target.pool.QueryRow(ctx, selectBefore, at).Scan(&records, &commands); err != nil {
+		return false, false, fmt.Errorf("postgres: %w", Describe(err))
+	}
+	return records, commands, nil
+}
+
+// EditOutcomes applies idempotency.EditOutcomes to the rows that may have records of the given keys, so
+// edit is also called for records of other keys.
+func (e Eraser) EditOutcomes(ctx context.Context, keys []string, edit func(*rkcyv1.IdempotencyRecord) *rkcyv1.Response) error {
+	var ids []int64
+	for some := range slices.Chunk(keys, eraseBatch) {
+		terms, hashes := idempotency.Probe(some)
+		rows, err := e.Target.pool.Query(ctx, findKeyRows, terms, hashes)
+		if err == nil {
+			ids, err = pgx.AppendRows(ids, rows, pgx.RowTo[int64])
+		}
+		if err != nil {
+			return fmt.Errorf("postgres: search %s: %w", idempotencyTable, Describe(err))
+		}
+	}
+	slices.Sort(ids)
+	for _, id := range slices.Compact(ids) {
+		err := pgx.BeginFunc(ctx, e.Target.pool, func(tx pgx.Tx) error {
+			var blocks []byte
+			if err := tx.QueryRow(ctx, lockKeyRow, id).Scan(&blocks); err != nil {
+				return err
+			}
+			blocks, n, err := idempotency.EditOutcomes(blocks, edit)
+			if err != nil || n == 0 {
+				return err
+			}
+			_, err = tx.Exec(ctx, updateKeyRow, id, blocks)
+			return err
+		})
+		if err != nil && !errors.Is(err, pgx.ErrNoRows) { // the row may have expired
+			return fmt.Errorf("postgres: rewrite row %d of %s: %w", id, idempotencyTable, Describe(err))
+		}
+	}
+	return nil
+}
+
+// CountCommands counts the commands in the inbox that belong to a transaction on any of the instances, and
+// those among them that have no response yet.
+func (e Eraser) CountCommands(ctx context.Context, concern string, keys []string) (all, pending int, err error) {
+	if err := e.Target.pool.QueryRow(ctx, countInbox, concern, keys).Scan(&all, &pending); err != nil {
+		return 0, 0, fmt.Errorf("postgres: search %s: %w", inboxTable, Describe(err))
+	}
+	return all, pending, nil
+}
+
+// DeleteCommands deletes the commands that CountCommands counts. It keeps those without a response unless
+// pending is true.
+func (e Eraser) DeleteCommands(ctx context.Context, concern string, keys []string, pending bool) error {
+	if _, err := e.Target.pool.Exec(ctx, eraseInbox, concern, keys, pending); err != nil {
+		return fmt.Errorf("postgres: delete from %s: %w", inboxTable, Describe(err))
+	}
+	return nil
+}

@@ -1,0 +1,28 @@
+package txnlog
+
+import (
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Erased returns a copy of a response without application data: it has no results, no transaction, and
+// nothing of an error's text. It has the same rank as r, and proves the same Decision.
+func Erased(r *rkcyv1.Response) *rkcyv1.Response {
+	erased := &rkcyv1.Response{
+		TxnId: r.GetTxnId(), OriginalTxnId: r.GetOriginalTxnId(), Attempts: r.GetAttempts(), AbortedLocks: r.GetAbortedLocks(),
+		ReadEpoch: r.GetReadEpoch(), EndedMs: r.GetEndedMs(),
+	}
+	if r.GetError() == nil {
+		return erased
+	}
+	erased.Error = &rkcyv1.Error{Code: r.GetError().GetCode(), Message: "the transaction failed, and the cause has been erased", Details: map[string]string{}}
+	for name, value := range r.GetError().GetDetails() {
+		switch name {
+		case errdetail.Saga, errdetail.Step, errdetail.Kept, errdetail.Outcome:
+			erased.Error.Details[name] = value
+		case errdetail.Precondition: // a retry depends on the presence of this detail
+			erased.Error.Details[name] = "erased"
+		}
+	}
+	return erased
+}
