@@ -66,12 +66,13 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 		return await(ctx, time.Now().Add(deletionWait), func() error { return p.checkDeleted(ctx, r) })
 	}
 	state := func() error { return p.awaitState(ctx, r, until) }
+	pending := func() error { return await(ctx, until, func() error { return p.checkPending(ctx, r) }) }
 	steps := []func() error{
 		readers, deleted,
 		// Once a database has a deletion, its messages to the parents are in the process topics.
 		readers, state,
-		// The state partitions are read one by one, so a saga may have moved past the first search.
-		readers, state,
+		// The state partitions are read one by one, so a saga may have moved past that search.
+		readers, pending,
 		// The transactions that were in the state topics have written more records, and may have created an instance.
 		readers, deleted,
 	}
@@ -102,6 +103,19 @@ func (p *platform) checkDeleted(ctx context.Context, r Request) error {
 		_, pending, err := pg.Eraser{Target: t}.CountCommands(ctx, r.Concern, r.Keys)
 		if err == nil && pending > 0 && name == p.Primary {
 			return obstacle("its inbox has commands for the instances that have not run yet; wait for their responses")
+		}
+		return err
+	})
+}
+
+// checkPending returns an obstacle if a pending transaction in a database names one of the instances.
+func (p *platform) checkPending(ctx context.Context, r Request) error {
+	return p.eachTarget(func(_ string, t *pg.Target) error {
+		pending, err := pg.ReadPending(ctx, t)
+		for _, v := range pending {
+			if tx := v.GetVisit().GetTxn(); r.isNamedBy(tx) {
+				return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and has not ended; see "txn show"`, txn.ID(tx.GetId())))
+			}
 		}
 		return err
 	})
@@ -244,15 +258,22 @@ func (p *platform) readState(ctx context.Context, reader *kafka.Reader, tp recor
 	return state.StateRecords(), err
 }
 
+// includes reports whether an instance is one of those to erase.
+func (r Request) includes(concern, key string) bool {
+	_, found := slices.BinarySearch(r.Keys, key)
+	return found && concern == r.Concern
+}
+
+// isNamedBy reports whether a transaction has a step on one of the instances.
+func (r Request) isNamedBy(t *rkcyv1.Transaction) bool {
+	return slices.ContainsFunc(t.GetSteps(), func(s *rkcyv1.Step) bool { return r.includes(s.GetConcern(), s.GetKey()) })
+}
+
 // checkState returns an error if a state record of the given Concern names one of the instances.
 func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
-	named := func(concern, key string) bool {
-		_, found := slices.BinarySearch(r.Keys, key)
-		return found && concern == r.Concern
-	}
 	if v := s.GetSuspendedVisit(); v != nil {
 		t := v.GetVisit().GetTxn()
-		if !slices.ContainsFunc(t.GetSteps(), func(s *rkcyv1.Step) bool { return named(s.GetConcern(), s.GetKey()) }) {
+		if !r.isNamedBy(t) {
 			return nil
 		}
 		id := txn.ID(t.GetId()) // Restorer.AddState has checked its length
@@ -264,14 +285,14 @@ func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
 		}
 		return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and is waiting for a lock; see "txn show"`, id))
 	}
-	if l := s.GetLock(); l != nil && named(concern, l.GetKey()) {
+	if l := s.GetLock(); l != nil && r.includes(concern, l.GetKey()) {
 		return obstacle(fmt.Sprintf(`transaction %v has a lock on one of the instances; see "txn show"`, txn.ID(l.GetTxnId())))
 	}
 	update := s.GetRelated()
 	if deferred := (&rkcyv1.ProcessRecord{}); s.GetDeferred() != nil && proto.Unmarshal(s.GetDeferred().GetValue(), deferred) == nil {
 		update = deferred.GetRelated()
 	}
-	if update != nil && (named(update.GetChild().GetConcern(), update.GetChild().GetKey()) || named(concern, update.GetParent())) {
+	if update != nil && (r.includes(update.GetChild().GetConcern(), update.GetChild().GetKey()) || r.includes(concern, update.GetParent())) {
 		return obstacle(fmt.Sprintf("%s %q has not been written since its children changed, which normally takes up to 10 s; try again", concern, update.GetParent()))
 	}
 	return nil
