@@ -50,7 +50,7 @@ func (l Log) String() string {
 // Position describes which part of which log a target contains. The zero value belongs to a target
 // that has never been written.
 type Position struct {
-	// Log is the log that the target is bound to.
+	// Log is the log that the target is bound to. If it is zero, the next update binds the target.
 	Log Log
 	// ReadEpoch is the first read epoch whose transactions the target lacks. The target has all
 	// changes of all earlier read epochs.
@@ -138,7 +138,7 @@ type Target interface {
 	Position(ctx context.Context) (Position, error)
 	// RejectedRows returns the rejected rows, oldest first.
 	RejectedRows(ctx context.Context) ([]RejectedRow, error)
-	// RetryRejected tries to write the rejected rows, and returns those that are still rejected. It
-	// writes the changes of one transaction together, because their rows may reference each other.
+	// RetryRejected tries to write the rejected rows, and returns those that are still rejected. Rows
+	// that reference each other are written together.
 	RetryRejected(ctx context.Context) ([]RejectedRow, error)
 }

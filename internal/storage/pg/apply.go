@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,8 +88,8 @@ func (t *Target) Apply(ctx context.Context, u storage.Update) error {
 	return err
 }
 
-// apply writes an update in one transaction. If sift is false, it sends all statements in one
-// pipeline, and fails if the database rejects a row. Otherwise it finds such rows and sets them aside.
+// apply writes an update in one transaction. If sift is false, it writes the rows in bulk, and
+// fails if the database rejects a row. Otherwise it finds such rows and sets them aside.
 func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
@@ -119,14 +120,10 @@ func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error 
 	if err := queuePending(work, u.Batches); err != nil {
 		return err
 	}
-	if !sift {
-		if err := t.queueRows(work, changes); err != nil {
-			return err
-		}
-	}
-	err = conn.SendBatch(ctx, work).Close()
 	var rejected []rejection
-	if err == nil && sift {
+	if !sift {
+		err = (&bulkWriter{conn: conn.Conn(), tables: t.tables, work: work}).write(ctx, changes)
+	} else if err = conn.SendBatch(ctx, work).Close(); err == nil {
 		rejected, err = t.sift(ctx, conn, changes)
 	}
 	if err != nil {
@@ -175,12 +172,27 @@ func (t *Target) lastChanges(batches []storage.Batch, order []string) (all []bat
 		}
 	}
 	for _, name := range order {
-		changes := of[name]
-		slices.Reverse(changes) // CompactFunc keeps the first of equal elements
-		slices.SortStableFunc(changes, func(a, b batchChange) int { return strings.Compare(a.change.GetKey(), b.change.GetKey()) })
-		all = append(all, slices.CompactFunc(changes, func(a, b batchChange) bool { return a.change.GetKey() == b.change.GetKey() })...)
+		all = appendLast(all, of[name])
 	}
 	return all, nil
+}
+
+// appendLast appends the last change of each key, sorted by key.
+func appendLast(to, changes []batchChange) []batchChange {
+	type place struct {
+		key   string
+		index int
+	}
+	places := make([]place, len(changes)) // cheaper to sort than the changes
+	for i, l := range changes {
+		places[i] = place{l.change.GetKey(), i}
+	}
+	slices.SortFunc(places, func(a, b place) int { return cmp.Or(strings.Compare(a.key, b.key), b.index-a.index) })
+	to = slices.Grow(to, len(places))
+	for _, p := range slices.CompactFunc(places, func(a, b place) bool { return a.key == b.key }) {
+		to = append(to, changes[p.index])
+	}
+	return to
 }
 
 // byConcern splits changes into runs that belong to the same Concern.
@@ -199,15 +211,8 @@ func byConcern(changes []batchChange) (runs [][]batchChange) {
 func (t *Target) queueRows(work *pgx.Batch, changes []batchChange) error {
 	runs := byConcern(changes)
 	for _, run := range runs {
-		name := run[0].partition.Concern
-		keys := make(pgxtype.FlatArray[string], 0, len(run))
-		for _, l := range run {
-			if storable(l.change.GetKey()) {
-				keys = append(keys, l.change.GetKey())
-			}
-		}
-		work.Queue(deleteRejected, name, keys)
-		if err := t.tables[name].queueWrites(work, run); err != nil {
+		queueDeleteRejected(work, run)
+		if err := t.tables[run[0].partition.Concern].queueWrites(work, run); err != nil {
 			return err
 		}
 	}
@@ -215,6 +220,17 @@ func (t *Target) queueRows(work *pgx.Batch, changes []batchChange) error {
 		t.tables[run[0].partition.Concern].queueDeletes(work, run)
 	}
 	return nil
+}
+
+// storableKeys returns the keys of changes, except for those that a text column cannot hold.
+func storableKeys(changes []batchChange) pgxtype.FlatArray[string] {
+	keys := make(pgxtype.FlatArray[string], 0, len(changes))
+	for _, l := range changes {
+		if storable(l.change.GetKey()) {
+			keys = append(keys, l.change.GetKey())
+		}
+	}
+	return keys
 }
 
 // queueWrites adds the statements for the changes that leave a row in the table.

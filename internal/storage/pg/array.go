@@ -62,10 +62,15 @@ func collect[T any](rows []row, c int, convert func(any) (T, bool)) (cells[T], e
 		}
 		var ok bool
 		if out[i], ok = convert(v); !ok {
-			return nil, r.change.reject(fmt.Errorf("the mapping returned an unexpected %T for column number %d", v, c+1))
+			return nil, r.change.reject(unexpectedType(v, c))
 		}
 	}
 	return out, nil
+}
+
+// unexpectedType returns the error for a value that does not suit the column with the given index.
+func unexpectedType(value any, column int) error {
+	return fmt.Errorf("the mapping returned an unexpected %T for column number %d", value, column+1)
 }
 
 func toText(v any) (pgxtype.Text, bool) {

@@ -22,11 +22,14 @@ const (
 
 	selectPosition = `SELECT platform, environment, log_id, read_epoch, time, frontier, diverged FROM ` + positionTable
 	selectBinding  = `SELECT platform, environment, log_id, read_epoch, diverged FROM ` + positionTable
-	// advancePosition is a compare-and-set. A missing row counts as read epoch 0 of any log.
+	// advancePosition is a compare-and-set. A missing row counts as read epoch 0, and it or an empty
+	// log matches any log, as in storage.Position.Check.
 	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, read_epoch, time, frontier, diverged)
 SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + positionTable + `)
-ON CONFLICT (single) DO UPDATE SET read_epoch = EXCLUDED.read_epoch, time = EXCLUDED.time, frontier = EXCLUDED.frontier, diverged = EXCLUDED.diverged
-WHERE p.log_id = EXCLUDED.log_id AND p.read_epoch = $8 AND p.diverged = ''`
+ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
+read_epoch = EXCLUDED.read_epoch, time = EXCLUDED.time, frontier = EXCLUDED.frontier, diverged = EXCLUDED.diverged
+WHERE (p.platform, p.environment, p.log_id) IN ((EXCLUDED.platform, EXCLUDED.environment, EXCLUDED.log_id), ('', '', ''))
+AND p.read_epoch = $8 AND p.diverged = ''`
 
 	// selectAppliedOffsets omits the rows of the history and the flags of unique indexes.
 	selectAppliedOffsets = `SELECT concern, generation, partition, next_offset, last_number FROM ` + appliedOffsetTable + ` WHERE partition >= 0 AND concern NOT LIKE ':%'`

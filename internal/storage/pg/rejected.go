@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -28,8 +29,6 @@ ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, parti
 	// the instance's row, so it is blocked until the retry ends.
 	lockRejected = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
 WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOCKED`
-	lockSome = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
-WHERE (concern, key) IN (SELECT * FROM unnest($1::text[], $2::text[])) ORDER BY concern, key FOR UPDATE SKIP LOCKED`
 	// deleteRejected removes the rejected changes of instances whose rows are being written.
 	deleteRejected = `DELETE FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	updateReason   = `UPDATE ` + rejectedTable + ` SET reason = $3 WHERE concern = $1 AND key = $2`
@@ -45,6 +44,11 @@ type rejection struct {
 	reason error
 	// known is true if an earlier change of the instance was rejected as well.
 	known bool
+}
+
+// storableReason returns the reason in a form that a text column can hold.
+func (r rejection) storableReason() string {
+	return strings.ReplaceAll(strings.ToValidUTF8(r.reason.Error(), "\uFFFD"), "\x00", "\uFFFD")
 }
 
 // sift writes changes in an open transaction, except for those whose rows the database rejects. It
@@ -63,87 +67,27 @@ func (t *Target) sift(ctx context.Context, db querier, changes []batchChange) ([
 		return nil, err
 	}
 	isKnown := func(l batchChange) bool { return known[[2]string{l.partition.Concern, l.change.GetKey()}] }
-	// A row may be rejected only because it depends on a later one, so repeat while any row succeeds.
-	var rejected []rejection
-	for left := slices.DeleteFunc(slices.Clone(changes), isKnown); ; {
-		s := &sieve{target: t, db: db, room: maxRejected - len(known)}
-		if err := s.write(ctx, left); err != nil {
-			return nil, err
-		}
-		if rejected = s.rejected; len(rejected) == len(left) {
-			break
-		}
-		left = left[:0]
-		for _, r := range rejected {
-			left = append(left, r.batchChange)
-		}
-	}
-	// Bisecting the instances that were rejected before would slow down every update. If they fail
-	// together, RetryRejected tries them separately.
+	// Keep the instances that were rejected before apart. They are likely to fail again, and
+	// bisecting all rows to find them would slow down every update.
 	again := slices.DeleteFunc(slices.Clone(changes), func(l batchChange) bool { return !isKnown(l) })
-	if err := t.try(ctx, db, again); errors.Is(err, errRejected) {
-		for _, l := range again {
-			rejected = append(rejected, rejection{l, err, true})
-		}
-	} else if err != nil {
+	rejected, err := (&sieve{target: t, db: db}).sift(ctx, slices.DeleteFunc(slices.Clone(changes), isKnown), again)
+	if err != nil {
 		return nil, err
+	}
+	total := len(known) - len(again) + len(rejected)
+	if total > max(maxRejected, len(known)) {
+		return nil, tooManyRejected(rejected[0].reason)
+	}
+	for i := range rejected {
+		rejected[i].known = isKnown(rejected[i].batchChange)
 	}
 	return rejected, storeRejected(ctx, db, rejected)
 }
 
-// sieve finds rejected rows by bisection.
-type sieve struct {
-	target *Target
-	db     querier
-	// room is the number of rows that may be rejected.
-	room     int
-	rejected []rejection
-}
-
-// write writes the changes that the database accepts, and adds the others to s.rejected.
-func (s *sieve) write(ctx context.Context, changes []batchChange) error {
-	err := s.target.try(ctx, s.db, changes)
-	switch {
-	case !errors.Is(err, errRejected):
-		return err
-	case len(changes) > 1:
-		if err := s.write(ctx, changes[:len(changes)/2]); err != nil {
-			return err
-		}
-		return s.write(ctx, changes[len(changes)/2:])
-	case len(s.rejected) >= s.room:
-		return fmt.Errorf("more than %d rows are rejected, so the cause is probably in the table itself: %w", maxRejected, err)
-	}
-	s.rejected = append(s.rejected, rejection{batchChange: changes[0], reason: err})
-	return nil
-}
-
-// try writes changes in an open transaction, and checks all deferred constraints. If the error wraps
-// errRejected, none of the changes was written and the transaction can continue.
-func (t *Target) try(ctx context.Context, db querier, changes []batchChange) error {
-	if len(changes) == 0 {
-		return nil
-	}
-	work := &pgx.Batch{}
-	work.Queue("SAVEPOINT rows")
-	if err := t.queueRows(work, changes); err != nil {
-		return err
-	}
-	work.Queue("SET CONSTRAINTS ALL IMMEDIATE")
-	work.Queue(deferConstraints)
-	work.Queue("RELEASE rows")
-	err := db.SendBatch(ctx, work).Close()
-	if err == nil {
-		return nil
-	}
-	if err = applyError(err); errors.Is(err, errRejected) {
-		// Exec sends a statement without arguments as it is. A batch would prepare it first, which a
-		// failed transaction does not allow.
-		if _, err := db.Exec(ctx, "ROLLBACK TO rows; RELEASE rows"); err != nil {
-			return err
-		}
-	}
-	return err
+// queueDeleteRejected adds the statement that removes the rejected changes that the given changes
+// supersede. These must belong to one Concern.
+func queueDeleteRejected(work *pgx.Batch, changes []batchChange) {
+	work.Queue(deleteRejected, changes[0].partition.Concern, storableKeys(changes))
 }
 
 // storeRejected writes changes to the table of rejected rows.
@@ -158,8 +102,7 @@ func storeRejected(ctx context.Context, db querier, rejected []rejection) error 
 		if err != nil {
 			return r.fail(err)
 		}
-		reason := strings.ReplaceAll(strings.ToValidUTF8(r.reason.Error(), "\uFFFD"), "\x00", "\uFFFD")
-		work.Queue(insertRejected, p.Concern, int64(p.Generation), p.Partition, key, raw, reason)
+		work.Queue(insertRejected, p.Concern, int64(p.Generation), p.Partition, key, raw, r.storableReason())
 	}
 	return db.SendBatch(ctx, work).Close()
 }
@@ -202,102 +145,56 @@ func (t *Target) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error
 
 // RetryRejected implements storage.Target.
 func (t *Target) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
-	concerns := make([]string, 0, len(t.tables))
-	for name := range t.tables {
-		concerns = append(concerns, name)
-	}
-	// Try all changes together first. This usually succeeds once the cause has been fixed.
-	all, err := t.retry(ctx, lockRejected, concerns)
-	if errors.Is(err, storage.ErrPermanent) {
-		for _, group := range byTransaction(all) {
-			if err = t.retryGroup(ctx, group); err != nil {
-				break
-			}
-		}
-	}
-	if err != nil {
-		return nil, err
+	if err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error { return t.retry(ctx, tx) }); err != nil {
+		return nil, applyError(err)
 	}
 	return t.RejectedRows(ctx)
 }
 
-// byTransaction groups changes by the transaction that made them.
-func byTransaction(all []storage.Batch) (groups [][]storage.Batch) {
-	at := map[string]int{}
-	for _, b := range all {
-		id := string(b.Changes[0].GetTxnId())
-		i, known := at[id]
-		if !known || id == "" {
-			i = len(groups)
-			at[id], groups = i, append(groups, nil)
-		}
-		groups[i] = append(groups[i], b)
-	}
-	return groups
-}
-
-// retryGroup retries one group of changes. If they are rejected again, it records the reason and
-// returns nil. It returns an error only if the database itself fails.
-func (t *Target) retryGroup(ctx context.Context, group []storage.Batch) error {
-	var concerns, keys []string
-	for _, b := range group {
-		concerns, keys = append(concerns, b.Partition.Concern), append(keys, b.Changes[0].GetKey())
-	}
-	_, err := t.retry(ctx, lockSome, concerns, keys)
-	if !errors.Is(err, storage.ErrPermanent) {
+// retry writes the rejected changes that the database now accepts, and records the current reasons
+// for the others.
+func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
+	if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
 		return err
 	}
-	for i := range keys {
-		if _, err := t.pool.Exec(ctx, updateReason, concerns[i], keys[i], err.Error()); err != nil {
-			return fmt.Errorf("postgres: %w", Describe(err))
-		}
-	}
-	return nil
-}
-
-// retry writes rejected changes in one transaction, with deferrable constraints deferred. It
-// returns each change as a separate batch.
-func (t *Target) retry(ctx context.Context, lock string, args ...any) (all []storage.Batch, err error) {
-	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
-			return err
-		}
-		rows, err := tx.Query(ctx, lock, args...)
-		if err != nil {
-			return err
-		}
-		var p storage.Partition
-		var key string
-		var generation int64
-		var raw []byte
-		if _, err = pgx.ForEachRow(rows, []any{&p.Concern, &key, &generation, &p.Partition, &raw}, func() error {
-			p.Generation = uint32(generation) //nolint:gosec // the stored value came from a uint32
-			c := &rkcyv1.Change{}
-			if err := proto.Unmarshal(raw, c); err != nil {
-				return fmt.Errorf("rejected change of %s %q: %w", p.Concern, key, err)
-			}
-			all = append(all, storage.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
-			return nil
-		}); err != nil || len(all) == 0 {
-			return err
-		}
-		order, err := t.writeOrder(ctx, tx, false)
-		if err != nil {
-			return err
-		}
-		changes, err := t.lastChanges(all, order)
-		if err != nil {
-			return err
-		}
-		work := &pgx.Batch{}
-		work.Queue(deferConstraints)
-		if err := t.queueRows(work, changes); err != nil {
-			return err
-		}
-		return tx.SendBatch(ctx, work).Close()
-	})
+	rows, err := tx.Query(ctx, lockRejected, slices.Collect(maps.Keys(t.tables)))
 	if err != nil {
-		err = applyError(err)
+		return err
 	}
-	return all, err
+	var all []storage.Batch
+	var p storage.Partition
+	var key string
+	var generation int64
+	var raw []byte
+	if _, err = pgx.ForEachRow(rows, []any{&p.Concern, &key, &generation, &p.Partition, &raw}, func() error {
+		p.Generation = uint32(generation) //nolint:gosec // the stored value came from a uint32
+		c := &rkcyv1.Change{}
+		if err := proto.Unmarshal(raw, c); err != nil {
+			return fmt.Errorf("rejected change of %s %q: %w", p.Concern, key, err)
+		}
+		all = append(all, storage.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
+		return nil
+	}); err != nil || len(all) == 0 {
+		return err
+	}
+	order, err := t.writeOrder(ctx, tx, true) // the remedy may have changed the foreign keys
+	if err != nil {
+		return err
+	}
+	changes, err := t.lastChanges(all, order)
+	if err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, deferConstraints); err != nil {
+		return err
+	}
+	rejected, err := (&sieve{target: t, db: tx}).sift(ctx, changes)
+	if err != nil {
+		return err
+	}
+	work := &pgx.Batch{}
+	for _, r := range rejected {
+		work.Queue(updateReason, r.partition.Concern, r.change.GetKey(), r.storableReason())
+	}
+	return tx.SendBatch(ctx, work).Close()
 }

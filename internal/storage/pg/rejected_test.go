@@ -168,7 +168,7 @@ func TestForeignKeyAddedLaterRejectsNothing(t *testing.T) {
 }
 
 // Rows that refer to each other are written if they arrive together. If they were rejected, a retry
-// writes those of one transaction together.
+// writes them together, even if they come from different transactions.
 func TestRowsThatReferToEachOther(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable)
@@ -183,9 +183,79 @@ func TestRowsThatReferToEachOther(t *testing.T) {
 	id := txn.NewID()
 	park(id, storagetest.First, "a", "b")
 	park(id, storagetest.Second, "b", "a")
+	park(txn.NewID(), storagetest.First, "c", "d")
+	park(txn.NewID(), storagetest.Second, "d", "c")
 	park(txn.NewID(), storagetest.First, "lost", "nobody") // an unrelated failure must not block them
 	wantRows(t, target, "x", "y")
 	retryRejected(t, target)
-	wantRows(t, target, "a x", "b y")
+	wantRows(t, target, "a c x", "b d y")
 	wantRejected(t, target, "there", "lost")
+}
+
+// pairs returns n changes for each of two Concerns, whose rows refer to each other, and the changes
+// that delete them.
+func pairs(k storagetest.Kind, n int) (puts, deletes []*rkcyv1.Change) {
+	for i := range n {
+		key := fmt.Sprint("pair", i)
+		puts, deletes = append(puts, named(k, key, key)), append(deletes, storagetest.Delete(key))
+	}
+	return puts, deletes
+}
+
+// An invalid row does not keep parents from being deleted with their children, however many they are.
+func TestSiftDeletesChildrenBeforeParents(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, firstToSecond, `ALTER TABLE "user" ADD CONSTRAINT decent CHECK ("user" <> 'rude')`)
+	puts, deletes := pairs(k, 2*maxRejected)
+	sift(t, target, batch(storagetest.First, puts...), batch(storagetest.Second, puts...))
+	sift(t, target, batch(storagetest.First, deletes...), batch(storagetest.Second, append(deletes, named(k, "bad", "rude"))...))
+	wantRows(t, target, "", "")
+	wantRejected(t, target, "decent", "bad")
+}
+
+// A change that replaces a rejected one counts for the other rows of its update.
+func TestSiftIncludesInstancesThatWereRejected(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, firstToSecond, decent)
+	sift(t, target, batch(storagetest.First, named(k, "a", "p")), batch(storagetest.Second, named(k, "p", ""), named(k, "rude", "")))
+	sift(t, target, batch(storagetest.First, named(k, "a", "rude"), named(k, "b", "rude")))
+	wantRejected(t, target, "decent", "a", "b")
+	sift(t, target, batch(storagetest.First, storagetest.Delete("a"), named(k, "b", "rude")), batch(storagetest.Second, storagetest.Delete("p")))
+	wantRows(t, target, "", "rude")
+	wantRejected(t, target, "decent", "b")
+}
+
+// The rows of a deferrable cycle are written and deleted together, even if their update has an invalid row.
+func TestSiftKeepsCyclesTogether(t *testing.T) {
+	for _, c := range []struct {
+		name, user, constraint string
+		cycles                 int
+	}{
+		{"immediate violation", "rude", "decent", maxRejected},
+		{"deferred violation", "nobody", "there", 5},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			k := storagetest.NewKind()
+			target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable, decent)
+			puts, deletes := pairs(k, c.cycles)
+			for i, changes := range [][]*rkcyv1.Change{puts, deletes} {
+				sift(t, target, batch(storagetest.First, changes...), batch(storagetest.First, named(k, "bad", c.user)), batch(storagetest.Second, changes...))
+				wantRejected(t, target, c.constraint, "bad")
+				if got, want := query[int](t, target, `SELECT count(*)::int FROM first JOIN "user" USING (id)`), (1-i)*c.cycles; got != want {
+					t.Errorf("%d cycles after update %d, want %d", got, i, want)
+				}
+			}
+		})
+	}
+}
+
+// A row is rejected with the invalid row that it refers to, but other cycles are not.
+func TestSiftRejectsOnlyTheBrokenCycle(t *testing.T) {
+	k := storagetest.NewKind()
+	target := constrained(t, k, firstToSecond+deferrable, secondToFirst+deferrable, decent)
+	sift(t, target,
+		batch(storagetest.First, named(k, "a", "b"), named(k, "x", "rude")),
+		batch(storagetest.Second, named(k, "b", "a"), named(k, "rude", "x")))
+	wantRows(t, target, "a", "b")
+	wantRejected(t, target, "", "rude", "x")
 }

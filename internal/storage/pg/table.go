@@ -25,6 +25,8 @@ type table struct {
 
 	// selected is the select list for reading a row.
 	selected, selectRows, upsertRows, deleteRows string
+	// selectKeys returns the key columns of the given rows. copyRows inserts rows with COPY.
+	selectKeys, copyRows string
 }
 
 func newTable(m storage.Mapping) *table {
@@ -32,11 +34,11 @@ func newTable(m storage.Mapping) *table {
 	for _, c := range m.Children {
 		t.children = append(t.children, newChildTable(c))
 	}
-	var selected, names, params, values, set, key []string
+	var selected, names, params, values, set, key, selectedKey []string
 	for i, c := range m.Columns {
 		name := quote(c.Name)
 		if c.Key {
-			key = append(key, name)
+			key, selectedKey = append(key, name), append(selectedKey, readAs(c, name))
 		} else if !c.ReadOnly {
 			set = append(set, name+" = EXCLUDED."+name)
 		}
@@ -75,6 +77,10 @@ func newTable(m storage.Mapping) *table {
 	t.upsertRows = fmt.Sprintf("INSERT INTO %s (%s) %sSELECT %s FROM unnest(%s) AS u(%s) ON CONFLICT (%s) DO %s",
 		table, list, overriding, strings.Join(values, ", "), strings.Join(params, ", "), list, strings.Join(key, ", "), onConflict)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s", table, where)
+	// The subquery hides the keys from the planner, which would estimate the selectivity of each one.
+	t.selectKeys = fmt.Sprintf("SELECT %s FROM %s WHERE %s", strings.Join(selectedKey, ", "), table,
+		strings.Replace(where, "ANY($1::text[])", "ANY((SELECT $1::text[])::text[])", 1))
+	t.copyRows = copyStatement(table, list)
 	return t
 }
 

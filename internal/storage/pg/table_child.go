@@ -17,7 +17,7 @@ type childTable struct {
 	child       storage.ChildTable
 	key, rowKey int // column indexes; rowKey is -1 if an instance has at most one row
 
-	selectRows, upsertRows, deleteRows string
+	selectRows, upsertRows, copyRows, deleteRows string
 	// deleteOthers deletes the given instances' rows, except for the listed ones.
 	deleteOthers string
 }
@@ -62,6 +62,7 @@ func newChildTable(c storage.ChildTable) *childTable {
 	t.selectRows = fmt.Sprintf("SELECT %s FROM %s WHERE %s = ANY($1::text[]) ORDER BY %s", strings.Join(selected, ", "), name, key, order)
 	t.upsertRows = fmt.Sprintf("INSERT INTO %s AS c (%s) SELECT %s FROM unnest(%s) AS u(%s) ON CONFLICT (%s) DO %s",
 		name, list, strings.Join(values, ", "), strings.Join(params, ", "), list, primary, onConflict)
+	t.copyRows = copyStatement(name, list)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s = ANY($1::text[])", name, key)
 	t.deleteOthers = fmt.Sprintf("DELETE FROM %s AS c WHERE c.%s = ANY($1::text[]) AND NOT EXISTS (SELECT FROM unnest(%s) AS u(%s) WHERE %s)",
 		name, key, ask, pair, same)

@@ -95,7 +95,7 @@ func (m *Memory) Apply(ctx context.Context, u storage.Update) error {
 func (m *Memory) apply(u storage.Update) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.position.ReadEpoch != u.From || m.position.Check(u.To.Log) != nil {
+	if m.position.ReadEpoch != u.From || m.position.Diverged != "" || m.position.Check(u.To.Log) != nil {
 		return storage.ErrStale
 	}
 	for _, b := range u.Batches {

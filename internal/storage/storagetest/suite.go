@@ -56,6 +56,8 @@ func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Targe
 		{"Position", (*suite).position},
 		{"CompareAndSet", (*suite).compareAndSet},
 		{"Binding", (*suite).binding},
+		{"EmptyLog", (*suite).emptyLog},
+		{"DivergedWithoutLog", (*suite).divergedWithoutLog},
 		{"ConditionalLoads", (*suite).conditionalLoads},
 		{"UnknownConcern", (*suite).unknownConcern},
 		{"RejectedRows", (*suite).rejected},

@@ -95,8 +95,11 @@ func (s *suite) compareAndSet() {
 func (s *suite) binding() {
 	s.update(step(0, 0))
 	foreign := step(0, 1, batch(First, s.k.number("x", 1)))
-	foreign.To.Log = logWithID("other")
-	s.wantStale(foreign)
+	for _, foreign.To.Log = range []storage.Log{
+		logWithID("other"), logWithID(""), {}, {Platform: "other", Environment: "test", ID: "own"}, {Platform: "suite", Environment: "other", ID: "own"},
+	} {
+		s.wantStale(foreign)
+	}
 	s.wantPosition(step(0, 0).To)
 	mark := step(0, 0)
 	mark.To.Diverged = "records were lost"
@@ -104,6 +107,27 @@ func (s *suite) binding() {
 	s.wantStale(step(0, 1, batch(First, s.k.number("x", 1))))
 	s.wantPosition(mark.To)
 	s.want(First, "x", nil)
+}
+
+// emptyLog checks that an update without a log leaves a target unbound, and that a log without an ID
+// binds it like any other.
+func (s *suite) emptyLog() {
+	s.update(storage.Update{To: storage.Position{ReadEpoch: 1}})
+	s.wantPosition(storage.Position{ReadEpoch: 1})
+	bind := step(1, 2)
+	bind.To.Log = logWithID("")
+	s.update(bind)
+	s.wantStale(step(2, 3))
+	s.wantPosition(bind.To)
+}
+
+// divergedWithoutLog checks that the mark stops an unbound target too.
+func (s *suite) divergedWithoutLog() {
+	mark := storage.Update{To: storage.Position{Diverged: "records were lost"}}
+	s.update(mark)
+	s.wantStale(storage.Update{})
+	s.wantStale(step(0, 1))
+	s.wantPosition(mark.To)
 }
 
 // conditionalLoads checks the effect of Bind and Require on Load.

@@ -1,0 +1,150 @@
+package pg
+
+import (
+	"context"
+	"iter"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// minBulkRows is the number of rows of one table from which an extra round trip pays off.
+	minBulkRows = 250
+	// chunkRows is the number of instances that are encoded while the server writes the previous ones.
+	chunkRows = 1000
+)
+
+// bulkWriter writes the rows of an update as fast as one connection allows. It copies new rows, upserts
+// the others, and encodes each chunk while the server writes the previous one.
+//
+// It can fail with errRejected although all rows are valid: another program may insert a row that was
+// taken to be new, or a row may refer to a later chunk of the same table. The caller must then sift.
+type bulkWriter struct {
+	conn   *pgx.Conn
+	tables map[string]*table
+	// work holds the statements that have not been passed to requests yet.
+	work *pgx.Batch
+	// requests carries encoded requests to the goroutine that uses conn.
+	requests chan func(context.Context) error
+}
+
+// write sends the statements in b.work, which must begin a transaction, and then writes changes.
+// These must be in the order of lastChanges.
+func (b *bulkWriter) write(ctx context.Context, changes []batchChange) error {
+	runs := byConcern(changes)
+	probes := make([]*probe, len(runs))
+	for i, run := range runs {
+		probes[i] = b.tables[run[0].partition.Concern].queueProbe(b.work, run)
+	}
+	if slices.ContainsFunc(probes, func(p *probe) bool { return p != nil }) {
+		if err := b.conn.SendBatch(ctx, b.work).Close(); err != nil {
+			return err
+		}
+		b.work = &pgx.Batch{}
+	}
+	b.requests = make(chan func(context.Context) error, 2)
+	g, encoding := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		defer close(b.requests)
+		return b.encode(encoding, runs, probes)
+	})
+	g.Go(func() error {
+		for send := range b.requests {
+			// An encoding error must not cancel a request, because that would close the connection.
+			if err := send(ctx); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return g.Wait()
+}
+
+// encode produces the requests for runs, in the same order of tables as queueRows.
+func (b *bulkWriter) encode(ctx context.Context, runs [][]batchChange, probes []*probe) error {
+	for i, run := range runs {
+		t := b.tables[run[0].partition.Concern]
+		if probes[i] == nil || probes[i].rejected { // only the holder of the position's lock adds rejected rows
+			queueDeleteRejected(b.work, run)
+		}
+		others, added := probes[i].split(run)
+		for chunk := range chunks(others) {
+			if err := t.queueWrites(b.work, chunk); err != nil {
+				return err
+			}
+			if len(others) < minBulkRows {
+				continue
+			}
+			if err := b.flush(ctx); err != nil {
+				return err
+			}
+		}
+		if err := b.copyRows(ctx, t, added); err != nil {
+			return err
+		}
+	}
+	for _, run := range slices.Backward(runs) {
+		b.tables[run[0].partition.Concern].queueDeletes(b.work, run)
+	}
+	return b.flush(ctx)
+}
+
+// copyRows produces the requests that copy instances which have no row yet.
+func (b *bulkWriter) copyRows(ctx context.Context, t *table, added []batchChange) error {
+	if len(added) == 0 {
+		return nil
+	}
+	for _, c := range t.children { // a row that was deleted by hand may have left child rows behind
+		b.work.Queue(c.deleteRows, storableKeys(added))
+	}
+	if err := b.flush(ctx); err != nil {
+		return err
+	}
+	for chunk := range chunks(added) {
+		copies, err := t.encodeCopies(chunk)
+		if err != nil {
+			return err
+		}
+		if err := b.submit(ctx, func(ctx context.Context) error { return sendCopies(ctx, b.conn, copies) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// flush submits the statements in b.work as one request.
+func (b *bulkWriter) flush(ctx context.Context) error {
+	work := b.work
+	if work.Len() == 0 {
+		return nil
+	}
+	b.work = &pgx.Batch{}
+	return b.submit(ctx, func(ctx context.Context) error { return b.conn.SendBatch(ctx, work).Close() })
+}
+
+func (b *bulkWriter) submit(ctx context.Context, request func(context.Context) error) error {
+	select {
+	case b.requests <- request:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// chunks divides changes into parts of at most chunkRows changes and about maxStatementBytes.
+func chunks(changes []batchChange) iter.Seq[[]batchChange] {
+	return func(yield func([]batchChange) bool) {
+		for len(changes) > 0 {
+			n, size := 0, 0
+			for ; n < min(len(changes), chunkRows) && size < maxStatementBytes; n++ {
+				size += len(changes[n].change.GetAfter().GetValue())
+			}
+			if !yield(changes[:n]) {
+				return
+			}
+			changes = changes[n:]
+		}
+	}
+}

@@ -1,0 +1,226 @@
+package pg
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+const (
+	// selectObstacles reports whether row-level security, which rules out COPY, applies to any of the
+	// given tables, and whether a Concern has rejected rows.
+	selectObstacles = `SELECT bool_or(row_security_active(name)), EXISTS (SELECT FROM ` + rejectedTable + ` WHERE concern = $2)
+FROM unnest($1::text[]) AS name`
+
+	// beginProbe disables sequential scans for the rest of the transaction. The planner prefers them
+	// for long lists of keys, and would repeat them for every chunk. It also keeps the probe from
+	// using a plan that was cached while the table was empty, when any index was as good as the key's.
+	beginProbe = `SELECT set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true), set_config('plan_cache_mode', 'force_custom_plan', true)`
+	endProbe   = `SET LOCAL plan_cache_mode TO DEFAULT`
+)
+
+// probe finds the instances that have no row yet. COPY can write those, at about half the cost of an
+// upsert.
+type probe struct {
+	// stored holds the keys that have a row.
+	stored map[string]bool
+	// rowSecurity and rejected are the results of selectObstacles.
+	rowSecurity, rejected bool
+}
+
+// queueProbe adds the statements that fill in a probe for changes. It returns nil if the changes are
+// too few to be copied, or if other programs write the table too.
+func (t *table) queueProbe(work *pgx.Batch, changes []batchChange) *probe {
+	if len(changes) < minBulkRows || t.mapping.Existing {
+		return nil
+	}
+	all := make([]string, len(changes))
+	for i, l := range changes {
+		all[i] = l.change.GetKey()
+	}
+	keys, some := t.keyArgs(all)
+	if !some {
+		return nil
+	}
+	p := &probe{stored: map[string]bool{}}
+	names := []string{nameOf(t.mapping)}
+	for _, c := range t.children {
+		names = append(names, quote(c.child.Table))
+	}
+	work.Queue(selectObstacles, names, t.mapping.Concern).QueryRow(func(row pgx.Row) error { return row.Scan(&p.rowSecurity, &p.rejected) })
+	work.Queue(beginProbe)
+	work.Queue(t.selectKeys, keys...).Query(func(rows pgx.Rows) error {
+		parts := make([]string, len(keys))
+		for rows.Next() {
+			for i, part := range rows.RawValues() { // key columns are selected as text
+				parts[i] = string(part)
+			}
+			p.stored[txn.JoinKey(parts...)] = true
+		}
+		return rows.Err()
+	})
+	work.Queue(endProbe)
+	return p
+}
+
+// split separates the changes that should be copied from all others. A nil probe copies none.
+func (p *probe) split(changes []batchChange) (others, added []batchChange) {
+	if p == nil || p.rowSecurity || len(changes)-len(p.stored) < minBulkRows {
+		return changes, nil
+	}
+	added = make([]batchChange, 0, len(changes)-len(p.stored))
+	for _, l := range changes {
+		if l.change.GetAfter().GetVersion() == 0 || p.stored[l.change.GetKey()] {
+			others = append(others, l)
+		} else {
+			added = append(added, l)
+		}
+	}
+	return others, added
+}
+
+// copyIn is a COPY statement with its data. The data is in text format, which the server parses
+// according to the actual type of a column. It would misread binary data after a migration has
+// changed that type.
+type copyIn struct {
+	sql  string
+	data []byte
+}
+
+// copyStatement returns the statement that copies into a list of columns.
+func copyStatement(table, columns string) string {
+	return fmt.Sprintf("COPY %s (%s) FROM STDIN", table, columns)
+}
+
+// sendCopies runs the statements that have data. Their data is complete beforehand, because no
+// timeout ends a COPY whose client has frozen halfway.
+func sendCopies(ctx context.Context, conn *pgx.Conn, copies []copyIn) error {
+	for _, c := range copies {
+		if len(c.data) == 0 {
+			continue
+		}
+		if _, err := conn.PgConn().CopyFrom(ctx, bytes.NewReader(c.data), c.sql); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// encodeCopies returns the statements that insert instances: one for the table, and then one for each
+// child table.
+func (t *table) encodeCopies(changes []batchChange) ([]copyIn, error) {
+	size := 0
+	for _, l := range changes {
+		size += len(l.change.GetAfter().GetValue()) + 100 // a guess, which avoids most reallocations
+	}
+	copies := []copyIn{{sql: t.copyRows, data: make([]byte, 0, size)}}
+	for _, c := range t.children {
+		copies = append(copies, copyIn{sql: c.copyRows})
+	}
+	for _, l := range changes {
+		r, err := t.encode(l)
+		if err != nil {
+			return nil, err
+		}
+		if copies[0].data, err = t.appendRow(copies[0].data, r); err != nil {
+			return nil, l.reject(err)
+		}
+		for i, rows := range r.children {
+			to := &copies[1+i]
+			for _, values := range rows {
+				if to.data, err = appendFields(to.data, t.children[i].child.Columns, values); err != nil {
+					return nil, l.reject(err)
+				}
+				to.data = append(to.data, '\n')
+			}
+		}
+	}
+	return copies, nil
+}
+
+// appendRow appends the line for an instance's own row, including the platform's columns.
+func (t *table) appendRow(b []byte, r row) ([]byte, error) {
+	b, err := appendFields(b, t.mapping.Columns, r.values)
+	if err != nil {
+		return nil, err
+	}
+	c := r.change.change
+	b = strconv.AppendUint(append(b, '\t'), c.GetAfter().GetVersion(), 10)
+	b = time.UnixMilli(c.GetEffectiveTimeMs()).UTC().AppendFormat(append(b, '\t'), time.RFC3339Nano)
+	switch {
+	case !t.mapping.Related:
+	case r.related == nil:
+		b = append(b, "\t"+copyNull...)
+	default:
+		b = appendBytea(append(b, '\t'), r.related)
+	}
+	return append(b, '\n'), nil
+}
+
+// copyNull represents NULL in COPY's text format.
+const copyNull = `\N`
+
+// appendFields appends values, separated by tabs. It accepts the same Go types as arrays does.
+func appendFields(b []byte, columns []storage.Column, values []any) ([]byte, error) {
+	for i, value := range values {
+		if i > 0 {
+			b = append(b, '\t')
+		}
+		typ := columns[i].Type
+		if columns[i].Text || typ == pgtype.JSONB {
+			typ = pgtype.Text
+		}
+		fits := false
+		switch v := value.(type) {
+		case nil:
+			b, fits = append(b, copyNull...), true
+		case string:
+			b, fits = appendEscaped(b, v), typ == pgtype.Text
+		case []byte:
+			if typ == pgtype.Text {
+				b, fits = appendEscaped(b, v), true
+			} else {
+				b, fits = appendBytea(b, v), typ == pgtype.Bytea
+			}
+		case bool:
+			b, fits = strconv.AppendBool(b, v), typ == pgtype.Boolean
+		case int32:
+			b, fits = strconv.AppendInt(b, int64(v), 10), typ == pgtype.Smallint || typ == pgtype.Integer || typ == pgtype.Bigint
+		case int64:
+			b, fits = strconv.AppendInt(b, v, 10), typ == pgtype.Bigint
+		case float32:
+			b, fits = strconv.AppendFloat(b, float64(v), 'g', -1, 32), typ == pgtype.Real
+		case float64:
+			b, fits = strconv.AppendFloat(b, v, 'g', -1, 64), typ == pgtype.Double
+		}
+		if !fits {
+			return nil, unexpectedType(value, i)
+		}
+	}
+	return b, nil
+}
+
+func appendBytea(b, value []byte) []byte { return hex.AppendEncode(append(b, `\\x`...), value) }
+
+// appendEscaped appends text, and escapes the characters that are special to COPY.
+func appendEscaped[T string | []byte](b []byte, text T) []byte {
+	const special, escaped = "\\\t\n\r", `\tnr`
+	start := 0
+	for i := range len(text) {
+		if c := text[i]; c == '\\' || c == '\t' || c == '\n' || c == '\r' {
+			b = append(append(b, text[start:i]...), '\\', escaped[strings.IndexByte(special, c)])
+			start = i + 1
+		}
+	}
+	return append(b, text[start:]...)
+}

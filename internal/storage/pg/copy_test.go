@@ -1,0 +1,212 @@
+package pg
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net/url"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// logStatements records the first word of each statement that inserts into the given tables.
+func logStatements(t *testing.T, target *Target, tables ...string) {
+	t.Helper()
+	sql := `CREATE TABLE statements (name text, word text);
+CREATE FUNCTION log_statement() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
+BEGIN INSERT INTO statements VALUES (TG_TABLE_NAME, split_part(current_query(), ' ', 1)); RETURN NULL; END $$;`
+	for _, table := range tables {
+		sql += "CREATE TRIGGER log AFTER INSERT ON " + table + " FOR EACH STATEMENT EXECUTE FUNCTION log_statement();"
+	}
+	execute(t, target.cfg.DSN, sql)
+}
+
+// wantStatements checks which kinds of statements have been logged since the last call.
+func wantStatements(t *testing.T, target *Target, want string) {
+	t.Helper()
+	const take = `WITH s AS (DELETE FROM statements RETURNING *) SELECT coalesce(string_agg(DISTINCT word || ' ' || name, ', '), '') FROM s`
+	if got := query[string](t, target, take); got != want {
+		t.Errorf("the statements were %q, want %q", got, want)
+	}
+}
+
+// writeInBulk writes batches as the next read epoch. It does not sift, which would hide a failure.
+func writeInBulk(t *testing.T, target *Target, batches ...storage.Batch) {
+	t.Helper()
+	at, err := target.Position(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	u := storage.Update{From: at.ReadEpoch, To: storage.Position{ReadEpoch: at.ReadEpoch + 1}, Batches: batches}
+	if err := target.apply(t.Context(), &u, false); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// numbered returns the changes that write the instances with the numbers in [from, to).
+func numbered(from, to int, version uint64, instance func(key string, i int) proto.Message) (changes []*rkcyv1.Change) {
+	for i := from; i < to; i++ {
+		changes = append(changes, storagetest.Put(instance(fmt.Sprintf("%05d", i), i), version))
+	}
+	return changes
+}
+
+func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
+	k := storagetest.NewKind()
+	target := ready(t, storagetest.Mappings(k))
+	logStatements(t, target, "first")
+	texts := []string{"", `\N`, `\.`, "\n\\.\n", "a\tb\r\n", `\`, `\\x00`, `"'{},`, " 日本語 ", "\b\f\v\x7f"}
+	floats := []float64{0, math.Copysign(0, -1), 0.1, 1e-40, math.MaxFloat32, math.MaxFloat64, math.SmallestNonzeroFloat64, math.Inf(1), math.Inf(-1), math.NaN()}
+	changes := numbered(0, minBulkRows, math.MaxInt64, func(key string, i int) proto.Message {
+		text, f := texts[i%len(texts)], floats[i%len(floats)]
+		if i%11 == 0 {
+			return k.Thing(key, nil)
+		}
+		m := k.Thing(key+text, map[string]any{
+			"user": text, "flag": i%2 == 0, "order": int32(math.MinInt32), "big": int64(math.MinInt64), "unsigned": uint32(math.MaxUint32), "huge": uint64(math.MaxUint64),
+			"real": float32(f), "double": f, "raw": []byte(text + "\x00\xff"), "maybe_text": text, "maybe_raw": []byte(text), "maybe_flag": false,
+		}).ProtoReflect()
+		m.Mutable(m.Descriptor().Fields().ByName("words")).List().Append(protoreflect.ValueOfString(text))
+		return m.Interface()
+	})
+	for i, c := range changes {
+		c.EffectiveTimeMs = int64(i) * 17_000_000_001
+		if i%2 == 0 {
+			c.After.Related = []*rkcyv1.RelatedInstance{{Concern: "child", Key: "a\tb", Value: []byte{0, '\\', 255}}}
+		}
+	}
+	const rows = `SELECT string_agg(first::text, E'\n' ORDER BY id) FROM first`
+	writeInBulk(t, target, batch(storagetest.First, changes...))
+	wantStatements(t, target, "COPY first")
+	copied := query[string](t, target, rows)
+	writeInBulk(t, target, batch(storagetest.First, changes...)) // applying changes again is harmless
+	wantStatements(t, target, "INSERT first")
+	if upserted := query[string](t, target, rows); copied != upserted {
+		t.Errorf("COPY wrote\n%s\nbut the upsert wrote\n%s", copied, upserted)
+	}
+}
+
+// One update inserts, changes and deletes several chunks of instances with child rows.
+func TestBulkUpdateWithChildRows(t *testing.T) {
+	const n = chunkRows + 100
+	k := storagetest.NewKind()
+	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
+	logStatements(t, target, "own", "own_word")
+	withWords := func(words int) func(string, int) proto.Message {
+		return func(key string, _ int) proto.Message { return worded(k, key, words, 0) }
+	}
+	writeInBulk(t, target, batch("own", numbered(0, n+10, 1, withWords(3))...))
+	wantStatements(t, target, "COPY own, COPY own_word")
+	execute(t, target.cfg.DSN, `DELETE FROM own WHERE id = '00010'`) // leaves its child rows behind
+	changes := numbered(10, 2*n+10, 2, withWords(2))
+	for i := range 10 {
+		changes = append(changes, storagetest.Delete(fmt.Sprintf("%05d", i)))
+	}
+	writeInBulk(t, target, batch("own", changes...))
+	wantStatements(t, target, "COPY own, COPY own_word, INSERT own, INSERT own_word")
+	got := query[string](t, target, `SELECT format('%s %s %s %s', count(*), min(id), min(rkcy_version), (SELECT count(*) FROM own_word)) FROM own`)
+	if want := fmt.Sprintf("%d 00010 2 %d", 2*n, 4*n); got != want {
+		t.Errorf("the rows, first key, lowest version and child rows are %s, want %s", got, want)
+	}
+}
+
+func TestCopyWithCompositeKey(t *testing.T) {
+	k := storagetest.NewKind()
+	m := k.Mapping("pair", "pair")
+	dsn := ready(t, []storage.Mapping{m}).cfg.DSN
+	execute(t, dsn, `ALTER TABLE pair DROP CONSTRAINT pair_pkey, ADD PRIMARY KEY (id, "user")`)
+	m.Columns[1].Key = true
+	target := open(t, Config{DSN: dsn, Mappings: []storage.Mapping{m}})
+	logStatements(t, target, "pair")
+	changes := numbered(0, minBulkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, map[string]any{"user": "a/b"}) })
+	for _, c := range changes {
+		c.Key = txn.JoinKey(c.GetKey(), "a/b")
+	}
+	for _, want := range []string{"COPY pair", "INSERT pair"} {
+		writeInBulk(t, target, batch("pair", changes...))
+		wantStatements(t, target, want)
+	}
+}
+
+// A row that fails in a late chunk is set aside like any other, and a later COPY supersedes it.
+func TestRejectedRowInBulkUpdate(t *testing.T) {
+	const n = 2*chunkRows + 1
+	k := storagetest.NewKind()
+	plain := func(key string, _ int) proto.Message { return k.Thing(key, nil) }
+	for name, bad := range map[string]*rkcyv1.Change{
+		"constraint": named(k, "last", "rude"),
+		"encoding":   {Key: "last", After: &rkcyv1.Instance{Version: 1, Value: []byte{0xff}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			target := constrained(t, k, decent)
+			sift(t, target, batch(storagetest.First, append(numbered(0, n, 1, plain), bad)...))
+			if got := query[string](t, target, `SELECT (SELECT count(*) FROM first) || ' ' || string_agg(key, ' ') FROM `+rejectedTable); got != fmt.Sprint(n, " last") {
+				t.Errorf("the rows and the rejected keys are %s, want %d last", got, n)
+			}
+			writeInBulk(t, target, batch(storagetest.First, append(numbered(n, n+minBulkRows, 1, plain), named(k, "last", ""))...))
+			wantRejected(t, target, "")
+		})
+	}
+}
+
+// The chunks that the server has already written are rolled back with the update.
+func TestBulkUpdateIsAtomic(t *testing.T) {
+	k := storagetest.NewKind()
+	target := ready(t, storagetest.Mappings(k))
+	changes := numbered(0, 4*chunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) })
+	last := changes[len(changes)-1].GetAfter()
+	last.Value = append(last.Value, 0xf8, 0x07, 1) // field 127, which only a newer program knows
+	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), "newer program") {
+		t.Errorf("got %v, want a permanent error", err)
+	}
+	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, storage.ErrStale) {
+		t.Errorf("an update from read epoch 1 returned %v, want ErrStale", err)
+	}
+	wantRows(t, target, "", "")
+}
+
+// A foreign key that is checked after each statement may point to a later chunk of its own table.
+func TestRowsReferToLaterChunk(t *testing.T) {
+	const n = chunkRows + 1
+	k := storagetest.NewKind()
+	target := constrained(t, k, `ALTER TABLE first ADD FOREIGN KEY ("user") REFERENCES first (id)`)
+	changes := numbered(0, n, 1, func(key string, i int) proto.Message {
+		return k.Thing(key, map[string]any{"user": fmt.Sprintf("%05d", (i+1)%n)})
+	})
+	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, changes...)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// PostgreSQL does not allow COPY into a table with row-level security.
+func TestRowSecurityDisablesCopy(t *testing.T) {
+	k := storagetest.NewKind()
+	owner := ready(t, storagetest.Mappings(k))
+	logStatements(t, owner, "first")
+	name := "writer_" + query[string](t, owner, "SELECT current_database()::text")
+	execute(t, owner.cfg.DSN, fmt.Sprintf(`CREATE ROLE %[1]s; GRANT ALL ON ALL TABLES IN SCHEMA public TO %[1]s;
+ALTER TABLE first ENABLE ROW LEVEL SECURITY; CREATE POLICY everything ON first TO %[1]s USING (true)`, role(name)))
+	target := open(t, Config{DSN: owner.cfg.DSN + "&role=" + url.QueryEscape(name), Mappings: storagetest.Mappings(k)})
+	writeInBulk(t, target, batch(storagetest.First, numbered(0, minBulkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) })...))
+	wantStatements(t, owner, "INSERT first")
+}
+
+// COPY accepts exactly the Go types that an upsert accepts.
+func TestCopyChecksTypesLikeArrays(t *testing.T) {
+	for typ, a := range arrays {
+		for _, v := range []any{nil, "1", []byte("1"), true, int32(1), int64(1), float32(1), float64(1), 1} {
+			_, want := a.make([]row{{values: []any{v}}}, 0)
+			if _, got := appendFields(nil, []storage.Column{{Type: typ}}, []any{v}); (got == nil) != (want == nil) {
+				t.Errorf("a %T for %s: COPY gives %v, an array gives %v", v, typ, got, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,210 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+const (
+	// checkConstraints checks the deferred constraints. They are not deferred afterwards.
+	checkConstraints = "SET CONSTRAINTS ALL IMMEDIATE"
+
+	// maxJointAttempts limits how often a sieve writes the remaining rows together. Each attempt can
+	// eliminate as little as one row.
+	maxJointAttempts = 50
+)
+
+// sieve separates the rows that the database accepts from those that it rejects, in an open
+// transaction whose constraints are deferred.
+//
+// Bisection alone would reject valid rows, because it separates rows that depend on each other. A
+// sieve therefore takes up to three steps:
+//
+//  1. It bisects the changes in an order that satisfies the foreign keys between tables.
+//  2. It repeats that with the rows that have failed, for as long as any of them succeeds.
+//  3. It writes the remaining rows together, which succeeds for a cycle. If that fails, the rows that
+//     gave the same error alone are at fault, and it tries again without them.
+//
+// It first takes these steps without checking the deferred constraints, so that rows which need only
+// those never fail. If the result violates one, it starts over and checks them with every attempt.
+type sieve struct {
+	target *Target
+	db     querier
+	// check is true if each attempt checks the deferred constraints.
+	check bool
+	// failed lists the changes that have failed alone in the current pass.
+	failed []rejection
+}
+
+// sift writes the changes that the database accepts, and returns the others. Each group must be in
+// the order of lastChanges, and is bisected separately.
+func (s *sieve) sift(ctx context.Context, groups ...[]batchChange) ([]rejection, error) {
+	if _, err := s.db.Exec(ctx, "SAVEPOINT sift"); err != nil {
+		return nil, err
+	}
+	rejected, err := s.separate(ctx, groups)
+	if err != nil {
+		return nil, err
+	}
+	if _, err = s.db.Exec(ctx, checkConstraints); err == nil || classify(err) != classRow {
+		return rejected, err
+	}
+	if _, err := s.db.Exec(ctx, "ROLLBACK TO sift"); err != nil { // this also defers the constraints again
+		return nil, err
+	}
+	s.check = true
+	return s.separate(ctx, groups)
+}
+
+// separate takes the three steps.
+func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected []rejection, err error) {
+	s.failed = nil
+	for _, changes := range groups {
+		if err := s.bisect(ctx, deletesLast(changes)); err != nil {
+			return nil, err
+		}
+	}
+	var left []rejection // the rows that may succeed with others
+	for progress := true; progress; {
+		before := len(left)
+		left = nil
+		for _, r := range s.failed {
+			if dependsOnOtherRows(r.reason) {
+				left = append(left, r)
+			} else {
+				rejected = append(rejected, r)
+			}
+		}
+		if progress = len(left) > 0 && len(left) != before; progress {
+			s.failed = nil
+			if err := s.bisect(ctx, changesOf(left)); err != nil {
+				return nil, err
+			}
+		}
+	}
+	for range maxJointAttempts {
+		err := s.try(ctx, changesOf(left))
+		if !errors.Is(err, errRejected) {
+			return rejected, err
+		}
+		before := len(left)
+		left = slices.DeleteFunc(left, func(r rejection) bool {
+			if !sameViolation(r.reason, err) {
+				return false
+			}
+			rejected = append(rejected, r)
+			return true
+		})
+		if len(left) == before {
+			break
+		}
+	}
+	return append(rejected, left...), nil
+}
+
+// bisect writes the changes that succeed in any part, and adds the others to s.failed.
+func (s *sieve) bisect(ctx context.Context, changes []batchChange) error {
+	err := s.try(ctx, changes)
+	switch {
+	case !errors.Is(err, errRejected):
+		return err
+	case len(changes) > 1:
+		if err := s.bisect(ctx, changes[:len(changes)/2]); err != nil {
+			return err
+		}
+		return s.bisect(ctx, changes[len(changes)/2:])
+	case len(s.failed) >= maxRejected:
+		return tooManyRejected(err)
+	}
+	s.failed = append(s.failed, rejection{batchChange: changes[0], reason: err})
+	return nil
+}
+
+// try writes changes, which may be in any order. If the error wraps errRejected, none of them was
+// written and the transaction can continue.
+func (s *sieve) try(ctx context.Context, changes []batchChange) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	order, err := s.target.writeOrder(ctx, s.db, false)
+	if err != nil {
+		return err
+	}
+	changes = slices.Clone(changes)
+	slices.SortStableFunc(changes, func(a, b batchChange) int {
+		return slices.Index(order, a.partition.Concern) - slices.Index(order, b.partition.Concern)
+	})
+	work := &pgx.Batch{}
+	work.Queue("SAVEPOINT rows")
+	if err := s.target.queueRows(work, changes); err != nil {
+		return err
+	}
+	if s.check {
+		work.Queue(checkConstraints)
+		work.Queue(deferConstraints)
+	}
+	work.Queue("RELEASE rows")
+	if err = s.db.SendBatch(ctx, work).Close(); err == nil {
+		return nil
+	}
+	if err = applyError(err); errors.Is(err, errRejected) {
+		// Exec sends a statement without arguments as it is. A batch would prepare it first, which a
+		// failed transaction does not allow.
+		if _, err := s.db.Exec(ctx, "ROLLBACK TO rows; RELEASE rows"); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// deletesLast returns changes, which must be in the order of lastChanges, in the order in which
+// queueRows executes them: the writes, and then the deletes in reverse.
+func deletesLast(changes []batchChange) []batchChange {
+	var writes, deletes []batchChange
+	for _, l := range changes {
+		if l.change.GetAfter().GetVersion() == 0 {
+			deletes = append(deletes, l)
+		} else {
+			writes = append(writes, l)
+		}
+	}
+	slices.Reverse(deletes)
+	return append(writes, deletes...)
+}
+
+func changesOf(rejected []rejection) []batchChange {
+	changes := make([]batchChange, len(rejected))
+	for i, r := range rejected {
+		changes[i] = r.batchChange
+	}
+	return changes
+}
+
+// dependsOnOtherRows reports whether a row that was rejected with err may succeed once other rows
+// have been written.
+func dependsOnOtherRows(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok { // the row could not be encoded
+		return false
+	}
+	const dataException, limitExceeded, notNull, check = "22", "54", "23502", "23514"
+	return !strings.HasPrefix(e.Code, dataException) && !strings.HasPrefix(e.Code, limitExceeded) && e.Code != notNull &&
+		(e.Code != check || e.ConstraintName == "") // a trigger may raise this code too
+}
+
+// sameViolation reports whether two errors are about the same constraint and the same values.
+func sameViolation(a, b error) bool {
+	x, _ := errors.AsType[*pgconn.PgError](a)
+	y, _ := errors.AsType[*pgconn.PgError](b)
+	return x != nil && y != nil && x.Code == y.Code && x.Message == y.Message && x.Detail == y.Detail
+}
+
+func tooManyRejected(example error) error {
+	return fmt.Errorf("more than %d rows are rejected, so the cause is probably in the table itself: %w", maxRejected, example)
+}
