@@ -144,6 +144,10 @@ func (db *simDatabase) persist(all bool) {
 		if len(w.collector.Missing()) > 0 {
 			return
 		}
+		if next := int(w.frontier.Next()); next < len(s.brokers.reports) && next%2 == 0 && !w.collector.Overflowed() {
+			w.collecting = false // extend the cut
+			continue
+		}
 		db.applyCut(partitions)
 		if w.collector.Overflowed() {
 			db.restartWriter()

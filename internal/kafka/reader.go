@@ -59,6 +59,15 @@ func (r *Reader) open() error {
 	return nil
 }
 
+// Admin returns an Admin that shares the reader's connections. The caller must not close it. It is
+// valid until Follow or Close is called.
+func (r *Reader) Admin() (*Admin, error) {
+	if err := r.open(); err != nil {
+		return nil, err
+	}
+	return r.admin, nil
+}
+
 // openFollower returns the client for unbounded reads.
 func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
 	if r.follower == nil {
@@ -218,10 +227,11 @@ func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int6
 	return nil
 }
 
-// Close closes the reader's clients.
+// Close closes the reader's clients. A later read opens new ones.
 func (r *Reader) Close() {
 	r.closeBounded()
 	r.closeClient(r.follower)
+	r.follower = nil
 }
 
 // closeBounded closes the client for bounded reads.

@@ -43,6 +43,8 @@ type Collector struct {
 	first uint64
 	// bytes is the size of the changes in all queues and lists of postponed changes.
 	bytes int
+	// cutBytes is the result of CutBytes.
+	cutBytes int
 	// maxPostponed is the size of the postponed changes above which the Collector overflows.
 	maxPostponed, postponedBytes int
 	overflowed                   bool
@@ -136,6 +138,10 @@ func (c *Collector) Read(p storage.Partition) storage.AppliedOffset { return c.f
 // Bytes returns the size of the changes that wait for a later cut.
 func (c *Collector) Bytes() int { return c.bytes }
 
+// CutBytes returns the size of the changes that have joined the current cut, including those that
+// later ones have overwritten.
+func (c *Collector) CutBytes() int { return c.cutBytes }
+
 // Add consumes the next record of a storage partition, and reports whether it is a new change. It
 // returns an error if the record is corrupt, and has then not consumed it.
 func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
@@ -175,7 +181,7 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 }
 
 // Begin starts the cut at which the frontier stands. Its read epoch must not be lower than that of
-// any cut that the database has.
+// any cut that the database has. If the current cut has not been finished, the new one includes it.
 func (c *Collector) Begin(at *Frontier) {
 	c.readEpoch, c.end = at.ReadEpoch(), uint64(at.Next()) //nolint:gosec // an offset is not negative
 	for p, number := range at.Changes() {
@@ -210,6 +216,7 @@ func (c *Collector) classify(e *entry) {
 			f.postponed = append(f.postponed, e)
 			c.bytes, c.postponedBytes = c.bytes+e.bytes, c.postponedBytes+e.bytes
 		}
+		return
 	case e.change.GetIdempotency() != nil:
 		f.blocks = append(f.blocks, e.change)
 	case e.change.GetPending() != nil:
@@ -224,6 +231,7 @@ func (c *Collector) classify(e *entry) {
 			c.selected[e.instance()] = e
 		}
 	}
+	c.cutBytes += e.bytes
 }
 
 // Err returns an error that wraps ErrDiverged if the current cut contradicts the reports. Such a cut
@@ -255,6 +263,7 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 		changes[e.feed] = append(changes[e.feed], e.change)
 	}
 	applied = map[storage.Partition]storage.AppliedOffset{}
+	c.cutBytes = 0
 	var incomplete *feed // the oldest feed of the Concern with changes left over
 	for _, f := range c.sorted {
 		c.dropSuperseded(f)

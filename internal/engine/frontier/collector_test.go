@@ -170,6 +170,25 @@ func TestCollectorCuts(t *testing.T) {
 	}
 }
 
+func TestExtendedCutIncludesTheUnfinishedOne(t *testing.T) {
+	changes := []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "b", 1}, {older, 2, 3, "a", 1}, {older, 3, 4, "c", 2}, {older, 4, 5, "b", 2}}
+	size := len(changes[0].record(t).Value) // the same for all
+	c := NewCollector(storage.Position{}, 1<<20)
+	add(t, c, changes...)
+	for _, step := range []struct {
+		readEpoch, reported uint64
+		changes             int
+	}{{2, 4, 2}, {3, 5, 5}} {
+		if c.Begin(frontierAt(t, step.readEpoch, limits{older: step.reported})); c.CutBytes() != step.changes*size {
+			t.Errorf("the cut at read epoch %d has %d bytes, want %d", step.readEpoch, c.CutBytes(), step.changes*size)
+		}
+	}
+	batches, applied := c.Finish()
+	if got, want := describe(batches), "1:a3 1:c4 1:b5"; got != want || applied[older].Number != 5 || c.CutBytes() != 0 {
+		t.Errorf("the cut is %q up to %v and leaves %d bytes, want %q up to number 5 and none", got, applied, c.CutBytes(), want)
+	}
+}
+
 func TestCutWaitsForEveryReportedChange(t *testing.T) {
 	c := NewCollector(storage.Position{}, 0)
 	c.Begin(frontierAt(t, 2, limits{older: 2, newer: 1}))

@@ -31,6 +31,22 @@ const shortChecks = 3
 // lost, or needs records that the log has deleted (ErrTrimmed). Any other error means that the
 // brokers did not respond. The position must have been read before the call.
 func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storage.Position) error {
+	reader, err := kafka.NewReader(log)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	return check(ctx, reader, config, at)
+}
+
+// check is like Check, but uses the client of a reader. It closes the client if the check fails,
+// because its metadata may describe brokers that have since been replaced.
+func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformConfig, at storage.Position) (err error) {
+	defer func() {
+		if err != nil {
+			reader.Close()
+		}
+	}()
 	if err := checkBinding(config, at); err != nil {
 		return err
 	}
@@ -38,11 +54,10 @@ func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig,
 	if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
-	admin, err := kafka.NewAdmin(log)
+	admin, err := reader.Admin()
 	if err != nil {
 		return err
 	}
-	defer admin.Close()
 	for n := 1; ; n++ {
 		if err = checkOffsets(ctx, admin, config, at, f); !errors.Is(err, errShort) || n == shortChecks {
 			break
@@ -56,7 +71,7 @@ func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig,
 	if err != nil || f.Next() == 0 {
 		return err
 	}
-	return checkLastReport(ctx, log, topology.NewNames(config), f)
+	return checkLastReport(ctx, reader, topology.NewNames(config), f)
 }
 
 // checkBinding is the part of Check that needs no brokers.
@@ -107,13 +122,8 @@ func checkRange(ctx context.Context, admin *kafka.Admin, tps []record.TopicParti
 }
 
 // checkLastReport checks that the epoch topic still has the last record that f has consumed.
-func checkLastReport(ctx context.Context, log kafka.Config, names topology.Names, f *frontier.Frontier) error {
-	reader, err := kafka.NewReader(log)
-	if err != nil {
-		return err
-	}
-	defer reader.Close()
-	_, err = reader.ReadUntil(ctx, record.TopicPartition{Topic: names.EpochTopic()}, f.Next()-1, f.Next(), func(r record.Record) error {
+func checkLastReport(ctx context.Context, reader *kafka.Reader, names topology.Names, f *frontier.Frontier) error {
+	_, err := reader.ReadUntil(ctx, record.TopicPartition{Topic: names.EpochTopic()}, f.Next()-1, f.Next(), func(r record.Record) error {
 		if r.Offset != f.Next()-1 || f.Follows(r.Value) {
 			return nil
 		}

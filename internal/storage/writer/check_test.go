@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -94,6 +95,39 @@ func TestWriterRefusesMismatchedDatabase(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Repeated checks share one client until one of them fails.
+func TestChecksReuseTheirClient(t *testing.T) {
+	r := newRig(t, 1)
+	target := memory(r)
+	r.random(50)
+	r.start(target, nil)
+	r.awaitOffsets()
+	reader, err := kafka.NewReader(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	client := func(at storage.Position, want error) *kafka.Admin {
+		t.Helper()
+		if err := writer.CheckWith(t.Context(), reader, r.published, at); !errors.Is(err, want) {
+			t.Fatalf("the check returned %v, want %v", err, want)
+		}
+		admin, err := reader.Admin()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return admin
+	}
+	first := client(r.position(target), nil)
+	if client(r.position(target), nil) != first {
+		t.Error("the second check has used another client")
+	}
+	if client(beforeTruncation(r), frontier.ErrDiverged) == first {
+		t.Error("the client was kept after a failure")
+	}
+	client(r.position(target), nil)
 }
 
 // A new owner resumes before a change that its predecessor has reported.

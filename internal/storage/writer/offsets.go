@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -16,9 +15,7 @@ func (w *Writer) stage(applied map[storage.Partition]storage.AppliedOffset) {
 	for p, at := range applied {
 		w.uncommitted[s.topicPartition(p)] = kafka.AppliedPosition(record.AppliedOffset(at), s.position.ReadEpoch)
 	}
-	if f, err := frontier.Decode(s.position.Frontier); err == nil {
-		w.uncommitted[w.epochs] = kafka.AppliedPosition(record.AppliedOffset{Next: f.Next()}, s.position.ReadEpoch)
-	}
+	w.uncommitted[w.epochs] = kafka.AppliedPosition(record.AppliedOffset{Next: s.nextReport}, s.position.ReadEpoch)
 }
 
 // stageAll queues the applied offsets of all existing partitions. That repairs offsets that were

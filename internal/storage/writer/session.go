@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -19,6 +21,8 @@ import (
 const (
 	// pollWait is the longest that one step of the writer waits for a record.
 	pollWait = 50 * time.Millisecond
+	// readAheadWait is the longest that reading ahead can delay the step after an update.
+	readAheadWait = 2 * time.Millisecond
 	// maxReadAhead is the size of the changes, read for later cuts, above which the writer reads only
 	// the partitions that the current cut needs.
 	maxReadAhead = 32 << 20
@@ -29,13 +33,18 @@ const (
 // errRestart ends a session that has not failed.
 var errRestart = errors.New("the session must start again")
 
-// session follows the log from one position of the target. It belongs to the goroutine of Run.
+// session follows the log from one position of the target. It belongs to the goroutine of Run, which
+// lends it to readAhead during an update.
 type session struct {
 	w     *Writer
 	names topology.Names
 	began time.Time
 	// position is the target's position after the last update.
 	position storage.Position
+	// nextReport is the offset in the epoch topic at which position.Frontier resumes.
+	nextReport int64
+	// checker is the client for the periodic checks of the log.
+	checker *kafka.Reader
 
 	// reports lists the records of the epoch topic that the frontier has not consumed yet.
 	reports   []record.Record
@@ -46,9 +55,14 @@ type session struct {
 	partitions map[record.TopicPartition]storage.Partition
 	// polled is a buffer for the follower.
 	polled []record.Record
+	// readErr is the error of readAhead. The session cannot collect another cut after it.
+	readErr error
 
-	// cut is the position that the cut being collected leads to, or nil if there is none.
+	// cut is the position that the cut being collected leads to, or nil if there is none. The
+	// frontier stands at this cut.
 	cut *storage.Position
+	// horizon is the offset in the epoch topic up to which the cut is extended, unless it fills a batch.
+	horizon int64
 	// update is the finished cut that has yet to be applied, or nil.
 	update *storage.Update
 	// nextCut is the time until which changes accumulate, unless they fill a batch.
@@ -63,6 +77,10 @@ func newSession(w *Writer, at storage.Position) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
+	checker, err := kafka.NewReader(w.cfg.Stream)
+	if err != nil {
+		return nil, err
+	}
 	follower, err := kafka.NewFollower(w.cfg.Stream)
 	if err != nil {
 		return nil, err
@@ -72,7 +90,7 @@ func newSession(w *Writer, at storage.Position) (*session, error) {
 	}
 	return &session{
 		w: w, names: w.names, began: time.Now(), position: at, frontier: f, collector: frontier.NewCollector(at, maxPostponed), follower: follower,
-		partitions: map[record.TopicPartition]storage.Partition{}, progress: time.Now(),
+		partitions: map[record.TopicPartition]storage.Partition{}, progress: time.Now(), nextReport: f.Next(), checker: checker,
 	}, nil
 }
 
@@ -85,22 +103,28 @@ func (s *session) wait() time.Duration {
 	switch {
 	case s.update != nil: // the target has failed
 		return pollWait
+	case len(s.reports) > 0, len(s.collector.Missing()) > 0:
+		return 0
 	case s.cut != nil:
-		return 0
-	case s.frontier.ReadEpoch() > s.position.ReadEpoch:
 		return min(max(time.Until(s.nextCut), 0), pollWait)
-	case len(s.reports) > 0:
-		return 0
 	}
 	return pollWait
 }
 
-// prepare consumes the available reports and changes, and sets s.update once a cut is complete.
+// prepare consumes the available reports and changes, and sets s.update once a cut is complete and
+// due. The reports do not give the size of the changes, so it extends the cut one step at a time.
 func (s *session) prepare(ctx context.Context) error {
 	if s.update != nil {
 		return nil
 	}
-	if s.cut == nil {
+	if s.readErr != nil {
+		return s.readErr
+	}
+	// Once a cut is due, ignore newer reports. Otherwise a steady load could delay it until it is full.
+	if s.cut == nil || time.Now().Before(s.nextCut) {
+		s.horizon = s.frontier.Next() + int64(len(s.reports))
+	}
+	if s.cut == nil || len(s.collector.Missing()) == 0 && !s.isDue() {
 		if err := s.advance(); err != nil {
 			return err
 		}
@@ -108,11 +132,8 @@ func (s *session) prepare(ctx context.Context) error {
 	if err := s.follow(ctx); err != nil {
 		return err
 	}
-	if err := cmp.Or(s.read(), s.collector.Err()); err != nil || len(s.collector.Missing()) > 0 {
+	if err := cmp.Or(s.read(), s.collector.Err()); err != nil || len(s.collector.Missing()) > 0 || !s.isDue() {
 		return err
-	}
-	if s.cut == nil && time.Now().Before(s.nextCut) {
-		return nil
 	}
 	u := storage.Update{From: s.position.ReadEpoch, To: s.position}
 	if s.cut != nil {
@@ -124,11 +145,16 @@ func (s *session) prepare(ctx context.Context) error {
 	return nil
 }
 
-// advance passes reports to the frontier, and begins a cut if one is due. It stops at the first cut
-// that fills a batch, so that a writer that is far behind catches up in steps.
+// isDue reports whether the current cut should be written as soon as it is complete.
+func (s *session) isDue() bool {
+	return s.isFull() || !time.Now().Before(s.nextCut) && s.frontier.Next() >= s.horizon
+}
+
+// advance passes reports to the frontier until it reaches a later read epoch or fills a batch, and
+// begins or extends the cut accordingly.
 func (s *session) advance() error {
-	full := s.isFull()
-	for ; len(s.reports) > 0 && !full; s.reports = s.reports[1:] {
+	next, readEpoch := s.frontier.Next(), s.frontier.ReadEpoch()
+	for ; len(s.reports) > 0 && s.frontier.ReadEpoch() == readEpoch && !s.isFull(); s.reports = s.reports[1:] {
 		r := &s.reports[0]
 		if r.Offset != s.frontier.Next() { // the topic was trimmed or truncated, which the next session's check reports
 			return fmt.Errorf("%s continues at offset %d instead of %d", r.Topic, r.Offset, s.frontier.Next())
@@ -136,9 +162,8 @@ func (s *session) advance() error {
 		if err := s.frontier.Add(r.Value); err != nil {
 			return err
 		}
-		full = s.isFull()
 	}
-	if s.frontier.ReadEpoch() == s.position.ReadEpoch || !full && time.Now().Before(s.nextCut) {
+	if s.frontier.ReadEpoch() == s.position.ReadEpoch || s.cut != nil && s.frontier.Next() == next {
 		return nil
 	}
 	state, err := s.frontier.Encode()
@@ -154,9 +179,11 @@ func (s *session) advance() error {
 	return nil
 }
 
-// isFull reports whether the frontier stands at a new cut that fills a batch.
+// isFull reports whether the frontier stands at a new cut that fills a batch, or that the
+// collector cannot extend.
 func (s *session) isFull() bool {
-	return s.frontier.ReadEpoch() > s.position.ReadEpoch && s.unapplied() >= uint64(s.w.cfg.BatchMax) //nolint:gosec // validated
+	return s.frontier.ReadEpoch() > s.position.ReadEpoch &&
+		(s.unapplied() >= uint64(s.w.cfg.BatchMax) || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed()) //nolint:gosec // validated
 }
 
 // unapplied returns the number of reported changes beyond the applied offsets.
@@ -233,21 +260,52 @@ func (s *session) read() (err error) {
 		if s.polled, err = s.follower.Poll(s.polled[:0], wait); err != nil || len(s.polled) == 0 {
 			return err
 		}
-		p := s.partitions[record.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
-		needed := slices.Contains(s.collector.Missing(), p)
-		for i := range s.polled {
-			added, err := s.collector.Add(p, &s.polled[i])
-			if err != nil {
-				return err
-			}
-			if added {
-				s.backlog.add(p, &s.polled[i], s.w.telemetry)
-			}
-			if added && needed {
-				s.progress = time.Now()
-			}
+		if err := s.collect(); err != nil {
+			return err
 		}
 	}
+}
+
+// readAhead starts to pass records to the collector if the session has a backlog of reports, so that
+// the next cut is decoded while the target writes this one. The caller must not use the session until
+// stop has returned.
+func (s *session) readAhead() (stop func()) {
+	if len(s.reports) == 0 {
+		return func() {}
+	}
+	var stopped atomic.Bool
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		// Stay below maxReadAhead, at which follow discards the fetched records.
+		for !stopped.Load() && s.readErr == nil && s.collector.Bytes() < maxReadAhead*3/4 {
+			if s.polled, s.readErr = s.follower.Poll(s.polled[:0], readAheadWait); len(s.polled) > 0 {
+				s.readErr = s.collect()
+			}
+		}
+	})
+	return func() {
+		stopped.Store(true)
+		reading.Wait()
+	}
+}
+
+// collect passes s.polled to the collector.
+func (s *session) collect() error {
+	p := s.partitions[record.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
+	needed := slices.Contains(s.collector.Missing(), p)
+	for i := range s.polled {
+		added, err := s.collector.Add(p, &s.polled[i])
+		if err != nil {
+			return err
+		}
+		if added {
+			s.backlog.add(p, &s.polled[i], s.w.telemetry)
+		}
+		if added && needed {
+			s.progress = time.Now()
+		}
+	}
+	return nil
 }
 
 // applied records that s.update has been written. It returns errRestart if the session cannot
@@ -257,8 +315,8 @@ func (s *session) applied() error {
 	maps.Copy(all, u.To.Applied)
 	s.position, s.update = u.To, nil
 	s.position.Applied = all
-	if u.To.ReadEpoch > u.From {
-		s.progress = time.Now()
+	if u.To.ReadEpoch != u.From {
+		s.nextReport, s.progress = s.frontier.Next(), time.Now()
 	}
 	s.nextCut = time.Now().Add(s.w.cfg.Linger * time.Duration(min(1+countChanges(u)/1000, maxLingers)))
 	if s.collector.Overflowed() {
@@ -277,18 +335,29 @@ func countChanges(u *storage.Update) (n int) {
 	return n
 }
 
+// countBytes returns the size of the instances in an update.
+func countBytes(u *storage.Update) (n int) {
+	for _, b := range u.Batches {
+		for _, c := range b.Changes {
+			n += len(c.GetAfter().GetValue())
+		}
+	}
+	return n
+}
+
 // obstacleGrace is how long a session waits for a cut before it reports what it is waiting for.
 const obstacleGrace = 2 * time.Second
 
 // obstacle describes what keeps the session from completing the next cut, or returns "".
 func (s *session) obstacle() string {
-	if s.update != nil || s.cut == nil && (s.unapplied() == 0 || s.frontier.ReadEpoch() > s.position.ReadEpoch) {
+	missing := s.collector.Missing()
+	if s.update != nil || len(missing) == 0 && (s.unapplied() == 0 || s.frontier.ReadEpoch() > s.position.ReadEpoch) {
 		s.progress = time.Now()
 	}
 	if time.Since(s.progress) < obstacleGrace {
 		return ""
 	}
-	if missing := s.collector.Missing(); len(missing) > 0 {
+	if len(missing) > 0 {
 		tp := s.topicPartition(missing[0])
 		return fmt.Sprintf("%s[%d] waits for change number %d, which was committed but has not arrived", tp.Topic, tp.Partition, s.collector.Read(missing[0]).Number+1)
 	}

@@ -38,13 +38,15 @@ type Config struct {
 	// BatchMax is the number of changes at which an update is written without waiting for more. An
 	// update can be larger, because it never divides a read epoch. Default 20,000.
 	BatchMax int
+	// BatchBytes is like BatchMax, for the size of the changes in bytes. Default 32 MiB.
+	BatchBytes int
 	// Linger is the minimum time between updates that are not full, so that an instance that
 	// changes several times is written once. A change that follows an idle period is written
 	// immediately. Under load the interval grows by Linger for every 1,000 changes in the last
 	// update, up to four times Linger. Default 100 ms.
 	Linger time.Duration
-	// ApplyTimeout limits the duration of an update with up to BatchMax changes. A larger update
-	// gets proportionally more time. Default 30 s.
+	// ApplyTimeout limits the duration of an update within BatchMax and BatchBytes. A larger
+	// update gets proportionally more time. Default 30 s.
 	ApplyTimeout time.Duration
 	// StopTimeout limits how long an update in progress may continue after Run's context ends.
 	// Default 5 s.
@@ -60,6 +62,9 @@ type Config struct {
 func (c Config) WithDefaults() Config {
 	if c.BatchMax == 0 {
 		c.BatchMax = 20_000
+	}
+	if c.BatchBytes == 0 {
+		c.BatchBytes = 32 << 20
 	}
 	if c.Linger == 0 {
 		c.Linger = 100 * time.Millisecond
@@ -85,7 +90,7 @@ func (c Config) Validate() error {
 	if c.Published == nil || c.Target == nil || c.TargetName == "" {
 		errs = append(errs, errors.New("the fields Published, Target and TargetName are required"))
 	}
-	if c.BatchMax < 0 || c.Linger < 0 || c.ApplyTimeout < 0 || c.StopTimeout < 0 || c.RetryMax < 0 {
+	if c.BatchMax < 0 || c.BatchBytes < 0 || c.Linger < 0 || c.ApplyTimeout < 0 || c.StopTimeout < 0 || c.RetryMax < 0 {
 		errs = append(errs, errors.New("limits and timeouts must not be negative"))
 	}
 	return errors.Join(errs...)
@@ -279,7 +284,7 @@ func (w *Writer) startSession(ctx context.Context) error {
 		return err
 	}
 	config := w.cfg.Published()
-	if err := Check(ctx, w.cfg.Stream, config, at); err != nil {
+	if err := check(ctx, w.session.checker, config, at); err != nil {
 		return err
 	}
 	if at.Log == (storage.Log{}) {
@@ -305,6 +310,7 @@ func (w *Writer) startSession(ctx context.Context) error {
 func (w *Writer) endSession() {
 	if w.session != nil {
 		w.session.follower.Close()
+		w.session.checker.Close()
 		w.session = nil
 	}
 }
@@ -330,7 +336,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 	defer func() { w.nextCheck = time.Now().Add(checkInterval) }()
 	ctx, cancel = context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	err := Check(ctx, w.cfg.Stream, w.cfg.Published(), s.position)
+	err := check(ctx, s.checker, w.cfg.Published(), s.position)
 	if txn.CodeOf(err) == errcode.FailedPrecondition {
 		return err
 	}
@@ -345,7 +351,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 
 // apply writes an update. After ctx ends, it lets the transaction finish for up to StopTimeout.
 func (w *Writer) apply(ctx context.Context, u *storage.Update) error {
-	timeout := w.cfg.ApplyTimeout * time.Duration(max(countChanges(u)/w.cfg.BatchMax, 1))
+	timeout := w.cfg.ApplyTimeout * time.Duration(max(countChanges(u)/w.cfg.BatchMax, countBytes(u)/w.cfg.BatchBytes, 1))
 	applyCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
@@ -356,7 +362,9 @@ func (w *Writer) apply(ctx context.Context, u *storage.Update) error {
 		}
 	})()
 	began := time.Now()
+	stop := w.session.readAhead()
 	err := w.cfg.Target.Apply(applyCtx, *u)
+	stop()
 	w.telemetry.recordUpdate(u, &w.session.backlog, began, err)
 	return err
 }

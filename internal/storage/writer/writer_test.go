@@ -185,6 +185,60 @@ func TestBacklogIsWrittenInSteps(t *testing.T) {
 	}
 }
 
+// A backlog of few but large changes is divided by size. An update exceeds BatchBytes by less than one
+// read epoch.
+func TestUpdatesAreBoundedInBytes(t *testing.T) {
+	const changeBytes, perEpoch, epochs, limit = 50_000, 2, 30, 250_000
+	r := newRig(t, 2)
+	target := memory(r)
+	var largest atomic.Int64
+	target.Before = func(u storage.Update) error {
+		var size int64
+		for _, b := range u.Batches {
+			for _, c := range b.Changes {
+				size += int64(len(c.GetAfter().GetValue()))
+			}
+		}
+		largest.Store(max(largest.Load(), size))
+		return nil
+	}
+	for i := range epochs * perEpoch {
+		r.send(storagetest.Put(r.kind.Thing(fmt.Sprint(i), map[string]any{"raw": make([]byte, changeBytes)}), 1))
+		if (i+1)%perEpoch == 0 {
+			r.closeEpoch()
+		}
+	}
+	r.start(target, func(c *writer.Config) { c.BatchBytes = limit })
+	r.awaitOffsets()
+	r.check(target)
+	if n := largest.Load(); n < limit || n >= limit+perEpoch*changeBytes {
+		t.Errorf("the largest update has %d bytes, want between %d and %d", n, limit, limit+perEpoch*changeBytes)
+	}
+}
+
+// A corrupt record that is read while an update is being retried still stops the writer, and is named.
+func TestCorruptRecordIsFoundWhileReadingAhead(t *testing.T) {
+	r := newRig(t, 1)
+	target := memory(r)
+	var attempts atomic.Int64
+	target.Before = func(u storage.Update) error {
+		if len(u.Batches) > 0 && attempts.Add(1) <= 3 {
+			time.Sleep(100 * time.Millisecond)
+			return errors.New("connection refused")
+		}
+		return nil
+	}
+	r.put(r.thing("a", 1))
+	before, end := r.readEpoch, r.ends[r.tp(0)]
+	r.write(record.Record{Topic: r.topic, Value: []byte{0xff, 0xff, 0xff}})
+	r.put(r.thing("b", 1))
+	w, _ := r.start(target, func(c *writer.Config) { c.BatchBytes = 1 })
+	r.awaitStopped(w, fmt.Sprintf("%s[0]@%d", r.topic, end))
+	if at := r.position(target); at.ReadEpoch > before {
+		t.Errorf("the target is at read epoch %d, want at most %d", at.ReadEpoch, before)
+	}
+}
+
 // A read epoch is written in one update, even if it exceeds BatchMax and the limit for reading ahead.
 func TestLargeReadEpochIsNotDivided(t *testing.T) {
 	r := newRig(t, 2)

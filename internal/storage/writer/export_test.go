@@ -1,0 +1,4 @@
+package writer
+
+// CheckWith exports check for tests.
+var CheckWith = check
