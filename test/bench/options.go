@@ -76,6 +76,7 @@ const (
 	wlKeyVolume  = "key-volume"
 	wlSnapshot   = "snapshot"
 	wlStorage    = "storage"
+	wlLag        = "lag"
 	wlTakeover   = "takeover"
 	wlProcesses  = "processes"
 	wlTunnel     = "tunnel"
@@ -88,7 +89,7 @@ const (
 )
 
 func knownWorkloads() []string {
-	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlStorage, wlTakeover, wlProcesses, wlTunnel, wlPush}
+	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlStorage, wlLag, wlTakeover, wlProcesses, wlTunnel, wlPush}
 }
 
 // The "hot" workload measures contention: hotInFlight callers trade among only hotCharacters

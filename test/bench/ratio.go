@@ -169,7 +169,15 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 func (r *result) judgeBounds(broker string, add func(ratio)) {
 	for _, s := range r.Storage {
 		if s.Broker == broker {
-			add(ratio{Broker: broker, Name: "storage worker alone: coalesced rows/s", Value: s.RowRate, Target: 30_000, Absolute: true})
+			add(ratio{Broker: broker, Name: "storage worker alone: coalesced rows/s", Value: s.RowRate, Target: 60_000, Absolute: true})
+		}
+	}
+	for _, l := range r.Lags {
+		if l.Broker == broker {
+			add(ratio{
+				Broker: broker, Name: fmt.Sprintf("database: s behind at most, processors: %d", l.Processors), Value: l.Lag.Max.Seconds(),
+				Target: 1, Less: true, Absolute: true,
+			})
 		}
 	}
 	for _, t := range r.Takeovers {

@@ -24,6 +24,7 @@ type result struct {
 	Options   options        `json:"options"`
 	Cells     []cell         `json:"cells"`
 	Storage   []storageCell  `json:"storage,omitempty"`
+	Lags      []lagCell      `json:"lags,omitempty"`
 	Snapshots []ratio        `json:"snapshots,omitempty"`
 	KeyVolume []ratio        `json:"key_volume,omitempty"`
 	Takeovers []takeoverCell `json:"takeovers,omitempty"`
@@ -206,6 +207,9 @@ func (r *result) print(out io.Writer) error {
 	for _, s := range r.Storage {
 		_, _ = fmt.Fprintf(out, "storage worker alone, %s: %d changes, %d rows in %.2f s: %.0f rows/s, %d database transactions, %.0f µs CPU per row, RSS %d MiB\n",
 			s.Broker, s.Changes, s.Rows, s.Seconds, s.RowRate, s.Batches, s.CPUPer, s.RSS>>20)
+	}
+	for _, l := range r.Lags {
+		_, _ = fmt.Fprintf(out, "lag of the database, %s: %s\n", l.Broker, l)
 	}
 	for _, p := range r.Push {
 		p.print(out)

@@ -281,6 +281,7 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 		{"key volume", []string{wlKeyVolume}, r.keyVolume},
 		{"snapshot", []string{wlSnapshot}, r.snapshots},
 		{"storage", []string{wlStorage}, r.storage},
+		{"lag", []string{wlLag}, r.lags},
 		{"takeover", []string{wlTakeover}, r.takeover},
 		{"processes", []string{wlProcesses}, r.processes},
 		{"tunnel", []string{wlTunnel}, r.tunnel},
@@ -288,7 +289,7 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	}
 	for _, part := range parts {
 		// These workloads run only on the first broker.
-		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
+		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlLag, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
 		if !slices.ContainsFunc(part.workloads, r.o.has) || once && kind != r.o.Brokers[0] {
 			continue
 		}
