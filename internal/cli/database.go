@@ -32,7 +32,7 @@ func newDatabase(app node.Application) *cobra.Command {
 }
 
 func newMigrate(app node.Application) *cobra.Command {
-	return targetCommand(app, "migrate", "Apply pending migrations to every storage target", false, func(ctx context.Context, t targetSession) error {
+	return targetCommand(app, "migrate", "Apply pending migrations to every storage target, and guard its tables against writes by other programs", false, func(ctx context.Context, t targetSession) error {
 		applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
 		if err != nil {
 			return err
@@ -42,6 +42,9 @@ func newMigrate(app node.Application) *cobra.Command {
 		}
 		if err := t.CheckSchema(ctx); err != nil && !pg.IsUnavailable(err) {
 			return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; run \"db draft\" to generate the missing migration: %w", err)
+		}
+		if err := pg.InstallGuards(ctx, t.Target); err != nil {
+			return err
 		}
 		t.printf("up to date")
 		return nil

@@ -61,6 +61,7 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	run(0, []string{"n  note\n0  NULL\n"}, "sql", "SELECT count(*) AS n, NULL AS note FROM player")
 	run(0, []string{"one  two\n1    2\n", "three\na\\nb\n"}, "sql", "SELECT 1 AS one,\n 2 AS two;\nSELECT 'a\nb' AS three")
 	run(3, []string{"read-only"}, "sql", "DELETE FROM player")
-	run(0, []string{"DELETE 0"}, "sql", "--write", "DELETE FROM player")
+	run(3, []string{"DELETE of table player is reserved for the Concern player"}, "sql", "--write", "DELETE FROM player")
+	run(0, []string{"DELETE 0"}, "sql", "--write", "SET LOCAL rkcy.writer = 'on'; DELETE FROM player")
 	run(3, []string{"nonsense"}, "sql", "SELECT nonsense;\nSELECT 1 AS later;")
 }

@@ -372,6 +372,7 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	err = db.CheckSchema(ctx)
 	switch {
 	case err == nil:
+		d.checkGuards(ctx, check, db)
 		if !d.checkPosition(ctx, check, db) {
 			return
 		}
@@ -390,6 +391,17 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		d.add(check, checkFailed, "start the database, or set its address with --postgres, "+platformfile.EnvPostgresDSN+" or dsn in the platform file", "%s is unreachable: %v", pg.Redact(t.GetDsn()), err)
 	default:
 		d.add(check, checkFailed, d.app.Name+" db migrate", "%v", err)
+	}
+}
+
+// checkGuards adds a finding if other programs can write to the tables that migrations have created.
+func (d *doctor) checkGuards(ctx context.Context, check string, db *pg.Target) {
+	switch tables, err := pg.Unguarded(ctx, db); {
+	case err != nil:
+		d.add(check, checkFailed, "", "%v", err)
+	case len(tables) > 0:
+		d.add(check, checkWarning, fmt.Sprintf("run \"%[1]s db migrate\", and then \"%[1]s verify\"", d.app.Name),
+			"other programs can write to %s, because the write guard is missing or disabled", strings.Join(tables, ", "))
 	}
 }
 

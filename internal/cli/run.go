@@ -251,6 +251,15 @@ func prepare(ctx context.Context, app node.Application, cfg platformfile.Config,
 		if _, err := pg.Migrate(ctx, t.GetDsn(), app.Migrations, logger); err != nil {
 			return fmt.Errorf("migrate storage target %s: %w", t.GetName(), err)
 		}
+		target, err := openTarget(app, t, logger)
+		if err != nil {
+			return err
+		}
+		err = pg.InstallGuards(ctx, target)
+		target.Close()
+		if err != nil {
+			return fmt.Errorf("storage target %s: %w", t.GetName(), err)
+		}
 	}
 	return nil
 }

@@ -39,23 +39,8 @@ END $$`}
 		if !m.Existing {
 			continue
 		}
-		shared, all := m.Shared()
-		unique := slices.ContainsFunc(mappings, func(v storage.Mapping) bool { return v.Unique != nil && v.Unique.Of.Concern == m.Concern })
-		events := "TRUNCATE"
-		if !all {
-			var own []string
-			for _, c := range m.Columns {
-				if !c.ReadOnly {
-					own = append(own, quote(c.Name))
-				}
-			}
-			events += " OR DELETE OR UPDATE OF " + strings.Join(own, ", ")
-			if !shared || unique {
-				events += " OR INSERT"
-			}
-		}
 		statements = append(statements, fmt.Sprintf("CREATE OR REPLACE TRIGGER %[1]s BEFORE %[2]s ON %[3]s FOR EACH STATEMENT EXECUTE FUNCTION %[1]s(%[4]s, %[5]s)",
-			guardFunction, events, nameOf(m), literal("", m.Concern), literal("", writer)))
+			guardFunction, guardedEvents(m, mappings), nameOf(m), literal("", m.Concern), literal("", writer)))
 	}
 	return statements
 }
@@ -92,7 +77,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 		if left > 0 {
 			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d commands in %s have not been processed yet", left, inboxTable)
 		}
-		_, err := tx.Exec(ctx, "DROP TABLE IF EXISTS "+strings.Join(names, ", ")+"; DROP FUNCTION IF EXISTS "+guardFunction+", "+changedTable+" CASCADE")
+		_, err := tx.Exec(ctx, "DROP TABLE IF EXISTS "+strings.Join(names, ", ")+"; DROP FUNCTION IF EXISTS "+guardFunction+", "+ownGuard+", "+changedTable+" CASCADE")
 		return err
 	})
 }
@@ -113,7 +98,7 @@ func (t *Target) Empty(ctx context.Context) error {
 	}
 	// A single TRUNCATE is atomic and allows foreign keys among these tables. It fails if any other
 	// table references one of them.
-	if _, err := t.pool.Exec(ctx, "TRUNCATE "+strings.Join(names, ", ")); err != nil {
+	if _, err := t.pool.Exec(ctx, passGuard+"; TRUNCATE "+strings.Join(names, ", ")); err != nil {
 		return fmt.Errorf("postgres: empty %s: %w", strings.Join(names, ", "), err)
 	}
 	return nil

@@ -131,6 +131,7 @@ func withProviders(
 	if err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "postgres: migrations: %w", err)
 	}
+	cfg.ConnConfig.RuntimeParams["application_name"] = migrationClient
 	pool, err := pgxpool.NewWithConfig(ctx, cfg)
 	if err != nil {
 		return fmt.Errorf("postgres: migrations: %w", err)

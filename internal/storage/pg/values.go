@@ -68,7 +68,7 @@ const notAllowed = "42501"
 func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
 	index, of := tbl.mapping, tbl.mapping.Unique.Of
 	// Block writers and concurrent backfills.
-	if _, err := tx.Exec(ctx, "LOCK TABLE "+quote(index.Table)+" IN SHARE ROW EXCLUSIVE MODE"); err != nil {
+	if _, err := tx.Exec(ctx, passGuard+"; LOCK TABLE "+quote(index.Table)+" IN SHARE ROW EXCLUSIVE MODE"); err != nil {
 		return err
 	}
 	var done bool

@@ -1,0 +1,130 @@
+package pg
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+const (
+	// ownGuard names the function and the triggers that guard the tables that are not imported.
+	ownGuard = "rkcy_write_guard"
+	// migrationClient is the application_name of the sessions that run migrations, which ownGuard lets
+	// pass. Unlike guardSetting, a connection pooler keeps it across transactions, and it does not hide
+	// a migration's changes of read-only columns from the processors.
+	migrationClient = "rkcy migrate"
+	// passGuard lets the rest of a transaction write to guarded tables.
+	passGuard = "SELECT set_config('" + guardSetting + "', 'on', true)"
+	// guardLock is the advisory lock that serializes the installation of guards.
+	guardLock = 0x726b6379_67756172
+
+	createOwnGuard = `CREATE OR REPLACE FUNCTION ` + ownGuard + `() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' AND current_setting('application_name') <> '` + migrationClient + `' THEN
+        RAISE EXCEPTION '% of table % is reserved for the Concern %; submit a transaction to the platform instead', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
+            USING ERRCODE = 'insufficient_privilege',
+            HINT = 'To edit rows anyway, run SET LOCAL ` + guardSetting + ` = ''on'' in the same transaction, and then "instance repair --from database" for each instance.';
+    END IF;
+    RETURN NULL;
+END $$`
+
+	// readUnguarded lists the tables that exist, but whose guard is missing or does not fire in ordinary
+	// sessions.
+	readUnguarded = `SELECT t.name FROM unnest($1::text[]) AS t(name) WHERE to_regclass(t.name) IS NOT NULL
+AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass(t.name) AND tgname = '` + ownGuard + `' AND tgenabled IN ('O', 'A'))`
+	// readPartialGuards lists the tables whose guard does not reject all updates. 16 is the bit for UPDATE.
+	readPartialGuards = `SELECT t.name FROM unnest($1::text[]) AS t(name)
+JOIN pg_trigger ON tgrelid = to_regclass(t.name) AND tgname = '` + ownGuard + `' WHERE tgtype & 16 = 0 OR tgattr::text <> ''`
+)
+
+// guardedEvents returns the trigger events that other programs must not cause in the table of m.
+func guardedEvents(m storage.Mapping, mappings []storage.Mapping) string {
+	shared, all := m.Shared()
+	if all {
+		return "TRUNCATE"
+	}
+	events := "TRUNCATE OR DELETE OR UPDATE"
+	if shared || m.Existing { // PostgreSQL refuses to drop or retype a column that a trigger names
+		var own []string
+		for _, c := range m.Columns {
+			if !c.ReadOnly {
+				own = append(own, quote(c.Name))
+			}
+		}
+		events += " OF " + strings.Join(own, ", ")
+	}
+	if !shared || slices.ContainsFunc(mappings, func(v storage.Mapping) bool { return v.Unique != nil && v.Unique.Of.Concern == m.Concern }) {
+		events += " OR INSERT"
+	}
+	return events
+}
+
+// ownGuards returns the quoted names of the tables that are not imported, and for each the statement
+// that creates its guard.
+func ownGuards(mappings []storage.Mapping) (tables []string, create map[string]string) {
+	create = map[string]string{}
+	for _, m := range mappings {
+		if m.Existing {
+			continue
+		}
+		events := guardedEvents(m, mappings)
+		for _, w := range wanted(m) {
+			tables = append(tables, w.table)
+			create[w.table] = fmt.Sprintf("CREATE OR REPLACE TRIGGER %[1]s BEFORE %[2]s ON %[3]s FOR EACH STATEMENT EXECUTE FUNCTION %[1]s(%[4]s)",
+				ownGuard, events, w.table, literal("", m.Concern))
+			events = "TRUNCATE OR DELETE OR UPDATE OR INSERT" // the remaining tables are child tables
+		}
+	}
+	return tables, create
+}
+
+// Unguarded returns the tables that InstallGuards has yet to protect.
+func Unguarded(ctx context.Context, t *Target) ([]string, error) {
+	tables, _ := ownGuards(t.cfg.Mappings)
+	return filterTables(ctx, t.pool, readUnguarded, tables)
+}
+
+// filterTables runs a query that selects some of the given table names.
+func filterTables(ctx context.Context, db querier, query string, tables []string) (selected []string, err error) {
+	rows, err := db.Query(ctx, query, tables)
+	if err == nil {
+		selected, err = pgx.CollectRows(rows, pgx.RowTo[string])
+	}
+	if err != nil {
+		return nil, fmt.Errorf("postgres: inspect the write guards: %w", Describe(err))
+	}
+	return selected, nil
+}
+
+// InstallGuards makes PostgreSQL reject writes by other programs to the tables that are not imported,
+// by the rules of Guards. Migrations may still write. The caller must own the tables. InstallGuards is
+// idempotent.
+func InstallGuards(ctx context.Context, t *Target) error {
+	tables, create := ownGuards(t.cfg.Mappings)
+	missing, err := filterTables(ctx, t.pool, readUnguarded, tables)
+	if err != nil {
+		return err
+	}
+	// The guard of a table that has or had read-only columns may be outdated.
+	outdated, err := filterTables(ctx, t.pool, readPartialGuards, tables)
+	if err != nil {
+		return err
+	}
+	for _, m := range t.cfg.Mappings {
+		if shared, _ := m.Shared(); shared && !m.Existing {
+			outdated = append(outdated, nameOf(m))
+		}
+	}
+	// Use a transaction per table, because locking several could deadlock with a storage worker.
+	for _, table := range slices.Compact(slices.Sorted(slices.Values(append(missing, outdated...)))) {
+		if _, err := t.pool.Exec(ctx, fmt.Sprintf("SELECT pg_advisory_xact_lock(%d); %s; %s", int64(guardLock), createOwnGuard, create[table])); err != nil {
+			return fmt.Errorf("postgres: install the write guard of table %s, which only its owner may do: %w", table, Describe(err))
+		}
+	}
+	return nil
+}

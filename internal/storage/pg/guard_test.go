@@ -1,0 +1,95 @@
+package pg
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+func wantUnguarded(t *testing.T, target *Target, want int) {
+	t.Helper()
+	if got, err := Unguarded(t.Context(), target); err != nil || len(got) != want {
+		t.Fatalf("the unguarded tables are %v, want %d (%v)", got, want, err)
+	}
+}
+
+func installGuards(t *testing.T, target *Target) {
+	t.Helper()
+	if err := InstallGuards(t.Context(), target); err != nil {
+		t.Fatal(err)
+	}
+	wantUnguarded(t, target, 0)
+}
+
+// wantGuarded runs a statement, and checks whether the guard rejects it.
+func wantGuarded(t *testing.T, target *Target, sql string, want bool) {
+	t.Helper()
+	_, err := target.pool.Exec(t.Context(), sql)
+	if got := err != nil && strings.Contains(err.Error(), "is reserved for the Concern"); got != want || !want && err != nil {
+		t.Errorf("%s: error %v, want a rejection by the guard: %v", sql, err, want)
+	}
+}
+
+// The platform's own writes pass the guards.
+func TestConformanceWithGuards(t *testing.T) {
+	storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target {
+		target := ready(t, mappings)
+		installGuards(t, target)
+		return target
+	})
+}
+
+func TestGuardRejectsOtherPrograms(t *testing.T) {
+	mappings := storagetest.Mappings(storagetest.NewKind())
+	target := ready(t, mappings)
+	wantUnguarded(t, target, 7)
+	installGuards(t, target)
+	for _, table := range []string{"first", "own_word"} {
+		for _, sql := range []string{"DELETE FROM " + table, "TRUNCATE " + table, "INSERT INTO " + table + " SELECT * FROM " + table} {
+			wantGuarded(t, target, "SET LOCAL rkcy.writer = 'on'; "+sql, false)
+			wantGuarded(t, target, sql, true)
+		}
+	}
+	wantGuarded(t, target, "UPDATE first SET rkcy_version = 1", true)
+	if err := target.Empty(t.Context()); err != nil {
+		t.Error(err)
+	}
+
+	execute(t, target.cfg.DSN, "ALTER TABLE first DISABLE TRIGGER USER")
+	wantUnguarded(t, target, 1)
+	installGuards(t, target)
+	wantGuarded(t, target, "DELETE FROM first", true)
+
+	files := migrations(mappings)
+	files["00002_data.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up\nUPDATE first SET flag = true;\nALTER TABLE first ALTER \"order\" TYPE bigint, DROP big;\n")}
+	files["00003_more.sql"] = &fstest.MapFile{Data: []byte("-- +goose NO TRANSACTION\n-- +goose Up\nDELETE FROM own_word;\n")}
+	if applied, err := Migrate(t.Context(), target.cfg.DSN, files, nil); err != nil || len(applied) != 2 {
+		t.Errorf("applied %v, want both migrations (%v)", applied, err)
+	}
+}
+
+func TestGuardAllowsReadOnlyColumns(t *testing.T) {
+	m := storagetest.NewKind().Mapping("thing", "thing")
+	setReadOnly := func(name string) []storage.Mapping {
+		m.Columns = slices.Clone(m.Columns)
+		for i, c := range m.Columns {
+			m.Columns[i].ReadOnly = c.Name == name
+		}
+		return []storage.Mapping{m}
+	}
+	target := ready(t, setReadOnly("flag"))
+	installGuards(t, target)
+	wantGuarded(t, target, "UPDATE thing SET flag = true", false)
+	wantGuarded(t, target, "UPDATE thing SET big = 1", true)
+
+	for _, name := range []string{"big", "none", "big"} {
+		target = open(t, Config{DSN: target.cfg.DSN, Mappings: setReadOnly(name)})
+		installGuards(t, target)
+		wantGuarded(t, target, "UPDATE thing SET flag = true", true)
+		wantGuarded(t, target, "UPDATE thing SET big = 1", name != "big")
+	}
+}
