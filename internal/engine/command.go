@@ -53,6 +53,7 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
 		{Name: txn.CommandUpdate, run: s.update},
 		{Name: txn.CommandDelete, run: s.delete},
+		{Name: protocol.CommandRepair, run: misplacedRepair},
 	} {
 		s.byName[c.Name] = c
 	}
@@ -89,7 +90,9 @@ func misplaced(name string) func(concern.Context, proto.Message, payload) (proto
 func (s *CommandSet) unknown(name string) error {
 	var known []string
 	for n := range s.byName {
-		known = append(known, n)
+		if n != protocol.CommandRepair {
+			known = append(known, n)
+		}
 	}
 	slices.Sort(known)
 	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; available commands: %s", s.Definition.Name, name, strings.Join(known, ", "))

@@ -183,7 +183,17 @@ func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.EpochReport 
 	return r
 }
 
-// replyPosition responds to a position request with the sequence number of the partition's last change.
+// replyPosition responds to a position request with the sequence number of the partition's last change,
+// and with the requested instances as they are cached after that change.
 func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
-	o.reply(r.GetReplyTo(), &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.changes}, nil)
+	response := &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.changes}
+	size := 0
+	for _, key := range r.GetKeys() {
+		cached := p.instances.Peek(key)
+		if size += len(cached.GetValue()) + 2*fieldOverhead; size > o.env.cfg.limits.instance() && len(response.Results) > 0 {
+			break
+		}
+		response.Results = append(response.Results, &rkcyv1.StepResult{Value: cached.GetValue(), Version: cached.GetVersion(), Skipped: cached == nil})
+	}
+	o.reply(r.GetReplyTo(), response, nil)
 }

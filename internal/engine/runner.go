@@ -38,6 +38,8 @@ type runResult struct {
 	addedSteps    []*rkcyv1.Step
 	parentUpdates []*rkcyv1.Related
 	events        []*rkcyv1.Event
+	// repair is the payload of the visit's step if that is a repair, and otherwise nil.
+	repair *rkcyv1.RepairPayload
 }
 
 // run executes the steps of a visit on a private copy of the instance, and adds their results to results.
@@ -60,6 +62,10 @@ func (r *runner) run(p *partition, v *rkcyv1.Visit, t *target, results []*rkcyv1
 			r.finished(p, set.byName[txn.CommandRead], v, i, nil)
 		}
 		return out, nil
+	}
+	if isRepair(v) {
+		failure = r.repair(p, v, t, &out)
+		return out, failure
 	}
 	instance, err := set.decode(base, key)
 	if err != nil {

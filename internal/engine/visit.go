@@ -152,10 +152,10 @@ func (x *executor) proceed(p *partition, v *rkcyv1.Visit, t protocol.Transition,
 func changeOf(c *Concern, v *rkcyv1.Visit, t *target, result *runResult) *rkcyv1.Change {
 	after, intent := &rkcyv1.Instance{Value: result.after}, t.lock.Intent()
 	if result.after != nil {
-		if after.Version = t.base.GetVersion() + 1; intent != nil { // the version increases only once per transaction
+		if after.Version = max(t.base.GetVersion(), result.repair.GetAfter().GetVersion()) + 1; intent != nil { // the version increases only once per transaction
 			after.Version = max(intent.GetVersion(), 1)
 		}
-		if t.base.GetVersion() > 0 {
+		if after.Related = result.repair.GetAfter().GetRelated(); t.base.GetVersion() > 0 {
 			after.Related = t.children
 		}
 		if !protocol.Undoing(v) {
@@ -168,11 +168,11 @@ func changeOf(c *Concern, v *rkcyv1.Visit, t *target, result *runResult) *rkcyv1
 		Key: t.key, After: after, TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Visit: v.GetVisit(),
 		EffectiveTimeMs: v.GetTxn().GetEffectiveTimeMs(), Events: result.events,
 	}
-	switch {
+	switch before := cmp.Or(result.repair.GetBefore(), t.base); {
 	case intent != nil:
 		change.Before, change.Events = t.lock.Change.Before, slices.Concat(t.lock.Change.GetEvents(), result.events)
-	case c.Commands.Definition.Before && t.base.GetVersion() > 0:
-		change.Before = append([]byte{}, t.base.GetValue()...)
+	case c.Commands.Definition.Before && before.GetVersion() > 0:
+		change.Before = append([]byte{}, before.GetValue()...)
 	}
 	return change
 }

@@ -144,6 +144,10 @@ func CheckPrecondition(s *rkcyv1.Step, version uint64) *txn.Error {
 		With(errdetail.Precondition, wanted).With(errdetail.Version, strconv.FormatUint(version, 10))
 }
 
+// CommandRepair is the built-in command with which an operator replaces the state of an instance. Its
+// payload is a RepairPayload. No rpc can have this name.
+const CommandRepair = "rkcy.repair"
+
 // DescribePrecondition returns a human-readable description of p.
 func DescribePrecondition(p *txn.Precondition) string {
 	list := func(versions []uint64) string {

@@ -13,14 +13,15 @@ import (
 // Position asks a process partition how many changes it has made. The count includes every
 // transaction whose response was sent before the call. By the time Position returns, the
 // partition's worker has delivered the messages of all transactions that it decided before the
-// request.
+// request. The response also has the cached states of the instances with the given keys; see
+// PositionRequest.Keys.
 //
 // The error has errcode.Aborted if the partition was replaced by repartitioning.
-func (c *Client) Position(ctx context.Context, topic string, partition int32) (*rkcyv1.Response, error) {
+func (c *Client) Position(ctx context.Context, topic string, partition int32, keys ...string) (*rkcyv1.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.DefaultTimeout)
 	defer cancel()
 	id := txn.NewID()
-	request := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}}
+	request := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}, Keys: keys}
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request}})
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "position: %w", err)

@@ -2030,8 +2030,12 @@ func (x *End) GetTxnId() []byte {
 type PositionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Returned as Response.txn_id. It is not the ID of any transaction.
-	Id            []byte   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	ReplyTo       *ReplyTo `protobuf:"bytes,2,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
+	Id      []byte   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	ReplyTo *ReplyTo `protobuf:"bytes,2,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
+	// Instances whose cached state at that position is returned in Response.results, in the same order.
+	// The result of an uncached instance is marked as skipped; it is not loaded. If the response would
+	// be too large, it has the results of only the first keys, but at least one.
+	Keys          []string `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2076,6 +2080,13 @@ func (x *PositionRequest) GetId() []byte {
 func (x *PositionRequest) GetReplyTo() *ReplyTo {
 	if x != nil {
 		return x.ReplyTo
+	}
+	return nil
+}
+
+func (x *PositionRequest) GetKeys() []string {
+	if x != nil {
+		return x.Keys
 	}
 	return nil
 }
@@ -4550,6 +4561,63 @@ func (x *UpdatePayload) GetPaths() []string {
 	return nil
 }
 
+// RepairPayload is the payload of the built-in command with which an operator repairs an instance.
+type RepairPayload struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The state to write; version 0 deletes the instance. The instance gets a version above both this
+	// one and its current one. The copies of its children are used only if it does not exist.
+	After *Instance `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
+	// The state that unique indexes, parents and change handlers have last seen. It is unset if that is
+	// the state to write.
+	Before        *Instance `protobuf:"bytes,2,opt,name=before,proto3" json:"before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepairPayload) Reset() {
+	*x = RepairPayload{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepairPayload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepairPayload) ProtoMessage() {}
+
+func (x *RepairPayload) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
+func (*RepairPayload) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *RepairPayload) GetAfter() *Instance {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *RepairPayload) GetBefore() *Instance {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
 // Empty is the payload of the built-in read and delete commands.
 type Empty struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4559,7 +4627,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4571,7 +4639,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4584,7 +4652,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -4734,10 +4802,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x03end\x18\t \x01(\v2\f.rkcy.v1.EndH\x00R\x03endB\x06\n" +
 	"\x04kind\"\x1c\n" +
 	"\x03End\x12\x15\n" +
-	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\"N\n" +
+	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\"b\n" +
 	"\x0fPositionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"!\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\x12\x12\n" +
+	"\x04keys\x18\x03 \x03(\tR\x04keys\"!\n" +
 	"\aBarrier\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\"B\n" +
 	"\x10AggregatedRecord\x12.\n" +
@@ -4928,7 +4997,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04sent\x18\x06 \x01(\bR\x04sent\";\n" +
 	"\rUpdatePayload\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x14\n" +
-	"\x05paths\x18\x02 \x03(\tR\x05paths\"\a\n" +
+	"\x05paths\x18\x02 \x03(\tR\x05paths\"c\n" +
+	"\rRepairPayload\x12'\n" +
+	"\x05after\x18\x01 \x01(\v2\x11.rkcy.v1.InstanceR\x05after\x12)\n" +
+	"\x06before\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\x06before\"\a\n" +
 	"\x05Empty*\xec\x02\n" +
 	"\x04Code\x12\x14\n" +
 	"\x10CODE_UNSPECIFIED\x10\x00\x12\x19\n" +
@@ -4977,7 +5049,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -5033,13 +5105,14 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*DeadLetter)(nil),         // 51: rkcy.v1.DeadLetter
 	(*Redrive)(nil),            // 52: rkcy.v1.Redrive
 	(*UpdatePayload)(nil),      // 53: rkcy.v1.UpdatePayload
-	(*Empty)(nil),              // 54: rkcy.v1.Empty
-	nil,                        // 55: rkcy.v1.Error.DetailsEntry
-	nil,                        // 56: rkcy.v1.Transaction.HeadersEntry
+	(*RepairPayload)(nil),      // 54: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 55: rkcy.v1.Empty
+	nil,                        // 56: rkcy.v1.Error.DetailsEntry
+	nil,                        // 57: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	55, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	56, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	6,  // 3: rkcy.v1.Step.inputs:type_name -> rkcy.v1.Input
 	9,  // 4: rkcy.v1.Step.skip_when:type_name -> rkcy.v1.Condition
@@ -5049,7 +5122,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 8: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,  // 9: rkcy.v1.Transaction.steps:type_name -> rkcy.v1.Step
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
-	56, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	57, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	15, // 13: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
@@ -5107,11 +5180,13 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	3,  // 66: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
 	12, // 67: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
 	52, // 68: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	69, // [69:69] is the sub-list for method output_type
-	69, // [69:69] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	37, // 69: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	37, // 70: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	71, // [71:71] is the sub-list for method output_type
+	71, // [71:71] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -5154,7 +5229,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   52,
+			NumMessages:   53,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,79 @@
+package engine
+
+import (
+	"cmp"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// isRepair reports whether v runs a valid repair: the only submitted step of an isolated transaction,
+// with a precondition.
+func isRepair(v *rkcyv1.Visit) bool {
+	steps := v.GetTxn().GetSteps()
+	return len(steps) == 1 && steps[0].GetCommand() == protocol.CommandRepair && steps[0].GetPrecondition() != nil && !txnplan.IsSaga(v.GetTxn())
+}
+
+// misplacedRepair is the run function of the repair command. A valid repair never reaches it.
+func misplacedRepair(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+	return nil, nil, txn.Errorf(errcode.InvalidArgument,
+		"%s must be the only step of an isolated transaction, and have a precondition; run \"instance repair\"", protocol.CommandRepair)
+}
+
+// repair runs a visit for which isRepair is true, and stores its result in *out.
+func (r *runner) repair(p *partition, v *rkcyv1.Visit, t *target, out *runResult) *txn.Error {
+	set, step := p.concern.Commands, v.GetTxn().GetSteps()[0]
+	r.started()
+	err := set.repair(out, r.env.handlerContext(p, v, t.key, nil), t.base, step.GetPayload(), r.env.cfg.limits.instance())
+	r.finished(p, set.byName[protocol.CommandRepair], v, 0, err)
+	if err != nil {
+		return stepError(err, step)
+	}
+	out.results[0] = &rkcyv1.StepResult{}
+	return nil
+}
+
+// repair replaces an instance without running a handler. The current state, base, may have been loaded
+// from a row that another program wrote, which no unique index or parent has seen. Their updates are
+// therefore derived from the previous state in the payload.
+func (s *CommandSet) repair(out *runResult, ctx concern.Context, base *rkcyv1.Instance, raw []byte, limit int) error {
+	in, key := &rkcyv1.RepairPayload{}, ctx.Key()
+	if err := (payload{value: raw}).decode("payload", protocol.CommandRepair, in); err != nil {
+		return err
+	}
+	if in.GetAfter() == nil {
+		return txn.Errorf(errcode.InvalidArgument, "the payload of %s has no state to write", protocol.CommandRepair)
+	}
+	in.Before = s.mergeForeign(cmp.Or(in.GetBefore(), in.GetAfter()), base)
+	before, failure := s.decode(in.GetBefore(), key)
+	if failure != nil {
+		return failure
+	}
+	after, failure := s.decode(s.mergeForeign(in.GetAfter(), base), key)
+	if failure != nil {
+		return failure
+	}
+	if after != nil && s.Definition.Fit != nil {
+		if err := s.Definition.Fit(ctx.EffectiveTime(), after); err != nil {
+			return err
+		}
+	}
+	if out.after, failure = s.encode(after, key, nil, limit); failure != nil {
+		return failure
+	}
+	if out.addedSteps, failure = s.constrain(key, before, after); failure != nil {
+		return failure
+	}
+	var err error
+	if out.parentUpdates, err = s.relate(key, before, after); err != nil {
+		return txn.Errorf(errcode.Internal, "relations of %s %q: %w", s.Definition.Name, key, err)
+	}
+	out.wrote, out.repair = true, in
+	return nil
+}
