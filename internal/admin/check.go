@@ -31,8 +31,8 @@ const (
 	// activityAge is how far back an activity watch can start. Responses are retained at least this
 	// long.
 	activityAge = time.Hour
-	// maxReason is the maximum length of a reason in the audit log, in bytes.
-	maxReason = 1000
+	// MaxReason is the maximum length of a reason in the audit log, in bytes.
+	MaxReason = 1000
 )
 
 // States returns the states that a transaction can have in an activity list.
@@ -224,8 +224,8 @@ func requireReason(in interface{ GetReason() string }) error {
 }
 
 func checkReasonLength(in interface{ GetReason() string }) error {
-	if n := len(in.GetReason()); n > maxReason {
-		return invalid("reason", "the reason has %d bytes; the limit is %d", n, maxReason)
+	if n := len(in.GetReason()); n > MaxReason {
+		return invalid("reason", "the reason has %d bytes; the limit is %d", n, MaxReason)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -18,6 +19,16 @@ import (
 type changeFeed struct {
 	cfg     *Config
 	catalog catalog
+}
+
+// recentOffsets is the number of offsets in a storage partition that count as recent.
+const recentOffsets = 50_000
+
+// recent returns a feed that searches only the recent part of each partition.
+func (f changeFeed) recent() changeFeed {
+	cfg := *f.cfg
+	cfg.MaxFeed = min(cmp.Or(cfg.MaxFeed, recentOffsets), recentOffsets)
+	return changeFeed{&cfg, f.catalog}
 }
 
 // feedPartition is the storage partition that contains an instance's changes in one generation of
@@ -132,7 +143,7 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 	var newest order.Newest
 	out := &latestChange{partition: places[len(places)-1].at.Partition, offset: -1}
 	for _, p := range slices.Backward(places) {
-		begin, _ := f.start(p, from)
+		begin, whole := f.start(p, from)
 		for end, back := p.end, int64(1000); out.offset < 0 && end > begin; back *= 10 {
 			least := max(begin, end-back)
 			err := readChanges(ctx, reader, p.at, key, least, end, func(r record.Record, c *rkcyv1.Change) {
@@ -148,7 +159,8 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 			}
 			end = least
 		}
-		if out.offset >= 0 || from != kafka.OffsetBeginning {
+		// If part of this generation was not searched, a change in an older one may be outdated.
+		if out.offset >= 0 || from != kafka.OffsetBeginning || !whole || p.low > 0 {
 			break
 		}
 	}

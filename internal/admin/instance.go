@@ -89,15 +89,15 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	}
 	out := &adminv1.InstanceView{Concern: concern, Key: key}
 	var primary *rkcyv1.Instance
-	known, rows := false, make([]any, len(s.Databases))
+	known, rows := false, make([]*rkcyv1.Instance, len(s.Databases))
 	for i, d := range s.Databases {
 		own := &adminv1.DatabaseRow{Target: d.Target}
 		found, err := d.Load(ctx, concern, key)
 		if err != nil {
 			own.Error = err.Error()
 		} else {
-			rows[i] = s.Types.Value(concern, found)
-			own.Version, own.Row = found.GetVersion(), Tree(rows[i])
+			rows[i] = found
+			own.Version, own.Row = found.GetVersion(), Tree(s.Types.Value(concern, found))
 			if d.Primary {
 				primary, known = found, true
 			}
@@ -108,12 +108,18 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 		from = kafka.OffsetBeginning
 	}
 	change, err := s.feed.lastChange(ctx, concern, key, from)
+	if err == nil && change.offset < 0 && from != kafka.OffsetBeginning {
+		// The database has applied the last change, but another program may have written the row since.
+		change, err = s.feed.recent().lastChange(ctx, concern, key, kafka.OffsetBeginning)
+	}
 	if err != nil {
 		return nil, err
 	}
 	out.Partition, out.Offset, out.TxnId = change.partition, change.offset, change.txnID
 	committed := primary
 	switch {
+	case change.offset >= 0 && known && s.Matches(concern, key, change.instance, primary):
+		out.Source = "feed" // the row also has the current values of the columns that other programs own
 	case change.offset >= 0:
 		committed, out.Source = change.instance, "feed"
 	case committed != nil:
@@ -122,8 +128,8 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	value := s.Types.Value(concern, committed)
 	out.Committed, out.Version = Tree(value), committed.GetVersion()
 	for i, d := range out.GetDatabases() {
-		if d.GetError() == "" {
-			d.Differs = differences(value, rows[i])
+		if d.GetError() == "" && !s.Matches(concern, key, committed, rows[i]) {
+			d.Differs = differences(value, s.Types.Value(concern, rows[i]))
 		}
 	}
 	waiting, err := s.listWaits(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key})

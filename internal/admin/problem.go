@@ -92,3 +92,23 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 	return Problem(fmt.Sprintf("%s is stalled (%s, reported by %s since %s): %s", subject, s.GetReason(), reporter.GetClient(),
 		time.UnixMilli(s.GetSinceMs()).UTC().Format(time.RFC3339), s.GetCause()), s.GetRemedy())
 }
+
+// maxMismatchKeys limits the number of keys that a problem names.
+const maxMismatchKeys = 3
+
+// mismatchProblems describes the differences that "verify" has found, except in storage targets that
+// have been removed since.
+func (l *statusCollector) mismatchProblems() (problems []string) {
+	for _, m := range l.state.Mismatches {
+		if !slices.Contains(l.service.Router.Config().GetStorageTargets(), m.GetTarget()) {
+			continue
+		}
+		cause := fmt.Sprintf("storage target %s: instances of %s that differ from the log: %d", m.GetTarget(), m.GetConcern(), m.GetCount())
+		if keys := m.GetKeys(); len(keys) > 0 {
+			cause += fmt.Sprintf(", including %q", keys[:min(len(keys), maxMismatchKeys)])
+		}
+		problems = append(problems, Problem(cause, fmt.Sprintf("list them with %s, run %s for each, and verify again",
+			l.service.command("verify "+m.GetConcern()), l.service.command("instance repair "+m.GetConcern()+" KEY"))))
+	}
+	return problems
+}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
@@ -29,6 +31,9 @@ type Config struct {
 	Types Types
 	// Databases lists the storage targets.
 	Databases []Database
+	// Matches reports whether a row stores the committed state of an instance, as far as its table can.
+	// Either is nil if it does not exist. The default requires equal messages.
+	Matches func(concern, key string, committed, row *rkcyv1.Instance) bool
 	// Read parses a platform file and checks it against the application. It is required for
 	// UpdatePlatform and for comparing a file in DiffVersions.
 	Read func(file string) (platformfile.Config, error)
@@ -84,6 +89,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
+	}
+	if cfg.Matches == nil {
+		cfg.Matches = func(_, _ string, committed, row *rkcyv1.Instance) bool { return proto.Equal(committed, row) }
 	}
 	s := &Service{Config: cfg, catalog: catalog{cfg.Router}}
 	s.feed = changeFeed{&s.Config, s.catalog}

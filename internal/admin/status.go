@@ -89,7 +89,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 			l.storage(out, c, own.GetName())
 		}
 	}
-	out.Problems = append(out.Problems, l.stallProblems()...)
+	out.Problems = slices.Concat(out.Problems, l.stallProblems(), l.mismatchProblems())
 	for _, d := range databases {
 		out.Databases, out.Problems = append(out.Databases, d.status), append(out.Problems, d.problems...)
 	}

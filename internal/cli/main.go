@@ -96,8 +96,10 @@ func New(app node.Application) *cobra.Command {
 	if edge.HasSubCommands() {
 		root.AddCommand(edge)
 	}
+	instance := group("instance", "Inspect and repair instances")
+	instance.AddCommand(newRepair(app))
 	root.AddCommand(newTransactions(app), group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List, run and pause schedules"),
-		group("instance", "Inspect instances: state, history and locks"), newDoctor(app))
+		instance, newDoctor(app), newVerify(app))
 	addOperations(root, app, slices.Concat(platformOperations(), operations()))
 	if app.Services != nil && edge.PersistentFlags().Lookup("edge") != nil {
 		if subcommand(edge, "watch") == nil {

@@ -346,7 +346,7 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 	case s.GetSource() == "feed":
 		p("committed: version %d by %s, at offset %d of the change feed", s.GetVersion(), s.GetTxnId(), s.GetOffset())
 	default:
-		p("committed: version %d, from the primary database; the change feed has nothing newer", s.GetVersion())
+		p("committed: version %d, from the primary database; the recent part of the change feed has no change, but \"verify\" reads all of it", s.GetVersion())
 	}
 	value := func(v *structpb.Value) {
 		if v != nil {
@@ -367,6 +367,8 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 			p("database %s: query failed: %s", d.GetTarget(), firstLine(d.GetError()))
 		case len(d.GetDiffers()) == 0 && d.GetRow() == nil:
 			p("database %s: no row, as expected", d.GetTarget())
+		case len(d.GetDiffers()) == 0 && s.GetSource() != "feed":
+			p("database %s: version %d, not checked against the log", d.GetTarget(), d.GetVersion())
 		case len(d.GetDiffers()) == 0:
 			p("database %s: up to date, version %d", d.GetTarget(), d.GetVersion())
 		default:

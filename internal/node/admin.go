@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -30,7 +31,7 @@ import (
 // Admin returns the configuration of the admin service for a platform of the application. targets
 // holds the open storage targets, by name.
 func (a Application) Admin(platform platformfile.Config, log kafka.Config, router *topology.Router, targets map[string]Target) admin.Config {
-	c := admin.Config{Log: log, Program: a.Name, Router: router, Types: a.Types(), Read: a.readPlatform}
+	c := admin.Config{Log: log, Program: a.Name, Router: router, Types: a.Types(), Read: a.readPlatform, Matches: verify.Matcher(a.Mappings())}
 	primary := platform.Primary()
 	for _, t := range platform.GetStorage().GetTargets() {
 		db := targets[t.GetName()]

@@ -39,6 +39,9 @@ type State struct {
 	Pauses []*rkcyv1.Operation
 	// Fences are the most recent fences, oldest first.
 	Fences []*rkcyv1.Fence
+	// Mismatches are the differences from the log that have been found and not yet repaired. Like
+	// Pauses, they outlast their entries in the audit log.
+	Mismatches []*rkcyv1.Mismatch
 
 	members   map[string]*rkcyv1.Member
 	acks      map[ackKey]*rkcyv1.Acknowledgement
@@ -260,6 +263,8 @@ func (s *State) Skips(consumer, id string) bool {
 }
 
 func (s *State) applyOperation(op *rkcyv1.Operation) {
+	s.applyMismatches(op)
+	op.Mismatches = nil // the audit log would repeat them in every snapshot
 	if i := slices.IndexFunc(s.Operations, func(o *rkcyv1.Operation) bool { return o.GetId() == op.GetId() }); i >= 0 {
 		ended := proto.CloneOf(s.Operations[i])
 		ended.Outcome = op.GetOutcome()
@@ -307,6 +312,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	s := &State{
 		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(), Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
 		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}, decided: p.GetDecidedAnnouncement(), starts: p.GetReaderStarts(),
+		Mismatches: p.GetMismatches(),
 	}
 	if n := len(s.Versions); n > 0 {
 		s.Current = s.Versions[n-1]
@@ -325,7 +331,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.PlatformSnapshot {
 	p := &rkcyv1.PlatformSnapshot{
 		Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules,
-		DecidedAnnouncement: s.decided, ReaderStarts: s.starts,
+		DecidedAnnouncement: s.decided, ReaderStarts: s.starts, Mismatches: s.Mismatches,
 	}
 	for _, m := range s.Members() {
 		// An edge without a session may only be frozen, so keep it until it is fenced.

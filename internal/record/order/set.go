@@ -27,6 +27,15 @@ func (s *Set) Has(number uint64) bool {
 	return i < len(s.runs) && s.runs[i].first <= number
 }
 
+// RangeStart returns the lowest n for which the set has all numbers from n to last. If it lacks last,
+// the result is last+1.
+func (s *Set) RangeStart(last uint64) uint64 {
+	if !s.Has(last) {
+		return last + 1
+	}
+	return s.runs[s.search(last)].first
+}
+
 // Add inserts a positive number and reports whether it is new.
 func (s *Set) Add(number uint64) bool {
 	if s.Has(number) {

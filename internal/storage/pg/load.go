@@ -164,14 +164,22 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[s
 	if err != nil {
 		return nil, nil, err
 	}
+	out, unreadable = tbl.assemble(found, rejected)
+	return out, unreadable, nil
+}
+
+// assemble returns the instances that rows and rejected changes store, and an error for each unreadable
+// one. It modifies found.
+func (t *table) assemble(found map[string]*loaded, rejected map[string]*rkcyv1.Instance) (out map[string]*rkcyv1.Instance, unreadable []error) {
 	out = make(map[string]*rkcyv1.Instance, len(found))
-	shared, _ := tbl.mapping.Shared()
+	shared, _ := t.mapping.Shared()
 	for key, instance := range rejected {
 		l := found[key]
 		delete(found, key)
 		if shared && l != nil && instance.GetVersion() > 0 {
-			if instance, err = tbl.current(instance, l.rows.Values); err != nil {
-				unreadable = append(unreadable, tbl.errUnreadable(key, err))
+			var err error
+			if instance, err = t.current(instance, l.rows.Values); err != nil {
+				unreadable = append(unreadable, t.errUnreadable(key, err))
 				continue
 			}
 		}
@@ -180,14 +188,14 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[s
 		}
 	}
 	for key, l := range found {
-		instance, err := tbl.decode(key, l)
+		instance, err := t.decode(key, l)
 		if err != nil {
 			unreadable = append(unreadable, err)
 			continue
 		}
 		out[key] = instance
 	}
-	return out, unreadable, nil
+	return out, unreadable
 }
 
 // bisect isolates the keys whose rows caused a scanError, and reads the others.

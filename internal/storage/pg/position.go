@@ -40,9 +40,21 @@ ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDE
 
 // Position implements storage.Target.
 func (t *Target) Position(ctx context.Context) (storage.Position, error) {
-	p := storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}}
+	var p storage.Position
 	work := &pgx.Batch{}
 	work.Queue(beginRead)
+	queueReadPosition(work, &p)
+	work.Queue("COMMIT")
+	// The pool closes the connection if it is released with an open transaction.
+	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
+		return storage.Position{}, fmt.Errorf("postgres: read the position: %w", Describe(err))
+	}
+	return p, nil
+}
+
+// queueReadPosition adds the statements that read the position into *p. They must share a snapshot.
+func queueReadPosition(work *pgx.Batch, p *storage.Position) {
+	p.Applied = map[storage.Partition]storage.AppliedOffset{}
 	work.Queue(selectPosition).Query(func(rows pgx.Rows) error {
 		var at *time.Time
 		_, err := pgx.ForEachRow(rows, []any{&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.ReadEpoch, &at, &p.Frontier, &p.Diverged}, func() error {
@@ -62,12 +74,6 @@ func (t *Target) Position(ctx context.Context) (storage.Position, error) {
 		})
 		return err
 	})
-	work.Queue("COMMIT")
-	// The pool closes the connection if it is released with an open transaction.
-	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
-		return storage.Position{}, fmt.Errorf("postgres: read the position: %w", Describe(err))
-	}
-	return p, nil
 }
 
 // queuePosition adds the statements that advance the position. Reading their results yields

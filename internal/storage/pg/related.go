@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -85,45 +84,7 @@ func (b relatedRebuilder) scan(ctx context.Context, tbl *table, fn func(keys []s
 		}
 		return fn(keys, found)
 	}
-	var columns []string
-	for _, c := range tbl.mapping.KeyColumns() {
-		columns = append(columns, "("+readAs(c, quote(c.Name))+")::text")
-	}
-	if _, err := b.tx.Exec(ctx, fmt.Sprintf("DECLARE rkcy_keys NO SCROLL CURSOR FOR SELECT ARRAY[%s] FROM %s", strings.Join(columns, ", "), nameOf(tbl.mapping))); err != nil {
-		return err
-	}
-	for {
-		rows, err := b.tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_keys", valuesAtOnce))
-		if err != nil {
-			return err
-		}
-		keys, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (string, error) {
-			var parts []string
-			err := row.Scan(&parts)
-			return txn.JoinKey(parts...), err
-		})
-		if err != nil {
-			return err
-		}
-		if len(keys) == 0 {
-			break
-		}
-		if err := load(keys); err != nil {
-			return err
-		}
-	}
-	if _, err := b.tx.Exec(ctx, "CLOSE rkcy_keys"); err != nil {
-		return err
-	}
-	rows, err := b.tx.Query(ctx, selectRejectedKeys, tbl.mapping.Concern)
-	if err != nil {
-		return err
-	}
-	keys, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	if err != nil || len(keys) == 0 {
-		return err
-	}
-	return load(keys)
+	return tbl.scanKeys(ctx, b.tx, load)
 }
 
 // collect adds the copies of children to copiesTable.

@@ -115,6 +115,9 @@ func findLosses(
 	for _, op := range state.Pauses {
 		f.out.Known = append(f.out.Known, "the pause of "+registry.ScopeText(op.GetScope()))
 	}
+	for _, m := range state.Mismatches {
+		f.count(m.GetCount(), "the log's state of the instances of %s that differ in storage target %s and have not been repaired", m.GetConcern(), m.GetTarget())
+	}
 	f.count(int64(len(state.Operations)), "entries of the audit log")
 	f.out.Transactions = slices.Sorted(maps.Keys(f.ids))
 	return f.out, ctx.Err()

@@ -39,6 +39,8 @@ func jsonCommands() map[string]printed {
 		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
 		"db status": {aList, "cli.tablesStatus"}, "doctor": {aList, "cli.finding"}, "platform acls": {aList, "kafka.ACL"}, "platform replace": {once, "cli.replaceResult"},
 		"recover": {once, "cli.recoverResult"},
+
+		"verify": {once, "cli.verifyResult"}, "instance repair": {once, "cli.repairResult"},
 	}
 }
 

@@ -1380,7 +1380,12 @@ type Operation struct {
 	Reason  string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	Outcome string `protobuf:"bytes,7,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// Set for pause, resume and run.
-	Scope         *PauseScope `protobuf:"bytes,8,opt,name=scope,proto3" json:"scope,omitempty"`
+	Scope *PauseScope `protobuf:"bytes,8,opt,name=scope,proto3" json:"scope,omitempty"`
+	// Set for verify: the result for each Concern and storage target that was checked. It replaces the
+	// earlier result.
+	Mismatches []*Mismatch `protobuf:"bytes,9,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
+	// Set with the outcome of a repair: the instance that no longer differs in any storage target.
+	Repaired      *InstanceName `protobuf:"bytes,10,opt,name=repaired,proto3" json:"repaired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1471,6 +1476,145 @@ func (x *Operation) GetScope() *PauseScope {
 	return nil
 }
 
+func (x *Operation) GetMismatches() []*Mismatch {
+	if x != nil {
+		return x.Mismatches
+	}
+	return nil
+}
+
+func (x *Operation) GetRepaired() *InstanceName {
+	if x != nil {
+		return x.Repaired
+	}
+	return nil
+}
+
+// Mismatch lists the instances of a Concern whose rows in a storage target differ from the log. For
+// the primary target, it includes those that differ in the processors' caches.
+type Mismatch struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Target  string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// Number of instances that differ; 0 if none does.
+	Count int64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// The keys of the first of them.
+	Keys          []string `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Mismatch) Reset() {
+	*x = Mismatch{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mismatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mismatch) ProtoMessage() {}
+
+func (x *Mismatch) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mismatch.ProtoReflect.Descriptor instead.
+func (*Mismatch) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Mismatch) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *Mismatch) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *Mismatch) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Mismatch) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+// InstanceName identifies an instance.
+type InstanceName struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Concern       string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Key           string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InstanceName) Reset() {
+	*x = InstanceName{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceName) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceName) ProtoMessage() {}
+
+func (x *InstanceName) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceName.ProtoReflect.Descriptor instead.
+func (*InstanceName) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *InstanceName) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *InstanceName) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
 // PauseScope selects a Concern, one of its partitions, a storage target, a schedule or a source.
 // Exactly one of concern, target, schedule and source is set.
 type PauseScope struct {
@@ -1488,7 +1632,7 @@ type PauseScope struct {
 
 func (x *PauseScope) Reset() {
 	*x = PauseScope{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1500,7 +1644,7 @@ func (x *PauseScope) String() string {
 func (*PauseScope) ProtoMessage() {}
 
 func (x *PauseScope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1513,7 +1657,7 @@ func (x *PauseScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseScope.ProtoReflect.Descriptor instead.
 func (*PauseScope) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PauseScope) GetConcern() string {
@@ -1569,7 +1713,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1725,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1738,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Fence) GetVersion() uint64 {
@@ -1650,13 +1794,14 @@ type PlatformSnapshot struct {
 	// Every repartitioning that was announced at or before this offset is published or aborted.
 	DecidedAnnouncement int64          `protobuf:"varint,9,opt,name=decided_announcement,json=decidedAnnouncement,proto3" json:"decided_announcement,omitempty"`
 	ReaderStarts        []*ReaderStart `protobuf:"bytes,10,rep,name=reader_starts,json=readerStarts,proto3" json:"reader_starts,omitempty"`
+	Mismatches          []*Mismatch    `protobuf:"bytes,11,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
 
 func (x *PlatformSnapshot) Reset() {
 	*x = PlatformSnapshot{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1813,7 @@ func (x *PlatformSnapshot) String() string {
 func (*PlatformSnapshot) ProtoMessage() {}
 
 func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1826,7 @@ func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformSnapshot.ProtoReflect.Descriptor instead.
 func (*PlatformSnapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlatformSnapshot) GetOffset() int64 {
@@ -1750,6 +1895,13 @@ func (x *PlatformSnapshot) GetDecidedAnnouncement() int64 {
 func (x *PlatformSnapshot) GetReaderStarts() []*ReaderStart {
 	if x != nil {
 		return x.ReaderStarts
+	}
+	return nil
+}
+
+func (x *PlatformSnapshot) GetMismatches() []*Mismatch {
+	if x != nil {
+		return x.Mismatches
 	}
 	return nil
 }
@@ -1881,7 +2033,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
 	"\x05phase\x18\x03 \x01(\tR\x05phase\x12\x16\n" +
-	"\x06offset\x18\x04 \x01(\x03R\x06offset\"\xdb\x01\n" +
+	"\x06offset\x18\x04 \x01(\x03R\x06offset\"\xc1\x02\n" +
 	"\tOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x16\n" +
@@ -1890,7 +2042,20 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\asubject\x18\x05 \x01(\tR\asubject\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x18\n" +
 	"\aoutcome\x18\a \x01(\tR\aoutcome\x12)\n" +
-	"\x05scope\x18\b \x01(\v2\x13.rkcy.v1.PauseScopeR\x05scope\"\x90\x01\n" +
+	"\x05scope\x18\b \x01(\v2\x13.rkcy.v1.PauseScopeR\x05scope\x121\n" +
+	"\n" +
+	"mismatches\x18\t \x03(\v2\x11.rkcy.v1.MismatchR\n" +
+	"mismatches\x121\n" +
+	"\brepaired\x18\n" +
+	" \x01(\v2\x15.rkcy.v1.InstanceNameR\brepaired\"f\n" +
+	"\bMismatch\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x03R\x05count\x12\x12\n" +
+	"\x04keys\x18\x04 \x03(\tR\x04keys\":\n" +
+	"\fInstanceName\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\x90\x01\n" +
 	"\n" +
 	"PauseScope\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x1c\n" +
@@ -1903,7 +2068,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05edges\x18\x04 \x03(\x06R\x05edges\x12\x18\n" +
-	"\amembers\x18\x05 \x03(\tR\amembers\"\xfd\x03\n" +
+	"\amembers\x18\x05 \x03(\tR\amembers\"\xb0\x04\n" +
 	"\x10PlatformSnapshot\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x124\n" +
 	"\bversions\x18\x02 \x03(\v2\x18.rkcy.v1.PlatformVersionR\bversions\x12)\n" +
@@ -1917,7 +2082,10 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\tschedules\x18\b \x03(\v2\x16.rkcy.v1.ScheduleStateR\tschedules\x121\n" +
 	"\x14decided_announcement\x18\t \x01(\x03R\x13decidedAnnouncement\x129\n" +
 	"\rreader_starts\x18\n" +
-	" \x03(\v2\x14.rkcy.v1.ReaderStartR\freaderStartsB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	" \x03(\v2\x14.rkcy.v1.ReaderStartR\freaderStarts\x121\n" +
+	"\n" +
+	"mismatches\x18\v \x03(\v2\x11.rkcy.v1.MismatchR\n" +
+	"mismatchesB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
 	file_rkcy_v1_platform_proto_rawDescOnce sync.Once
@@ -1931,7 +2099,7 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*PlatformVersion)(nil),     // 0: rkcy.v1.PlatformVersion
 	(*PlatformConfig)(nil),      // 1: rkcy.v1.PlatformConfig
@@ -1947,51 +2115,56 @@ var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*Stall)(nil),               // 11: rkcy.v1.Stall
 	(*Acknowledgement)(nil),     // 12: rkcy.v1.Acknowledgement
 	(*Operation)(nil),           // 13: rkcy.v1.Operation
-	(*PauseScope)(nil),          // 14: rkcy.v1.PauseScope
-	(*Fence)(nil),               // 15: rkcy.v1.Fence
-	(*PlatformSnapshot)(nil),    // 16: rkcy.v1.PlatformSnapshot
-	(*v1.Schedule)(nil),         // 17: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),           // 18: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),      // 19: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),       // 20: rkcy.platform.v1.EventTopic
-	(*Error)(nil),               // 21: rkcy.v1.Error
+	(*Mismatch)(nil),            // 14: rkcy.v1.Mismatch
+	(*InstanceName)(nil),        // 15: rkcy.v1.InstanceName
+	(*PauseScope)(nil),          // 16: rkcy.v1.PauseScope
+	(*Fence)(nil),               // 17: rkcy.v1.Fence
+	(*PlatformSnapshot)(nil),    // 18: rkcy.v1.PlatformSnapshot
+	(*v1.Schedule)(nil),         // 19: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),           // 20: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),      // 21: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),       // 22: rkcy.platform.v1.EventTopic
+	(*Error)(nil),               // 23: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	1,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
 	2,  // 1: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
-	17, // 2: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
-	18, // 3: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
-	19, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
-	20, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
+	19, // 2: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
+	20, // 3: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
+	21, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
+	22, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
 	4,  // 6: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
 	3,  // 7: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
 	10, // 8: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
 	12, // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
 	13, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
-	15, // 11: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
-	16, // 12: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
+	17, // 11: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
+	18, // 12: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
 	8,  // 13: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
 	6,  // 14: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
 	7,  // 15: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
-	14, // 16: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
-	21, // 17: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
-	17, // 18: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
+	16, // 16: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
+	23, // 17: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
+	19, // 18: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
 	8,  // 19: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
 	11, // 20: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
-	14, // 21: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
-	0,  // 22: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
-	10, // 23: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
-	12, // 24: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
-	13, // 25: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
-	13, // 26: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
-	15, // 27: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
-	9,  // 28: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
-	7,  // 29: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	16, // 21: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
+	14, // 22: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
+	15, // 23: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
+	0,  // 24: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
+	10, // 25: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
+	12, // 26: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
+	13, // 27: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
+	13, // 28: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
+	17, // 29: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
+	9,  // 30: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
+	7,  // 31: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
+	14, // 32: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
+	33, // [33:33] is the sub-list for method output_type
+	33, // [33:33] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_platform_proto_init() }
@@ -2016,7 +2189,7 @@ func file_rkcy_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_platform_proto_rawDesc), len(file_rkcy_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -201,8 +201,9 @@ type PlatformServiceClient interface {
 	ListInstances(ctx context.Context, in *ListInstancesRequest, opts ...grpc.CallOption) (*ListInstancesResponse, error)
 	// Show an instance with its locks, waiters and database rows.
 	//
-	// The committed state is read from the primary database, unless the change feed contains a newer
-	// change that the database has not applied yet.
+	// The committed state is the last change in the change feed, and each database's row is compared
+	// with it. If the recent part of the feed has no change of the instance, the state is read from the
+	// primary database, whose row is then not checked; "verify" reads the whole feed.
 	ShowInstance(ctx context.Context, in *ShowInstanceRequest, opts ...grpc.CallOption) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(ctx context.Context, in *InstanceHistoryRequest, opts ...grpc.CallOption) (*InstanceHistoryResponse, error)
@@ -652,8 +653,9 @@ type PlatformServiceServer interface {
 	ListInstances(context.Context, *ListInstancesRequest) (*ListInstancesResponse, error)
 	// Show an instance with its locks, waiters and database rows.
 	//
-	// The committed state is read from the primary database, unless the change feed contains a newer
-	// change that the database has not applied yet.
+	// The committed state is the last change in the change feed, and each database's row is compared
+	// with it. If the recent part of the feed has no change of the instance, the state is read from the
+	// primary database, whose row is then not checked; "verify" reads the whole feed.
 	ShowInstance(context.Context, *ShowInstanceRequest) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error)

@@ -139,7 +139,7 @@ function state(v) {
       [...v.holders, ...v.queue].map((w) => h('tr', null, h('td', null, badge(w.state)), h('td', null, h('a', { class: 'mono', href: `#/transactions/${w.txn_id}` }, w.txn_id)), h('td', null, w.access), h('td', null, w.commands.join(', ') || '—'), h('td', { class: 'num' }, w.attempt), h('td', { class: 'num muted' }, when(w.submitted_ms)))))
       : h('p', { class: 'muted' }, 'The instance has no locks or waiters.')),
     card('In the databases', {}, v.databases.length ? v.databases.map((d) => h('div', { class: 'database' },
-      h('div', { class: 'visit-head' }, icon('storage', 17), h('b', null, d.target), d.error ? badge('query failed', 'warn') : d.differs.length ? badge(Number(d.version) < Number(v.version) ? 'behind' : 'differs', 'warn') : badge('equal', 'good'), h('span', { class: 'muted small' }, Number(d.version) ? `version ${d.version}` : 'no row')),
+      h('div', { class: 'visit-head' }, icon('storage', 17), h('b', null, d.target), d.error ? badge('query failed', 'warn') : d.differs.length ? badge(Number(d.version) < Number(v.version) ? 'behind' : 'differs', 'warn') : v.source === 'feed' ? badge('equal', 'good') : badge('not checked'), h('span', { class: 'muted small' }, Number(d.version) ? `version ${d.version}` : 'no row')),
       d.error ? h('p', { class: 'muted' }, d.error) : d.differs.length ? diff(value(v.committed), value(d.row), { labels: ['committed', d.target] }) : null)) : h('p', { class: 'muted' }, 'There is no storage target.')));
 }
 

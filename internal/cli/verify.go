@@ -1,0 +1,309 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// verifyResult is the output of "verify --json".
+type verifyResult struct {
+	// Tables has an entry for each Concern and storage target whose comparison was completed.
+	Tables []verifiedTable `json:"tables"`
+	// Differences lists the first differences, up to --limit.
+	Differences []difference `json:"differences"`
+}
+
+// verifiedTable counts the instances of one Concern in one storage target.
+type verifiedTable struct {
+	Concern string `json:"concern"`
+	Target  string `json:"target"`
+	// Checked is the number of instances that were compared with the log.
+	Checked int64 `json:"checked"`
+	// Unchecked is the number of rows whose last change is not in the log.
+	Unchecked int64 `json:"unchecked"`
+	// Cached is the number of instances that were also compared with a processor's cache.
+	Cached int64 `json:"cached"`
+	// Different is the number of instances that differ.
+	Different int64 `json:"different"`
+}
+
+// difference is a row or a cached instance that is wrong.
+type difference struct {
+	Concern string `json:"concern"`
+	Key     string `json:"key"`
+	Target  string `json:"target"`
+	// Kind is edited, deleted, inserted, unreadable, cached, uncertain or unresolved.
+	Kind string `json:"kind"`
+	// Text describes the difference.
+	Text string `json:"text"`
+}
+
+func newVerify(app node.Application) *cobra.Command {
+	var f opsFlags
+	var targets []string
+	var limit int
+	cmd := &cobra.Command{
+		Use:   "verify [CONCERN...]",
+		Short: "Compare the log, the caches and the database rows",
+		Long: fmt.Sprintf(`Compare the log, the caches and the database rows, while the platform runs.
+
+The command finds rows that another program has edited, deleted or inserted, and cached
+instances that differ from the log. It reads the storage topics and the tables of the given
+Concerns, or of all Concerns. A row whose last change is not in the log is counted as
+unchecked, and is compared only with the cache.
+
+If anything differs, the exit code is %d, and "status" fails until each instance has been
+repaired with "instance repair", or a later run finds no difference.`, edgecmd.ExitOther),
+		Example:   fmt.Sprintf("  %[1]s verify\n  %[1]s verify %[2]s --target main --json", app.Name, firstConcern(app)),
+		Args:      cobra.ArbitraryArgs,
+		ValidArgs: storedConcerns(app),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if limit < 0 {
+				return usagef("--limit: %d is negative", limit)
+			}
+			concerns, err := choose("Concern", args, storedConcerns(app))
+			if err != nil {
+				return err
+			}
+			return f.withVerifier(cmd, app, targets, func(ctx context.Context, v *verify.Verifier, targets []string) error {
+				return f.verify(ctx, cmd, app, v, verify.Request{Concerns: concerns, Targets: targets}, limit)
+			})
+		},
+	}
+	f.add(cmd, app, 0)
+	f.addDatabases(cmd)
+	cmd.Flags().BoolVar(&f.reveal, "reveal", false, revealUsage)
+	cmd.Flags().StringSliceVar(&targets, "target", nil, "check only this storage target; may be repeated (default: all). The caches are checked with the primary")
+	cmd.Flags().IntVar(&limit, "limit", 100, "maximum number of differences to list; all are counted")
+	return cmd
+}
+
+const revealUsage = "show the values of fields that are marked as sensitive, which are otherwise hidden"
+
+// verify runs a request and prints its result.
+func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Application, v *verify.Verifier, r verify.Request, limit int) error {
+	result, types := verifyResult{Tables: []verifiedTable{}, Differences: []difference{}}, f.types(app)
+	found := 0
+	r.Found = func(d verify.Difference) {
+		if found++; found <= limit {
+			result.Differences = append(result.Differences, describeDifference(types, d))
+		}
+	}
+	bar := &progressBar{out: cmd.ErrOrStderr(), width: terminalWidth(cmd.ErrOrStderr()), percent: -1}
+	r.Progress = bar.set
+	summaries, failure := v.Verify(ctx, r)
+	bar.clear()
+	var unchecked int64
+	for _, s := range summaries {
+		result.Tables, unchecked = append(result.Tables, verifiedTable(s)), unchecked+s.Unchecked
+	}
+	if len(summaries)+found == 0 {
+		return failure
+	}
+	if err := write(cmd.OutOrStdout(), f.json, result, func(w io.Writer) {
+		p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+		p("CONCERN\tTARGET\tCHECKED\tUNCHECKED\tCACHED\tDIFFERENT")
+		for _, t := range result.Tables {
+			p("%s\t%s\t%d\t%d\t%d\t%d", t.Concern, t.Target, t.Checked, t.Unchecked, t.Cached, t.Different)
+		}
+		printDifferences(w, result.Differences)
+		if found > limit {
+			p("and %d more; raise --limit to see them", found-limit)
+		}
+		if unchecked > 0 {
+			p("unchecked: %s whose last change is not in the log, because it has expired or the row is older than the log", plural(int(unchecked), "row"))
+		}
+		if found == 0 && failure == nil {
+			p("no differences")
+		}
+	}); err != nil || found == 0 {
+		return errors.Join(failure, err)
+	}
+	return errors.Join(&edgecmd.ExitError{
+		Code: edgecmd.ExitOther,
+		Err:  fmt.Errorf("found %s; run \"%s instance repair CONCERN KEY\" for each instance", plural(found, "difference"), app.Name),
+	}, failure)
+}
+
+func printDifferences(w io.Writer, all []difference) {
+	for _, d := range all {
+		_, _ = terminal.Fprintf(w, "%s: %s %q: %s\n", d.Kind, d.Concern, d.Key, d.Text)
+	}
+}
+
+func describeDifference(types admin.Types, d verify.Difference) difference {
+	changes := func() string {
+		return strings.Join(admin.Changes(stateTree(types, d.Concern, d.Expected), stateTree(types, d.Concern, d.Found)), "; ")
+	}
+	var text string
+	switch d.Kind {
+	case verify.KindEdited:
+		text = fmt.Sprintf("the row in %s differs from the log: %s", d.Target, changes())
+	case verify.KindDeleted:
+		text = fmt.Sprintf("%s has no row, but the log has version %d", d.Target, d.Expected.GetVersion())
+	case verify.KindInserted:
+		text = fmt.Sprintf("%s has a row, but according to the log the instance does not exist", d.Target)
+	case verify.KindUnreadable:
+		text = fmt.Sprintf("in %s, %s", d.Target, pg.Redact(txn.AsError(d.Err).Message))
+	case verify.KindCached:
+		text = "the cache differs from the log: " + changes()
+	case verify.KindUncertain:
+		text = fmt.Sprintf("the row in %s differs from the cache, and the last change is not in the log: %s", d.Target, changes())
+	case verify.KindUnresolved:
+		text = fmt.Sprintf("an earlier run found a difference in %s, and the last change is no longer in the log", d.Target)
+	}
+	return difference{Concern: d.Concern, Key: d.Key, Target: d.Target, Kind: d.Kind, Text: text}
+}
+
+// stateTree returns the value and version of an instance as a JSON tree, or nil if it does not exist.
+func stateTree(types admin.Types, concern string, i *rkcyv1.Instance) any {
+	if i.GetVersion() == 0 {
+		return nil
+	}
+	return types.Value(concern, &rkcyv1.Instance{Value: i.GetValue(), Version: i.GetVersion()})
+}
+
+// types returns the application's types, which mask sensitive fields unless --reveal is set.
+func (f *opsFlags) types(app node.Application) admin.Types {
+	if f.reveal {
+		return app.Types().Revealed()
+	}
+	return app.Types()
+}
+
+// storedConcerns returns the names of the Concerns that have tables, including unique indexes.
+func storedConcerns(app node.Application) (names []string) {
+	for _, m := range app.Mappings() {
+		names = append(names, m.Concern)
+	}
+	return names
+}
+
+// choose returns the known names that are wanted, or all if none is. An unknown name is a usage error.
+func choose(noun string, wanted, known []string) ([]string, error) {
+	for _, name := range wanted {
+		if !slices.Contains(known, name) {
+			return nil, usagef("there is no %s %q%s; available: %s", noun, name, suggest.Hint(name, known), strings.Join(known, ", "))
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(known), func(name string) bool { return len(wanted) > 0 && !slices.Contains(wanted, name) }), nil
+}
+
+// withVerifier runs the callback with a Verifier for the wanted storage targets, or for all if none is
+// wanted, and with their names.
+func (f *opsFlags) withVerifier(cmd *cobra.Command, app node.Application, wanted []string, do func(context.Context, *verify.Verifier, []string) error) error {
+	return f.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {
+		published := l.version.GetConfig()
+		names, err := choose("storage target", wanted, published.GetStorageTargets())
+		if err := errors.Join(err, hasTarget(l.cfg)); err != nil {
+			return err
+		}
+		c := verify.Config{
+			Log: l.log, Published: published, Mappings: app.Mappings(), Targets: map[string]*pg.Target{}, Primary: l.cfg.Primary().GetName(), Author: author(),
+		}
+		defer func() {
+			for _, target := range c.Targets {
+				target.Close()
+			}
+		}()
+		for _, t := range l.cfg.GetStorage().GetTargets() {
+			if t.GetDsn() != "" && slices.Contains(names, t.GetName()) {
+				target, err := openTarget(app, t, l.log.Logger)
+				if err != nil {
+					return err
+				}
+				c.Targets[t.GetName()] = target
+			}
+		}
+		for _, name := range names {
+			if c.Targets[name] == nil {
+				return usagef("storage target %s has no address; set its dsn in the platform file, or use --postgres for the primary", name)
+			}
+		}
+		return l.withClient(ctx, func(client *txnclient.Client) error {
+			c.Client = client
+			v, err := verify.New(c)
+			if err != nil {
+				return err
+			}
+			defer v.Close()
+			return do(ctx, v, names)
+		})
+	})
+}
+
+// withClient runs the callback with a client that submits transactions through the log.
+func (l *platformAccess) withClient(ctx context.Context, do func(*txnclient.Client) error) error {
+	session, err := submit.Open(submit.Config{
+		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(), ResponsePartitions: l.router.Config().GetEdgeSlots(), Logger: l.log.Logger,
+		Client: txnclient.Config{Router: l.router, EdgeID: rand.Uint64(), Logger: l.log.Logger}, //nolint:gosec // a name, not a secret
+	})
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+	ctx, stop := context.WithCancelCause(ctx)
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	defer stop(nil)
+	reading.Go(func() { stop(session.Run(ctx)) })
+	select {
+	case <-session.Ready():
+		return do(session.Client())
+	case <-ctx.Done():
+		return registry.Unavailable(context.Cause(ctx))
+	case <-time.After(publishedTimeout):
+		return txn.Errorf(errcode.Unavailable, "the response topic cannot be read within %v; check \"status\"", publishedTimeout)
+	}
+}
+
+// progressBar draws the progress of a command on one line of a terminal.
+type progressBar struct {
+	out io.Writer
+	// width is the width of the terminal, or 0 if out is not one.
+	width int
+	// percent is the progress that is shown, or -1 if none is.
+	percent int
+}
+
+// set advances the bar to a fraction between 0 and 1.
+func (b *progressBar) set(done float64) {
+	const label = len("[] 100% ")
+	percent := min(int(done*100), 100)
+	if b.width <= label || percent <= b.percent {
+		return
+	}
+	b.percent = percent
+	cells := min(b.width-label, 50)
+	_, _ = terminal.Fprintf(b.out, "\r[%-*s] %3d%%", cells, strings.Repeat("=", cells*percent/100), percent)
+}
+
+// clear erases the bar.
+func (b *progressBar) clear() {
+	if b.percent >= 0 {
+		_, _ = io.WriteString(b.out, "\r\x1b[K")
+	}
+}

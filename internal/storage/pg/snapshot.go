@@ -1,0 +1,159 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Snapshot reads the instances of one Concern at one position of a database. It is not safe for
+// concurrent use.
+type Snapshot struct {
+	// Position is the position at which the instances are read.
+	Position storage.Position
+
+	tx    pgx.Tx
+	table *table
+}
+
+// ReadSnapshot calls fn with a snapshot of a Concern, which is valid until fn returns.
+func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snapshot) error) error {
+	tbl, err := t.tableOf(concern)
+	if err != nil {
+		return err
+	}
+	return t.Read(ctx, false, func(tx pgx.Tx) error {
+		s := &Snapshot{tx: tx, table: tbl}
+		work := &pgx.Batch{}
+		work.Queue("SET LOCAL idle_in_transaction_session_timeout = 0") // fn may read the log for minutes
+		queueReadPosition(work, &s.Position)
+		if err := tx.SendBatch(ctx, work).Close(); err != nil {
+			return readError(err)
+		}
+		return fn(s)
+	})
+}
+
+// Size returns an estimate of the number of instances, and the size of their tables in bytes.
+func (s *Snapshot) Size(ctx context.Context) (instances, bytes int64, err error) {
+	var tables []string
+	for _, w := range wanted(s.table.mapping) {
+		tables = append(tables, w.table)
+	}
+	// pg_partition_tree returns nothing for an ordinary table.
+	const query = `SELECT coalesce(sum(greatest(c.reltuples, 0)) FILTER (WHERE t.n = 1), 0)::bigint, coalesce(sum(pg_table_size(c.oid)), 0)::bigint
+FROM unnest($1::text[]) WITH ORDINALITY AS t(name, n) LEFT JOIN LATERAL pg_partition_tree(to_regclass(t.name)) AS p ON p.isleaf
+JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
+	if err := s.tx.QueryRow(ctx, query, tables).Scan(&instances, &bytes); err != nil {
+		return 0, 0, loadError(s.table.mapping.Concern, err)
+	}
+	return instances, bytes, nil
+}
+
+// Keys calls fn with the keys of all rows and rejected changes, some at a time. An instance that has
+// both is passed twice.
+func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error {
+	var failure error
+	err := s.table.scanKeys(ctx, s.tx, func(keys []string) error {
+		failure = fn(keys)
+		return failure
+	})
+	if err != nil && failure == nil {
+		return loadError(s.table.mapping.Concern, err)
+	}
+	return err
+}
+
+// Load is like Target.Load, but returns the errors of unreadable rows by key.
+func (s *Snapshot) Load(ctx context.Context, keys []string) (instances map[string]*rkcyv1.Instance, unreadable map[string]error, err error) {
+	tbl := s.table
+	instances, unreadable = map[string]*rkcyv1.Instance{}, map[string]error{}
+	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !storable(key) })
+	var rejected map[string]*rkcyv1.Instance
+	found := map[string]*loaded{}
+	work := &pgx.Batch{}
+	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
+		rejected, err = collectRejected(rows)
+		return err
+	})
+	if args, some := tbl.keyArgs(keys); some {
+		work.Queue(tbl.selectRows, args...).Query(func(rows pgx.Rows) error { return tbl.collect(rows, found) })
+		tbl.queueOthers(work, keys, found)
+	}
+	err = s.tx.SendBatch(ctx, work).Close()
+	switch _, undecodable := errors.AsType[scanError](err); {
+	case err == nil:
+		var errs []error
+		instances, errs = tbl.assemble(found, rejected)
+		for _, err := range errs {
+			unreadable[txn.AsError(err).Details[errdetail.Key]] = err
+		}
+	case !undecodable:
+		return nil, nil, loadError(tbl.mapping.Concern, err)
+	case len(keys) == 1:
+		unreadable[keys[0]] = tbl.errUnreadable(keys[0], err)
+	default:
+		for half := range slices.Chunk(keys, (len(keys)+1)/2) {
+			some, errs, err := s.Load(ctx, half)
+			if err != nil {
+				return nil, nil, err
+			}
+			maps.Copy(instances, some)
+			maps.Copy(unreadable, errs)
+		}
+	}
+	return instances, unreadable, nil
+}
+
+// scanKeys implements Snapshot.Keys in the given transaction.
+func (t *table) scanKeys(ctx context.Context, tx pgx.Tx, fn func(keys []string) error) error {
+	var columns []string
+	for _, c := range t.mapping.KeyColumns() {
+		columns = append(columns, "("+readAs(c, quote(c.Name))+")::text")
+	}
+	if _, err := tx.Exec(ctx, fmt.Sprintf("DECLARE rkcy_keys NO SCROLL CURSOR FOR SELECT ARRAY[%s] FROM %s", strings.Join(columns, ", "), nameOf(t.mapping))); err != nil {
+		return err
+	}
+	for {
+		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_keys", valuesAtOnce))
+		if err != nil {
+			return err
+		}
+		keys, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (string, error) {
+			var parts []string
+			err := row.Scan(&parts)
+			return txn.JoinKey(parts...), err
+		})
+		if err != nil {
+			return err
+		}
+		if len(keys) == 0 {
+			break
+		}
+		if err := fn(keys); err != nil {
+			return err
+		}
+	}
+	if _, err := tx.Exec(ctx, "CLOSE rkcy_keys"); err != nil {
+		return err
+	}
+	rows, err := tx.Query(ctx, selectRejectedKeys, t.mapping.Concern)
+	if err != nil {
+		return err
+	}
+	keys, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil || len(keys) == 0 {
+		return err
+	}
+	return fn(keys)
+}

@@ -1,0 +1,274 @@
+package verify
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// stallTimeout limits each wait for the brokers, for a processor and for a storage worker.
+	stallTimeout = 30 * time.Second
+	// pollPause is the pause between two attempts during such a wait.
+	pollPause = 50 * time.Millisecond
+)
+
+// selection is a part of the instances of a Concern: a single instance if key is set, and otherwise
+// the instances that would be in partition index of a topic with count partitions.
+type selection struct {
+	key          string
+	index, count int32
+}
+
+func (s selection) has(key []byte) bool {
+	if s.key != "" {
+		return string(key) == s.key
+	}
+	return record.PartitionFor(key, s.count) == s.index
+}
+
+// overlaps reports whether a partition of a topic can have selected instances.
+func (s selection) overlaps(partition, partitions int32) bool {
+	if s.key != "" {
+		return record.PartitionFor([]byte(s.key), partitions) == partition
+	}
+	divisor := s.count // becomes the greatest common divisor
+	for n := partitions; n > 0; {
+		divisor, n = n, divisor%n
+	}
+	return partition%divisor == s.index%divisor
+}
+
+// logCut holds the state of the selected instances that the log prescribes for a database's position.
+type logCut struct {
+	// generations lists the partitions of each generation, newest generation first. It ends before the
+	// first generation that was deleted. A partition without selected instances is nil.
+	generations [][]*partitionCut
+	// complete is true if the oldest of these generations began with an empty database.
+	complete bool
+}
+
+// partitionCut is the part of a logCut that comes from one storage partition.
+type partitionCut struct {
+	// last holds the last change of each selected instance before the database's read epoch.
+	last map[string]loggedState
+	seen order.Set
+	// floor is the sequence number from which the log has all changes. A change below it is a late
+	// duplicate, whose successors may have been deleted.
+	floor uint64
+}
+
+// loggedState is an instance after the change with a sequence number.
+type loggedState struct {
+	sequence uint64
+	instance *rkcyv1.Instance
+}
+
+// add consumes a record of the partition.
+func (p *partitionCut) add(r record.Record, of selection, readEpoch uint64) error {
+	if r.Sequence == 0 || !p.seen.Add(r.Sequence) || !of.has(r.Key) || r.Sequence < p.last[string(r.Key)].sequence {
+		return nil
+	}
+	c, err := instanceChange(r)
+	if c == nil || c.GetReadEpoch() >= readEpoch {
+		return err
+	}
+	if of.key == "" { // only a repair needs the copies of children
+		c.After.Related = nil
+	}
+	p.last[string(r.Key)] = loggedState{r.Sequence, c.GetAfter()}
+	return nil
+}
+
+// instanceChange decodes a storage record. It returns nil if the record is not a change of an instance.
+func instanceChange(r record.Record) (*rkcyv1.Change, error) {
+	c, err := wire.Change(bytes.Clone(r.Value)) // do not retain the whole aggregated record
+	if err != nil {
+		return nil, txn.Errorf(errcode.DataLoss, "storage record at %s[%d]@%d is not a valid change: %w", r.Topic, r.Partition, r.Offset, err)
+	}
+	if c.GetKey() == "" || c.GetAfter() == nil {
+		return nil, nil //nolint:nilnil // as documented
+	}
+	return c, nil
+}
+
+// lookup returns the state of a selected instance. known is false if the log may have lost its last change.
+func (c *logCut) lookup(key string) (instance *rkcyv1.Instance, known bool) {
+	for _, partitions := range c.generations {
+		p := partitions[record.PartitionFor([]byte(key), int32(len(partitions)))]
+		if s, ok := p.last[key]; ok && s.sequence >= p.floor {
+			return s.instance, true
+		}
+		if p.floor > 1 {
+			return nil, false
+		}
+	}
+	return nil, c.complete
+}
+
+// keys yields the keys that have changes. It may repeat a key.
+func (c *logCut) keys(yield func(string) bool) {
+	for _, p := range slices.Concat(c.generations...) {
+		if p == nil {
+			continue
+		}
+		for key := range p.last {
+			if !yield(key) {
+				return
+			}
+		}
+	}
+}
+
+// logReader reads the storage topics.
+type logReader struct {
+	admin  *kafka.Admin
+	reader *kafka.Reader
+	names  topology.Names
+}
+
+// cut reads all retained changes of the selected instances. The position must have been read before the
+// call. The progress callback receives the fraction that has been read.
+func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at storage.Position, of selection, progress func(float64)) (*logCut, error) {
+	limited, cancel := context.WithTimeout(ctx, stallTimeout)
+	defer cancel()
+	topics, err := l.admin.Topics(limited)
+	if err != nil {
+		return nil, registry.Unavailable(err)
+	}
+	counts := map[uint32]int32{c.GetGeneration(): c.GetPartitions()}
+	for _, g := range c.GetRetired() {
+		if _, exists := topics[l.names.Of(c.GetName(), topology.KindStorage, g.GetGeneration())]; exists {
+			counts[g.GetGeneration()] = g.GetPartitions()
+		}
+	}
+	out := &logCut{}
+	var tps []record.TopicPartition
+	var parts []*partitionCut
+	var applied []storage.AppliedOffset
+	for g := c.GetGeneration(); counts[g] > 0; g-- {
+		partitions := make([]*partitionCut, counts[g])
+		for i := range counts[g] {
+			if of.overlaps(i, counts[g]) {
+				partitions[i] = &partitionCut{last: map[string]loggedState{}}
+				tps = append(tps, record.TopicPartition{Topic: l.names.Of(c.GetName(), topology.KindStorage, g), Partition: i})
+				parts = append(parts, partitions[i])
+				applied = append(applied, at.Applied[storage.Partition{Concern: c.GetName(), Generation: g, Partition: i}])
+			}
+		}
+		out.generations, out.complete = append(out.generations, partitions), g == 1
+	}
+	low, lowErr := l.admin.LowWatermarks(limited, tps)
+	end, endErr := l.admin.EndOffsets(limited, tps)
+	if err := errors.Join(lowErr, endErr); err != nil {
+		return nil, registry.Unavailable(err)
+	}
+	for i, tp := range tps {
+		until := max(end[tp], applied[i].Next)
+		if err := l.read(ctx, tp, low[tp], until, func(r record.Record) error {
+			progress((float64(i) + float64(r.Offset-low[tp])/float64(until-low[tp])) / float64(len(tps)))
+			return parts[i].add(r, of, at.ReadEpoch)
+		}); err != nil {
+			return nil, err
+		}
+	}
+	// Retention does not know the snapshot, and may have deleted changes beyond its applied offsets.
+	limited, cancel = context.WithTimeout(ctx, stallTimeout)
+	defer cancel()
+	if low, err = l.admin.LowWatermarks(limited, tps); err != nil {
+		return nil, registry.Unavailable(err)
+	}
+	for i, p := range parts {
+		if p.floor = p.seen.RangeStart(applied[i].Number); low[tps[i]] > applied[i].Next {
+			p.floor = math.MaxUint64
+		}
+	}
+	return out, nil
+}
+
+// read calls fn for the records in [from, end). It fails if none arrives for stallTimeout.
+func (l *logReader) read(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stalled := time.AfterFunc(stallTimeout, cancel)
+	defer stalled.Stop()
+	var failure error
+	_, err := l.reader.ReadUntil(ctx, tp, from, end, func(r record.Record) error {
+		stalled.Reset(stallTimeout)
+		failure = fn(r)
+		return failure
+	})
+	if err != nil && failure == nil {
+		return registry.Unavailable(err)
+	}
+	return err
+}
+
+// tail returns the last change of some instances after an applied offset. until maps their keys to the
+// highest sequence number to consider. tail waits until the log has all changes up to these numbers.
+func (l *logReader) tail(ctx context.Context, tp record.TopicPartition, from storage.AppliedOffset, until map[string]uint64) (map[string]*rkcyv1.Change, error) {
+	var highest uint64
+	for _, n := range until {
+		highest = max(highest, n)
+	}
+	var seen order.Set
+	last, sequences := map[string]*rkcyv1.Change{}, map[string]uint64{}
+	add := func(r record.Record) error {
+		key := string(r.Key)
+		if r.Sequence <= from.Number || !seen.Add(r.Sequence) || r.Sequence > until[key] || r.Sequence < sequences[key] {
+			return nil
+		}
+		c, err := instanceChange(r)
+		if c != nil {
+			last[key], sequences[key] = c, r.Sequence
+		}
+		return err
+	}
+	next := from.Next
+	err := await(ctx, fmt.Sprintf("change %d has not reached %s[%d]", highest, tp.Topic, tp.Partition), func(limited context.Context) (bool, error) {
+		end, err := l.admin.EndOffsets(limited, []record.TopicPartition{tp})
+		if err != nil {
+			return false, registry.Unavailable(err)
+		}
+		err = l.read(ctx, tp, next, end[tp], add)
+		next = max(next, end[tp])
+		return highest <= from.Number || seen.RangeStart(highest) == from.Number+1 && seen.Has(highest), err
+	})
+	return last, err
+}
+
+// await calls check until it returns true or an error. After stallTimeout, it returns an error that
+// begins with the given problem.
+func await(ctx context.Context, problem string, check func(context.Context) (bool, error)) error {
+	limited, cancel := context.WithTimeout(ctx, stallTimeout)
+	defer cancel()
+	for {
+		done, err := check(limited)
+		if done && err == nil || err != nil && limited.Err() == nil {
+			return err
+		}
+		select {
+		case <-limited.Done():
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			return txn.Errorf(errcode.Unavailable, "%s within %v; check \"status\", and run the command again", problem, stallTimeout)
+		case <-time.After(pollPause):
+		}
+	}
+}

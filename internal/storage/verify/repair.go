@@ -1,0 +1,207 @@
+package verify
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The places from which a repair can take the state of an instance.
+const (
+	// FromLog is the last change in the storage topics.
+	FromLog = "log"
+	// FromDatabase is the row in the primary target.
+	FromDatabase = "database"
+	// FromCache is the state in the memory of the instance's processor.
+	FromCache = "cache"
+)
+
+// Repair is a plan to give an instance the same state in the log, the cache and all storage targets.
+type Repair struct {
+	// Differences lists the differences in the primary target and the cache or, if there are none, in
+	// the first other target that has any.
+	Differences []Difference
+	// Writes is false if the instance has the same state everywhere, so that no transaction is needed.
+	Writes bool
+	// State is the state to write. It has version 0 if the instance is to be deleted.
+	State *rkcyv1.Instance
+
+	verifier           *Verifier
+	table              table
+	concern, key, from string
+	// before is the state that unique indexes, parents and change handlers have last seen.
+	before *rkcyv1.Instance
+	// version is the version that a transaction finds, unless another one has changed the instance.
+	version uint64
+}
+
+// PrepareRepair inspects an instance and plans its repair. It changes nothing. The Concern must have a
+// mapping, and Config.Targets must have all storage targets.
+func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string) (*Repair, error) {
+	if err := txnplan.CheckKey(key); err != nil {
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
+	}
+	r := &Repair{verifier: v, table: tableOf(v.cfg.Mappings, concern), concern: concern, key: key, from: from}
+	if r.table.foreign {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "other programs own all columns of %s, so the platform cannot write its rows; correct them with SQL", concern)
+	}
+	o, err := r.inspect(ctx, v.cfg.Primary)
+	if err != nil {
+		return nil, err
+	}
+	for _, target := range slices.Sorted(maps.Keys(v.cfg.Targets)) {
+		if target != v.cfg.Primary && len(r.Differences) == 0 {
+			if _, err := r.inspect(ctx, target); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if len(r.Differences) == 0 && o.known {
+		return r, nil
+	}
+	switch {
+	case o.later != nil:
+		return nil, r.errChanged()
+	case o.unreadable != nil && (o.cached == nil || from == FromDatabase):
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"%w; bypass the write guard to correct the row, or to delete it if you repair from the log, and run the command again", o.unreadable)
+	case from == FromLog && !o.known:
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the log does not have the last change of %s %q; repair it from the cache or from the database", concern, key)
+	case from == FromCache && o.cached == nil:
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s %q is not cached; repair it from the log or from the database", concern, key)
+	}
+	absent := &rkcyv1.Instance{}
+	served := cmp.Or(o.cached, o.row, absent)
+	source := map[string]*rkcyv1.Instance{FromLog: o.logged, FromDatabase: o.row, FromCache: o.cached}[from]
+	r.Writes, r.State, r.version, r.before = true, proto.CloneOf(cmp.Or(source, absent)), served.GetVersion(), served
+	if o.known {
+		r.before = cmp.Or(o.logged, absent)
+	}
+	return r, nil
+}
+
+// inspect observes the instance in one target, and sets r.Differences.
+func (r *Repair) inspect(ctx context.Context, target string) (o *observation, err error) {
+	concern, err := topology.ConcernOf(r.verifier.cfg.Published, r.concern)
+	if err != nil {
+		return nil, err
+	}
+	p := &pass{
+		Verifier: r.verifier, concern: concern, table: r.table, target: target, of: selection{key: r.key},
+		progress: func(float64) {}, observe: func(found *observation) { o = found },
+	}
+	if err := p.run(ctx); err != nil {
+		return nil, fmt.Errorf("storage target %s: %w", target, err)
+	}
+	// Without the owner's position, a change that the database lacks could go unnoticed.
+	if target == r.verifier.cfg.Primary && len(p.suspects) == 0 {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "no processor serves %s %q, so it cannot be repaired; start one, or resume its partition", r.concern, r.key)
+	}
+	r.Differences = p.differences(o)
+	return o, nil
+}
+
+func (r *Repair) errChanged() error {
+	return txn.Errorf(errcode.Aborted, "a transaction has changed %s %q during the repair, and overwrites its rows; nothing was done. "+
+		"Check with \"instance history\" that it did not start from a wrong value, and run the command again", r.concern, r.key)
+}
+
+// Apply records the repair in the audit log, runs its transaction, and waits until all storage targets
+// have the result. It then removes the instance from the recorded differences.
+//
+// The transaction's ID is zero if none has committed. If another transaction has changed the instance
+// since PrepareRepair, the error has errcode.Aborted.
+func (r *Repair) Apply(ctx context.Context, reason string) (id txn.ID, auditID string, err error) {
+	v := r.verifier
+	op := v.operation("repair", fmt.Sprintf("%s %q from the %s", r.concern, r.key, r.from), reason)
+	if err := v.record(ctx, op); err != nil {
+		return id, "", err
+	}
+	op.Outcome = "nothing differs"
+	if r.Writes {
+		id, err = r.write(ctx)
+		op.Outcome = fmt.Sprintf("written by transaction %v", id)
+	}
+	if err == nil {
+		op.Repaired = &rkcyv1.InstanceName{Concern: r.concern, Key: r.key}
+	} else {
+		op.Outcome = "failed: " + errcode.Name(txn.CodeOf(err)) // the message may quote a sensitive value
+		if id != (txn.ID{}) {
+			op.Outcome = fmt.Sprintf("written by transaction %v, but not confirmed in all storage targets", id)
+		}
+	}
+	return id, op.GetId(), errors.Join(err, v.record(ctx, op))
+}
+
+// write runs the transaction and waits for the storage targets.
+func (r *Repair) write(ctx context.Context) (txn.ID, error) {
+	after := proto.CloneOf(r.State)
+	if after.GetVersion() > 0 { // a version must not repeat, even if the row's was lowered
+		after.Version = max(after.GetVersion(), r.before.GetVersion())
+	}
+	payload := &rkcyv1.RepairPayload{After: after}
+	if !proto.Equal(r.before, after) {
+		payload.Before = &rkcyv1.Instance{Value: r.before.GetValue(), Version: r.before.GetVersion()}
+	}
+	b := txn.New()
+	b.AddStep(txn.Step{Concern: r.concern, Key: r.key, Command: protocol.CommandRepair, Payload: payload})
+	if r.version == 0 {
+		b.Require(&txn.Precondition{Absent: true})
+	} else {
+		b.Require(&txn.Precondition{Versions: []uint64{r.version}})
+	}
+	result, err := r.verifier.cfg.Client.Run(ctx, b)
+	if err != nil && txn.AsError(err).Details[errdetail.Precondition] != "" {
+		err = r.errChanged()
+	}
+	if err != nil {
+		return txn.ID{}, err
+	}
+	return result.ID, r.awaitTargets(ctx, result.ID)
+}
+
+// awaitTargets waits until every storage target has applied a transaction, and checks its row.
+func (r *Repair) awaitTargets(ctx context.Context, id txn.ID) error {
+	v := r.verifier
+	topic, partition, err := topology.NewRouter(v.cfg.Published).Route(r.concern, r.key)
+	if err != nil {
+		return err
+	}
+	position, err := v.cfg.Client.Position(ctx, topic, partition)
+	if err != nil {
+		return fmt.Errorf("transaction %v has committed, but its position is unknown: %w", id, err)
+	}
+	of := storage.Partition{Concern: r.concern, Generation: v.log.names.Generation(r.concern), Partition: partition}
+	for _, target := range slices.Sorted(maps.Keys(v.cfg.Targets)) {
+		err := await(ctx, "the change has not arrived", func(ctx context.Context) (bool, error) {
+			at, err := v.cfg.Targets[target].Position(ctx)
+			return at.Applied[of].Number >= position.GetChanges(), err
+		})
+		if err != nil {
+			return fmt.Errorf("transaction %v has committed, but is not confirmed in storage target %s: %w", id, target, err)
+		}
+		check := *r
+		if _, err := check.inspect(ctx, target); err != nil {
+			return fmt.Errorf("transaction %v has committed, but is not confirmed in %w", id, err)
+		}
+		if len(check.Differences) > 0 {
+			return txn.Errorf(errcode.FailedPrecondition, "transaction %v has committed, but %s %q still differs in storage target %s; "+
+				"remove the trigger or stop the program that changes its row, and run the command again", id, r.concern, r.key, target)
+		}
+	}
+	return nil
+}
