@@ -7,13 +7,13 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 
 	embedded "github.com/fergusstrange/embedded-postgres"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 )
 
 const (
@@ -23,7 +23,7 @@ const (
 	fetched = embedded.V18
 	// EnvBinaries is the environment variable that overrides the directory of the PostgreSQL
 	// binaries. The value "fetch" selects downloaded binaries even if others are installed.
-	EnvBinaries = "RKCY_POSTGRES_BIN"
+	EnvBinaries = pgbin.Env
 )
 
 // binaries is a directory that contains initdb and postgres.
@@ -39,19 +39,7 @@ func findBinaries(ctx context.Context, o *owner, progress func(string)) (binarie
 	case "fetch":
 		return fetchBinaries(ctx, o, progress)
 	case "":
-		if path, err := exec.LookPath("postgres"); err == nil {
-			// Follow symlinks, because initdb is next to the real postgres binary.
-			if path, err = filepath.EvalSymlinks(path); err == nil {
-				candidates = append(candidates, filepath.Dir(path))
-			}
-		}
-		for _, pattern := range []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/opt/homebrew/opt/postgresql@*/bin", "/usr/local/opt/postgresql@*/bin"} {
-			found, err := filepath.Glob(pattern)
-			if err != nil {
-				return binaries{}, err
-			}
-			candidates = append(candidates, found...)
-		}
+		candidates = pgbin.Dirs("postgres")
 	default:
 		b, err := inspect(ctx, o, want)
 		if err != nil {
@@ -81,11 +69,7 @@ func inspect(ctx context.Context, o *owner, dir string) (binaries, error) {
 	if at := o.blockedAt(dir); at != "" {
 		return binaries{}, fmt.Errorf("the user %s cannot traverse %s", o.name, at)
 	}
-	out, err := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version").Output() //nolint:gosec // path from findBinaries
-	if err != nil {
-		return binaries{}, fmt.Errorf("%s/postgres --version: %w", dir, err)
-	}
-	major, err := majorOf(string(out))
+	major, err := pgbin.Version(ctx, filepath.Join(dir, "postgres"))
 	if err != nil {
 		return binaries{}, err
 	}
@@ -93,19 +77,6 @@ func inspect(ctx context.Context, o *owner, dir string) (binaries, error) {
 		return binaries{}, fmt.Errorf("%s is version %d; want %d or newer", dir, major, oldest)
 	}
 	return binaries{dir, major}, nil
-}
-
-// majorOf parses the major version from text such as "postgres (PostgreSQL) 15.18 (Debian …)".
-func majorOf(text string) (int, error) {
-	_, rest, ok := strings.Cut(text, "(PostgreSQL) ")
-	if !ok {
-		return 0, fmt.Errorf("%q contains no version number", text)
-	}
-	end := strings.IndexFunc(rest, func(r rune) bool { return r < '0' || r > '9' })
-	if end < 0 {
-		end = len(rest)
-	}
-	return strconv.Atoi(rest[:end])
 }
 
 // fetchBinaries returns the cached binaries, downloading them first if necessary.

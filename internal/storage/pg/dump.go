@@ -1,0 +1,170 @@
+package pg
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os/exec"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	exportSnapshot = `SELECT pg_export_snapshot(), current_setting('server_version_num')::integer / 10000`
+
+	// selectRelation returns a table, view or sequence that belongs neither to the system nor to an
+	// extension.
+	selectRelation = `SELECT c.oid::regclass::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S')
+AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') ORDER BY 1 LIMIT 1`
+)
+
+// ErrNotEmpty is wrapped by the error for a database that cannot take a dump because it has tables.
+var ErrNotEmpty = errors.New("the database is not empty")
+
+// Dump writes the whole database to a file in pg_dump's custom format, and blocks no writer. It returns
+// the position that the file contains, and the major version of pg_dump.
+func Dump(ctx context.Context, t *Target, file string) (at storage.Position, version int, err error) {
+	if err := checkOwnSessions(ctx, t); err != nil {
+		return at, 0, err
+	}
+	conn, err := t.pool.Acquire(ctx)
+	if err != nil {
+		return at, 0, unavailable(fmt.Errorf("postgres: %w", Describe(err)))
+	}
+	defer conn.Release() // the pool closes the connection, which ends the transaction
+	var snapshot string
+	work := &pgx.Batch{}
+	work.Queue(beginRead)
+	work.Queue(exportSnapshot).QueryRow(func(row pgx.Row) error { return row.Scan(&snapshot, &version) })
+	queueReadPosition(work, &at)
+	if err := conn.SendBatch(ctx, work).Close(); err != nil {
+		return at, 0, fmt.Errorf("postgres: export a snapshot: %w", Describe(err))
+	}
+	path, version, err := pgbin.Find(ctx, "pg_dump", version)
+	if err != nil {
+		return at, 0, txn.Errorf(errcode.FailedPrecondition, "%w", err)
+	}
+	// A subscription contains the password of another server.
+	return at, version, runClient(ctx, t.cfg.DSN, path, "--format=custom", "--no-subscriptions", "--snapshot="+snapshot, "--file="+file)
+}
+
+// DumpedPending is like ReadPending, but reads a file that the given major version of pg_dump has written.
+func DumpedPending(ctx context.Context, file string, version int) (pending []*rkcyv1.SuspendedVisit, err error) {
+	path, _, err := pgbin.Find(ctx, "pg_restore", version)
+	if err != nil {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
+	}
+	var script, stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, path, "--data-only", "--table="+pendingTable, "--file=-", "--", file)
+	cmd.Stdout, cmd.Stderr = &script, &stderr
+	if err := cmd.Run(); err != nil {
+		return nil, fmt.Errorf("%s: %w: %s", path, err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	for line := range bytes.Lines(script.Bytes()) {
+		// A row has the text format of COPY: the ID, a tab, and the visit with an escaped prefix.
+		if _, digits, isRow := bytes.Cut(bytes.TrimSpace(line), []byte("\t"+`\\x`)); isRow {
+			next := &rkcyv1.SuspendedVisit{}
+			raw, err := hex.AppendDecode(nil, digits)
+			if err := errors.Join(err, proto.Unmarshal(raw, next)); err != nil {
+				return nil, fmt.Errorf("read %s in %s: %w", pendingTable, file, err)
+			}
+			pending = append(pending, next)
+		}
+	}
+	return pending, nil
+}
+
+// CheckEmpty returns an error that wraps ErrNotEmpty if the database has a table, view or sequence.
+func CheckEmpty(ctx context.Context, t *Target) error {
+	var name string
+	switch err := t.pool.QueryRow(ctx, selectRelation).Scan(&name); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return nil
+	case err != nil:
+		return schemaError(err)
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "%w: it has the relation %s; create a new database, and do not run \"db migrate\" before the restore", ErrNotEmpty, name)
+}
+
+// CheckRestore returns an error if Restore would refuse a dump that the given major version of pg_dump
+// has written.
+func CheckRestore(ctx context.Context, t *Target, version int) error {
+	_, err := prepareRestore(ctx, t, version)
+	return err
+}
+
+// prepareRestore implements CheckRestore, and returns the path of pg_restore.
+func prepareRestore(ctx context.Context, t *Target, version int) (string, error) {
+	if err := CheckEmpty(ctx, t); err != nil {
+		return "", err
+	}
+	path, _, err := pgbin.Find(ctx, "pg_restore", version)
+	if err != nil {
+		return "", txn.Errorf(errcode.FailedPrecondition, "%w", err)
+	}
+	return path, checkOwnSessions(ctx, t)
+}
+
+// Restore loads a file from Dump into an empty database, in one transaction. The connecting role owns
+// the restored objects. Privileges are not restored, because their roles may not exist on this server.
+func Restore(ctx context.Context, t *Target, file string, version int) error {
+	path, err := prepareRestore(ctx, t, version)
+	if err != nil {
+		return err
+	}
+	if err := runClient(ctx, t.cfg.DSN, path, "--single-transaction", "--no-owner", "--no-privileges", "--no-tablespaces", "--", file); err != nil {
+		return err
+	}
+	// The transaction IDs in changedTable mean nothing on another server, and a dump has no statistics.
+	for _, sql := range []string{"DELETE FROM " + changedTable, "ANALYZE"} {
+		if _, err := t.pool.Exec(ctx, sql); err != nil {
+			return fmt.Errorf("postgres: the database is restored, but %s has failed; run that statement yourself: %w", sql, Describe(err))
+		}
+	}
+	return nil
+}
+
+// checkOwnSessions returns an error if the target's connections share their server sessions, as they do
+// behind a pooler in transaction mode. pg_dump and pg_restore clear the search path of their session,
+// which would break the platform's statements on every connection that gets that session later.
+func checkOwnSessions(ctx context.Context, t *Target) error {
+	var conns [2]*pgconn.PgConn
+	for i := range conns {
+		conn, err := t.pool.Acquire(ctx)
+		if err != nil {
+			return unavailable(fmt.Errorf("postgres: %w", Describe(err)))
+		}
+		defer conn.Release()
+		conns[i] = conn.Conn().PgConn()
+	}
+	var backends [2]string
+	for round := range 30 {
+		i := round % 3 / 2 // an uneven pattern, which a pooler that rotates its sessions cannot follow
+		results, err := conns[i].Exec(ctx, "SELECT pg_backend_pid()").ReadAll()
+		if err != nil {
+			return unavailable(fmt.Errorf("postgres: %w", Describe(err)))
+		}
+		switch pid := string(results[0].Rows[0][0]); {
+		case pid == strconv.FormatUint(uint64(conns[i].PID()), 10): // a pooler announces a process ID of its own
+			return nil
+		case pid == backends[1-i], backends[i] != "" && pid != backends[i]:
+			return txn.Errorf(errcode.FailedPrecondition, "%s leads to a connection pooler in transaction mode, where pg_dump and pg_restore would change the sessions of other clients; "+
+				"use the address of the server itself for this command, for example with --postgres", Redact(t.cfg.DSN))
+		default:
+			backends[i] = pid
+		}
+	}
+	return nil
+}

@@ -1,0 +1,78 @@
+package pg
+
+import (
+	"errors"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+func openBare(t *testing.T, dsn string) *Target {
+	t.Helper()
+	target := must[*Target](t)(Open(Config{DSN: dsn}))
+	t.Cleanup(target.Close)
+	return target
+}
+
+func TestLibpqConnectionHasNoSecretsOrDriverParameters(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "password")
+	if err := os.WriteFile(file, []byte(secret+" it's\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	const want = `connect_timeout='30' dbname='it\'s' host='one,two' options='-c work_mem=8MB -c role=owner' port='1,2' sslmode='prefer' target_session_attrs='primary' user='me' `
+	for _, dsn := range []string{
+		"postgres://me:" + secret + "?@one:1,two:2/it's?sslmode=prefer&pool_max_conns=3&default_query_exec_mode=exec&role=owner&options=-c%20work_mem%3D8MB&sslpassword=" + secret + "&password_file=" + file,
+		`host=one,two port=1,2 user=me password='` + secret + ` sslmode=disable' dbname=it\'s sslmode = prefer statement_cache_capacity=0 role=owner options='-c work_mem=8MB' sslpassword=` + secret + " password_file=" + file,
+	} {
+		got, err := libpqConnectionOf(dsn)
+		if err != nil || got.conninfo != want || got.sslPassword != secret || !slices.Contains(got.env, "PGPASSWORD="+secret+" it's") {
+			t.Errorf("%s:\ngot  %+v (%v)\nwant %s", dsn, got, err, want)
+		}
+	}
+}
+
+func TestLibpqConnectionTrustsSystemAuthorities(t *testing.T) {
+	if got, err := libpqConnectionOf("postgres://me@db/name?sslmode=verify-full"); err != nil || !strings.Contains(got.conninfo, "sslrootcert=") {
+		t.Errorf("the connection is %q, want one with sslrootcert (%v)", got.conninfo, err)
+	}
+}
+
+// The programs connect with TLS and a password file, as a role that is not a superuser.
+func TestDumpAndRestoreAsOwner(t *testing.T) {
+	g := newGuarded(t)
+	dsn := g.at(url.User("owner"), passwordFile, g.file, "pool_max_conns", "3", "sslpassword", "unused")
+	must[[]string](t)(Migrate(t.Context(), dsn, nil, nil))
+	target := openBare(t, dsn)
+	want := storage.Position{Log: storage.Log{Platform: "game", Environment: "test", ID: "own"}, ReadEpoch: 7}
+	if err := target.Apply(t.Context(), storage.Update{To: want}); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "dump")
+	at, version, err := Dump(t.Context(), target, file)
+	if err != nil || at.Log != want.Log || at.ReadEpoch != want.ReadEpoch {
+		t.Fatalf("the dump is at %+v, want %+v (%v)", at, want, err)
+	}
+	if err := Restore(t.Context(), target, file, version); !errors.Is(err, ErrNotEmpty) {
+		t.Fatalf("restore to the same database: error %v, want %v", err, ErrNotEmpty)
+	}
+
+	// A dump that breaks off leaves the database empty. The other server has no role "owner".
+	other := openBare(t, devpostgres.Test(t).NewDatabase(t))
+	content := must[[]byte](t)(os.ReadFile(file))
+	g.put(file+".short", string(content[:len(content)-20]))
+	if err := Restore(t.Context(), other, file+".short", version); err == nil || !strings.Contains(err.Error(), "pg_restore") {
+		t.Fatalf("restore of a truncated dump: error %v, want one from pg_restore", err)
+	}
+	if err := Restore(t.Context(), other, file, version); err != nil {
+		t.Fatal(err)
+	}
+	if at, err := other.Position(t.Context()); err != nil || at.Log != want.Log || at.ReadEpoch != want.ReadEpoch {
+		t.Errorf("the restored database is at %+v, want %+v (%v)", at, want, err)
+	}
+}
