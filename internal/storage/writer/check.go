@@ -23,6 +23,9 @@ var ErrTrimmed = errors.New("the log no longer has the changes that the database
 // can report a stale end, so unlike frontier.ErrDiverged, this is no proof of a loss.
 var errShort = errors.New("the log is behind the database")
 
+// restoreRemedy tells an operator how to replace a database that cannot catch up with the log.
+const restoreRemedy = `restore a more recent backup to an empty database with "db restore"`
+
 // shortChecks is how often Check finds the log too short, a second apart, before it says so.
 const shortChecks = 3
 
@@ -78,7 +81,7 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
 	if config.GetRecovered() && at.Log == (storage.Log{}) {
 		return txn.Errorf(errcode.FailedPrecondition, "the database has never been written, and the log lacks the rows from before the last recovery; "+
-			"restore a backup from after that recovery, or a copy of another storage target")
+			"run \"backup\" on the primary, and restore the backup to an empty database with \"db restore\"")
 	}
 	return at.Check(topology.LogOf(config))
 }
@@ -114,8 +117,8 @@ func checkRange(ctx context.Context, admin *kafka.Admin, tps []record.TopicParti
 			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic ends at offset %d; "+
 				"bring back the brokers that have the records, or %s", errShort, tp.Topic, tp.Partition, next[i], end[tp], storage.RecoverRemedy)
 		case next[i] < low[tp]:
-			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic begins at offset %d; "+
-				"restore a more recent backup, or a copy of another storage target", ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp])
+			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic begins at offset %d; %s",
+				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy)
 		}
 	}
 	return nil

@@ -239,7 +239,7 @@ func (s *session) checkRetired(ctx context.Context, tps []record.TopicPartition,
 	next := make([]int64, len(tps))
 	for i, tp := range tps {
 		if _, exists := topics[tp.Topic]; !exists {
-			return fmt.Errorf("%w: topic %s has been deleted; restore a more recent backup, or a copy of another storage target", ErrTrimmed, tp.Topic)
+			return fmt.Errorf("%w: topic %s has been deleted; %s", ErrTrimmed, tp.Topic, restoreRemedy)
 		}
 		next[i] = from[tp]
 	}

@@ -1,0 +1,386 @@
+package writer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// brokerSilence limits the time for which a replay waits for the brokers to respond.
+	brokerSilence = 30 * time.Second
+	// searchInterval is the time after which a replay checks whether the log has an awaited change.
+	searchInterval = time.Second
+	// maxSearches limits the number of such checks for one cut.
+	maxSearches = 120
+	// timeLayout is RFC 3339 with the precision of a report's time.
+	timeLayout = "2006-01-02T15:04:05.000Z07:00"
+)
+
+var (
+	// errMissing is wrapped by the error for a reported change that is not in the log.
+	errMissing = errors.New("a committed change is missing")
+	// errFound ends a scan early.
+	errFound = errors.New("found")
+)
+
+// ReplayConfig describes a replay.
+type ReplayConfig struct {
+	Stream kafka.Config
+	// Published is the current configuration of the platform.
+	Published *rkcyv1.PlatformConfig
+	// From is the position of the database.
+	From storage.Position
+	// Until is the time after which reports are ignored, by the clocks of the processors. If it is
+	// zero, the replay continues until the log ends or is damaged.
+	Until time.Time
+	// Progress, if set, is called with each position that is reached.
+	Progress func(storage.Position)
+}
+
+// Replay brings a database to an earlier cut than the latest. It needs no running process, and none
+// may write to the log or the database meanwhile.
+type Replay struct {
+	// To is the position that the replay leads to.
+	To storage.Position
+	// Damage, if not nil, explains why a replay without a time limit stops before the end of the log.
+	Damage error
+
+	cfg     ReplayConfig
+	preview preview
+}
+
+// PlanReplay reads all reports and changes that a replay needs, without writing anything. It returns an
+// error with errcode.FailedPrecondition if the database cannot continue with the log, if it is already
+// past cfg.Until, or if the log does not reach that time.
+func PlanReplay(ctx context.Context, cfg ReplayConfig) (*Replay, error) {
+	target := preview{pending: map[string]*rkcyv1.SuspendedVisit{}}
+	r, err := newReplayer(cfg, target)
+	if err != nil {
+		return nil, err
+	}
+	defer r.close()
+	end, err := r.findEnd(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err = r.run(ctx, end); isDamage(err) {
+		r.w.cfg.BatchMax = 1 // take the remaining cuts one by one, to find the last intact one
+		err = r.run(ctx, end)
+	}
+	switch {
+	case err != nil && !isDamage(err):
+		return nil, err
+	case err != nil && !cfg.Until.IsZero():
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the log cannot be replayed to %s, but only to %s: %w; use --until now to replay that much",
+			cfg.Until.UTC().Format(timeLayout), Moment(r.at), err)
+	}
+	return &Replay{To: r.at, Damage: err, cfg: cfg, preview: target}, nil
+}
+
+// Pending returns the next visits of the pending transactions at To, given those at ReplayConfig.From.
+func (p *Replay) Pending(before []*rkcyv1.SuspendedVisit) (after []*rkcyv1.SuspendedVisit) {
+	all := map[string]*rkcyv1.SuspendedVisit{}
+	for _, v := range before {
+		all[string(v.GetVisit().GetTxn().GetId())] = v
+	}
+	maps.Copy(all, p.preview.pending)
+	for _, id := range slices.Sorted(maps.Keys(all)) {
+		if all[id] != nil {
+			after = append(after, all[id])
+		}
+	}
+	return after
+}
+
+// Apply performs the replay on a target at ReplayConfig.From. After a failure, the target is at a cut
+// in between.
+func (p *Replay) Apply(ctx context.Context, target storage.Target) error {
+	f, err := frontier.Decode(p.To.Frontier)
+	if err != nil {
+		return err
+	}
+	r, err := newReplayer(p.cfg, target)
+	if err != nil {
+		return err
+	}
+	defer r.close()
+	if err := r.run(ctx, f.Next()); err != nil {
+		return err
+	}
+	if r.at.ReadEpoch != p.To.ReadEpoch {
+		return txn.Errorf(errcode.Aborted, "the replay has reached read epoch %d instead of %d, so the log has changed", r.at.ReadEpoch, p.To.ReadEpoch)
+	}
+	return nil
+}
+
+// Moment describes the read epoch of a position and, if it is known, its time.
+func Moment(at storage.Position) string {
+	if at.Time.IsZero() {
+		return fmt.Sprintf("read epoch %d", at.ReadEpoch)
+	}
+	return fmt.Sprintf("read epoch %d (%s)", at.ReadEpoch, at.Time.UTC().Format(timeLayout))
+}
+
+func isDamage(err error) bool {
+	return errors.Is(err, errMissing) || errors.Is(err, ErrTrimmed) || errors.Is(err, frontier.ErrDiverged)
+}
+
+// preview is the target of a replay that is being planned. A replay calls only Apply.
+type preview struct {
+	storage.Target
+	// pending maps the IDs of the pending transactions that have changed to their next visits, or to nil
+	// if they have ended.
+	pending map[string]*rkcyv1.SuspendedVisit
+}
+
+// Apply implements storage.Target.
+func (v preview) Apply(_ context.Context, u storage.Update) error {
+	for _, b := range u.Batches {
+		for _, c := range b.Changes {
+			if p := c.GetPending(); p != nil {
+				v.pending[string(p.GetTxnId())] = p.GetNext()
+			}
+		}
+	}
+	return nil
+}
+
+// replayer drives sessions with reports from a reader instead of a consumer group.
+type replayer struct {
+	cfg    ReplayConfig
+	w      *Writer
+	reader *kafka.Reader
+	// at is the target's position.
+	at storage.Position
+}
+
+func newReplayer(cfg ReplayConfig, target storage.Target) (*replayer, error) {
+	w, err := New(Config{Stream: cfg.Stream, Published: func() *rkcyv1.PlatformConfig { return cfg.Published }, Target: target, TargetName: "replay"})
+	if err != nil {
+		return nil, err
+	}
+	w.cfg.Linger = 0
+	r := &replayer{cfg: cfg, w: w, at: cfg.From}
+	r.at.Applied = maps.Clone(r.at.Applied) // sessions update it
+	if r.reader, err = kafka.NewReader(cfg.Stream); err != nil {
+		return nil, err
+	}
+	if w.admin, err = kafka.NewAdmin(cfg.Stream); err != nil {
+		r.reader.Close()
+		return nil, err
+	}
+	return r, nil
+}
+
+func (r *replayer) close() {
+	r.w.admin.Close()
+	r.reader.Close()
+}
+
+// check is like Check, but accepts a log that lacks storage topics, which only some cuts need.
+func (r *replayer) check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
+	defer cancel()
+	topics, err := r.w.admin.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	if _, exists := topics[r.w.epochs.Topic]; !exists {
+		return txn.Errorf(errcode.FailedPrecondition, "topic %s has been deleted, so no part of the log can be replayed; omit --until", r.w.epochs.Topic)
+	}
+	config := proto.CloneOf(r.cfg.Published)
+	config.Concerns = slices.DeleteFunc(config.Concerns, func(c *rkcyv1.ConcernConfig) bool {
+		_, exists := topics[topology.NewNames(r.cfg.Published).StorageTopic(c.GetName())]
+		return !exists
+	})
+	if err = Check(ctx, r.cfg.Stream, config, r.at); txn.CodeOf(err) == errcode.FailedPrecondition {
+		return txn.Errorf(errcode.FailedPrecondition, "the log cannot be replayed into this state of the database, so use another backup or omit --until: %w", err)
+	}
+	return err
+}
+
+// findEnd returns the offset after the last report to replay. The reports of takeovers and
+// repartitionings have no time, so they count only if a report that is early enough follows them.
+func (r *replayer) findEnd(ctx context.Context) (int64, error) {
+	if err := r.check(ctx); err != nil {
+		return 0, err
+	}
+	f, err := frontier.Decode(r.at.Frontier)
+	if err != nil {
+		return 0, err
+	}
+	all, err := r.endOf(ctx, r.w.epochs)
+	if err != nil || r.cfg.Until.IsZero() {
+		return all, err
+	}
+	until, from, end := r.cfg.Until.UTC().Format(timeLayout), f.Next(), f.Next()
+	past := txn.Errorf(errcode.FailedPrecondition, "the database is at %s, which is already past %s; restore an earlier backup to an empty database", Moment(r.at), until)
+	switch {
+	case r.at.Time.After(r.cfg.Until):
+		return 0, past
+	case r.at.Time.IsZero(): // only the reports that the database has consumed can date it
+		from = kafka.OffsetBeginning
+	}
+	dated := !r.at.Time.IsZero() // whether the state at end is known to precede the time
+	err = r.scan(ctx, r.w.epochs, from, all, func(rec record.Record) error {
+		report := &rkcyv1.EpochReport{}
+		switch valid := proto.Unmarshal(rec.Value, report) == nil; {
+		case !valid, report.GetTimeMs() == 0:
+		case report.GetTimeMs() <= r.cfg.Until.UnixMilli():
+			end, dated = max(end, rec.Offset+1), true
+		case rec.Offset < f.Next(), !dated:
+			return past
+		default:
+			return errFound
+		}
+		return nil
+	})
+	switch {
+	case errors.Is(err, errFound):
+		return end, nil
+	case err != nil:
+		return 0, err
+	}
+	return 0, txn.Errorf(errcode.FailedPrecondition, "the log ends before %s, so nothing would be left out; check the time and its zone, or use --until now to replay the whole log", until)
+}
+
+// run applies the cuts of the reports before the given offset.
+func (r *replayer) run(ctx context.Context, end int64) error {
+	for {
+		if err := r.runSession(ctx, end); !errors.Is(err, errRestart) {
+			return err
+		}
+	}
+}
+
+func (r *replayer) runSession(ctx context.Context, end int64) error {
+	s, err := newSession(r.w, r.at)
+	if err != nil {
+		return err
+	}
+	r.w.session = s
+	defer r.w.endSession()
+	searches := 0 // since the last update
+	for ctx.Err() == nil {
+		if s.cut == nil && len(s.reports) == 0 && s.frontier.ReadEpoch() == s.position.ReadEpoch {
+			if s.frontier.Next() >= end {
+				return nil
+			}
+			if s.reports, err = r.readReports(ctx, s.frontier.Next(), min(s.frontier.Next()+maxReports, end)); err != nil {
+				return err
+			}
+		}
+		if err := s.prepare(ctx); err != nil {
+			return err
+		}
+		switch missing := s.collector.Missing(); {
+		case s.update != nil:
+			if err := r.apply(ctx, s); err != nil {
+				return err
+			}
+			searches = 0
+		case len(missing) > 0 && time.Since(s.progress) > searchInterval:
+			tp := s.topicPartition(missing[0])
+			if err := r.search(ctx, tp, s.collector.Read(missing[0])); err != nil {
+				return err
+			}
+			if searches, s.progress = searches+1, time.Now(); searches == maxSearches {
+				return txn.Errorf(errcode.Unavailable, "the brokers do not deliver the changes in %s[%d]; try again", tp.Topic, tp.Partition)
+			}
+		}
+	}
+	return ctx.Err()
+}
+
+// apply writes the session's update.
+func (r *replayer) apply(ctx context.Context, s *session) error {
+	if err := r.w.apply(ctx, s.update); err != nil {
+		return err
+	}
+	err := s.applied()
+	s.backlog.drop(s.position.Applied)
+	if r.at = s.position; r.cfg.Progress != nil {
+		r.cfg.Progress(r.at)
+	}
+	return err
+}
+
+// readReports returns the records of the epoch topic in [from, end).
+func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []record.Record, err error) {
+	err = r.scan(ctx, r.w.epochs, from, end, func(rec record.Record) error {
+		reports = append(reports, rec)
+		return nil
+	})
+	if err == nil && int64(len(reports)) != end-from {
+		err = txn.Errorf(errcode.Aborted, "%s has lost records between the offsets %d and %d during the replay", r.w.epochs.Topic, from, end)
+	}
+	return reports, err
+}
+
+// search returns an error that wraps errMissing unless a storage partition has the change that follows
+// the given position. No process is running, so an absent change will never arrive.
+func (r *replayer) search(ctx context.Context, tp record.TopicPartition, read storage.AppliedOffset) error {
+	limited, cancel := context.WithTimeout(ctx, brokerSilence)
+	defer cancel()
+	topics, err := r.w.admin.Topics(limited)
+	if err != nil {
+		return err
+	}
+	if _, exists := topics[tp.Topic]; !exists {
+		return fmt.Errorf("%w: topic %s has been deleted", errMissing, tp.Topic)
+	}
+	end, err := r.endOf(ctx, tp)
+	if err != nil {
+		return err
+	}
+	switch err := r.scan(ctx, tp, read.Next, end, func(rec record.Record) error {
+		if rec.Sequence == read.Number+1 {
+			return errFound
+		}
+		return nil
+	}); {
+	case errors.Is(err, errFound):
+		return nil
+	case err != nil:
+		return err
+	}
+	return fmt.Errorf("%w: %s[%d] does not have change number %d", errMissing, tp.Topic, tp.Partition, read.Number+1)
+}
+
+func (r *replayer) endOf(ctx context.Context, tp record.TopicPartition) (int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
+	defer cancel()
+	ends, err := r.w.admin.EndOffsets(ctx, []record.TopicPartition{tp})
+	return ends[tp], err
+}
+
+// scan calls fn for the records in [from, end). It fails if none arrives for brokerSilence.
+func (r *replayer) scan(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) error {
+	watched, cancel := context.WithCancel(ctx)
+	defer cancel()
+	silence := time.AfterFunc(brokerSilence, cancel)
+	defer silence.Stop()
+	_, err := r.reader.ReadUntil(watched, tp, from, end, func(rec record.Record) error {
+		silence.Reset(brokerSilence)
+		return fn(rec)
+	})
+	if err != nil && watched.Err() != nil && ctx.Err() == nil {
+		return txn.Errorf(errcode.Unavailable, "the brokers have not responded for %v: %w", brokerSilence, err)
+	}
+	return err
+}

@@ -1,0 +1,131 @@
+package writer_test
+
+import (
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// second returns the time that is n seconds after the rig's own reports.
+func second(n int64) time.Time { return time.Unix(1_700_000_000+n, 0) }
+
+// closeAt is like closeEpoch, but with the given time in the reports. A zero time omits it.
+func (r *rig) closeAt(at time.Time) {
+	r.Helper()
+	for i := range 2 {
+		if i == 1 {
+			r.readEpoch = uint64(r.ends[r.epochs])
+		}
+		report := r.progress()
+		if report.TimeMs = 0; !at.IsZero() {
+			report.TimeMs = at.UnixMilli()
+		}
+		r.writeReport(report)
+	}
+}
+
+func (r *rig) planReplay(target storage.Target, until time.Time) (*writer.Replay, error) {
+	r.Helper()
+	return writer.PlanReplay(r.Context(), writer.ReplayConfig{Stream: r.cfg, Published: r.published, From: r.position(target), Until: until})
+}
+
+// replay plans and applies a replay, and requires that it leads to the given read epoch.
+func (r *rig) replay(target storage.Target, until time.Time, readEpoch uint64) *writer.Replay {
+	r.Helper()
+	plan, err := r.planReplay(target, until)
+	if err == nil {
+		err = plan.Apply(r.Context(), target)
+	}
+	if err != nil {
+		r.Fatal(err)
+	}
+	if got := r.position(target).ReadEpoch; got != readEpoch || plan.To.ReadEpoch != readEpoch {
+		r.Fatalf("the target is at read epoch %d and the plan at %d, want %d", got, plan.To.ReadEpoch, readEpoch)
+	}
+	return plan
+}
+
+func (r *rig) wantRefusal(target storage.Target, until time.Time, text string) {
+	r.Helper()
+	if _, err := r.planReplay(target, until); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), text) {
+		r.Errorf("replay until %v: error %v, want a refusal with %q", until, err, text)
+	}
+}
+
+func boundMemory(r *rig) *storagetest.Memory { return memoryAt(r, storage.Position{Log: r.log()}) }
+
+func TestReplayStopsBeforeFirstLaterReport(t *testing.T) {
+	r := newRig(t, 3)
+	r.unreliable = true
+	r.random(500)
+	r.send(r.thing("a", 1))
+	r.closeAt(time.Time{}) // counts, because a report that is early enough follows
+	r.send(r.thing("b", 1))
+	r.closeAt(second(10))
+	want, readEpoch := maps.Clone(r.want), r.readEpoch
+	r.send(r.thing("a", 2))
+	r.closeAt(time.Time{})
+	r.send(r.thing("b", 2))
+	r.closeAt(second(11))
+	r.send(r.thing("a", 3))
+	r.closeAt(second(9)) // from a worker whose clock is slow
+
+	target, all := boundMemory(r), r.want
+	r.wantRefusal(target, second(-1), "already past")
+	r.wantRefusal(target, second(12), "the log ends before")
+	r.replay(target, second(10), readEpoch)
+	r.replay(target, second(10), readEpoch) // again, as after an interruption
+	r.want = want
+	r.check(target)
+	r.wantRefusal(target, second(9), "already past")
+
+	if plan := r.replay(target, time.Time{}, r.readEpoch); plan.Damage != nil {
+		t.Errorf("the intact log has the damage %v", plan.Damage)
+	}
+	r.want = all
+	r.check(target)
+}
+
+// A cut that a takeover has completed has no time of its own.
+func TestReplayDatesTargetByEarlierReports(t *testing.T) {
+	r := newRig(t, 1)
+	r.send(r.thing("a", 1))
+	r.closeAt(second(10))
+	r.closeAt(time.Time{})
+	target, readEpoch := boundMemory(r), r.readEpoch
+	r.replay(target, time.Time{}, readEpoch)
+	r.closeAt(second(20))
+	r.wantRefusal(target, second(5), "already past")
+	r.replay(target, second(15), readEpoch)
+}
+
+func TestReplaySalvagesCutsBeforeMissingChange(t *testing.T) {
+	for name, later := range map[string]bool{"at the end": false, "in the middle": true} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, 1)
+			r.random(1000)
+			want, readEpoch := maps.Clone(r.want), r.readEpoch
+			r.commit(r.thing("lost", 1))
+			if later {
+				r.send(r.thing("later", 1))
+			}
+			r.closeAt(second(10))
+			r.closeAt(second(20))
+
+			target := boundMemory(r)
+			r.wantRefusal(target, second(15), "does not have change number 1001")
+			if plan := r.replay(target, time.Time{}, readEpoch); plan.Damage == nil {
+				t.Error("the plan reports no damage")
+			}
+			r.want = want
+			r.check(target)
+		})
+	}
+}
