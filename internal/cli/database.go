@@ -23,11 +23,11 @@ import (
 func newDatabase(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "db",
-		Short: "Create and check the tables in the platform's databases (storage targets)",
+		Short: "Create, check and restore the tables in the platform's databases (storage targets)",
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
-	cmd.AddCommand(newMigrate(app), newDatabaseStatus(app), newDraft(app), newGrants(app), newDatabaseResume(app), newSQL(app))
+	cmd.AddCommand(newMigrate(app), newDatabaseStatus(app), newDraft(app), newGrants(app), newDatabaseResume(app), newDatabaseRestore(app), newSQL(app))
 	return cmd
 }
 

@@ -77,7 +77,11 @@ func LocalRun(app string) (at Addresses, ok bool) {
 	if os.Getenv(platformfile.EnvKafkaBootstrap)+os.Getenv(platformfile.EnvPostgresDSN) != "" {
 		return Addresses{}, false
 	}
-	dir := "." + app
+	return runIn("." + app)
+}
+
+// runIn is like LocalRun, but takes the data directory and ignores the environment.
+func runIn(dir string) (at Addresses, ok bool) {
 	raw, err := os.ReadFile(filepath.Join(dir, serversFile)) //nolint:gosec // the path is inside the user's data directory
 	if err != nil || json.Unmarshal(raw, &at) != nil {
 		return Addresses{}, false

@@ -84,7 +84,7 @@ func formatError(name string, err error) string {
 // New returns the program's command line.
 func New(app node.Application) *cobra.Command {
 	root := newRoot(app.Name, app.Name+", an application on Rocketcycle", longHelp(app.Name))
-	root.AddCommand(newRun(app), newProcess(app), newStorage(app), newPortal(app), newAdmin(app), newPlatform(app), newDatabase(app), newRecover(app))
+	root.AddCommand(newRun(app), newProcess(app), newStorage(app), newPortal(app), newAdmin(app), newPlatform(app), newDatabase(app), newBackup(app), newRecover(app))
 	if len(app.ConfigConcerns) > 0 {
 		root.AddCommand(newConfig(app))
 	}

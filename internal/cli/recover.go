@@ -9,27 +9,30 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 )
 
 // recoverFlags holds the flags of "recover".
 type recoverFlags struct {
-	file                       fileFlags
-	logs                       logFlags
+	servers                    serverFlags
 	clone, yes, dryRun, asJSON bool
 	discardPending             bool
-	reason                     string
+	backup, until, reason      string
 }
 
 func newRecover(app node.Application) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use:   "recover",
-		Short: "Start a new log from the primary database",
-		Long: `Start a new log from the primary database.
+		Short: "Start a new log from the primary database or a backup",
+		Long: `Start a new log from the primary database or a backup.
 
 Use this command after losing Kafka or one of the platform's topics, after the log has diverged
 from the database, or to move to another cluster. All of the platform's processes must be stopped.
@@ -39,15 +42,22 @@ then deletes the platform's topics and consumer groups, except for the config to
 offsets of sources, publishes the platform file as version 1, and binds the database to the new
 log. If it is interrupted, run it again.
 
-With --clone, the database may be a copy from another platform or environment. The pending
+With --backup, it first restores the backup to the primary database, which must be empty, and
+publishes the config Concerns that the brokers lack. With --until, it replays the old log into
+the database up to that time, for example to just before a bad release. The database or backup
+must be older than that time. "--until now" replays as much as the log still has.
+
+With --clone, the database or backup may come from another platform or environment. The pending
 commands in its inbox are cancelled, and schedules, sources and change handlers start paused.`,
-		Example: fmt.Sprintf("  %[1]s recover --dry-run\n  %[1]s recover --reason \"Kafka cluster lost\"\n  %[1]s recover --clone -f staging.yaml", app.Name),
-		Args:    noArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return f.run(cmd, app) },
+		Example: fmt.Sprintf("  %[1]s recover --dry-run\n  %[1]s recover --reason \"Kafka cluster lost\"\n"+
+			"  %[1]s recover --backup backups/monday --until 2026-03-03T14:05:00Z\n  %[1]s recover --clone --backup backups/monday -f staging.yaml", app.Name),
+		Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd, app) },
 	}
-	f.file.add(cmd, app)
-	f.logs.add(cmd, "error")
-	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a copy of the database of another platform or environment")
+	f.servers.add(cmd, app)
+	cmd.Flags().StringVar(&f.backup, "backup", "", "directory of a backup to restore to the empty primary database")
+	cmd.Flags().StringVar(&f.until, "until", "", "replay the old log up to this time, in RFC 3339 format, or as far as possible with \"now\"")
+	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a backup or a copy of the database of another platform or environment")
 	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false, "drop the delayed transactions and running sagas in the database instead of resuming them")
 	cmd.Flags().BoolVar(&f.yes, "yes", false, "skip the confirmation prompt")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "show what would be lost, and change nothing")
@@ -57,19 +67,39 @@ commands in its inbox are cancelled, and schedules, sources and change handlers 
 }
 
 // run runs the command. It has no time limit, because it reads whole tables.
-func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) error {
+func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error) {
 	if f.asJSON && !f.yes && !f.dryRun {
 		return usagef("--json cannot prompt for confirmation; confirm with --yes, or pass --dry-run")
 	}
-	cfg, brokers, err := brokersOf(cmd, app, &f.file, &f.logs)
-	if err := checkConcerns(app, cfg, err); err != nil {
-		return err
+	c := recovery.Config{
+		ConfigConcerns: configDefinitions(app), Targets: map[string]*pg.Target{}, Clone: f.clone, Replay: cmd.Flags().Changed("until"),
+		DiscardPending: f.discardPending, Progress: progressOf(cmd), Author: author(), Reason: f.reason,
 	}
+	if c.Replay && f.until != "now" {
+		if c.Until, err = time.Parse(time.RFC3339, f.until); err != nil || c.Until.IsZero() {
+			return usagef("--until: %q is not a time; write it with a zone, like 2026-03-03T14:05:00Z, or use \"now\"", f.until)
+		}
+	}
+	if c.Replay && c.Clone {
+		return usagef("--until cannot be combined with --clone, because a clone does not have the log of the original")
+	}
+	if cmd.Flags().Changed("backup") {
+		if c.Backup, err = backup.Open(f.backup); err != nil {
+			return err
+		}
+	}
+	return f.servers.with(cmd, app, c.Backup != nil, func(cfg platformfile.Config, log kafka.Config) error {
+		c.Platform, c.Log = cfg, log
+		return f.perform(cmd, app, c)
+	})
+}
+
+// perform opens the targets of c, and plans and applies the recovery.
+func (f *recoverFlags) perform(cmd *cobra.Command, app node.Application, c recovery.Config) error {
+	cfg := c.Platform
 	if err := cfg.CheckServers(); err != nil {
 		return err
 	}
-	c := recovery.Config{Log: brokers, Platform: cfg, Targets: map[string]*pg.Target{}, Clone: f.clone, Author: author(), Reason: f.reason}
-	c.DiscardPending = f.discardPending
 	for _, own := range app.AllConcerns() {
 		c.Definitions = append(c.Definitions, own.Definition)
 	}
@@ -117,18 +147,25 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) error {
 
 // printRecovery describes a plan whose primary database has the given address.
 func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
-	database := fmt.Sprintf("database: %v at read epoch %d", plan.From.Log, plan.From.ReadEpoch)
-	if !plan.From.Time.IsZero() {
-		database += ", which began at " + plan.From.Time.UTC().Format(time.RFC3339)
+	lines := []string{fmt.Sprintf("database: %v at %s", plan.Start.Log, writer.Moment(plan.Start)), "address: " + address}
+	if plan.Restores {
+		lines = append(lines, "restore: the backup, to the empty database")
 	}
-	lines := []string{
-		database,
-		"address: " + address,
+	if plan.Replay != nil {
+		lines = append(lines, "replay: the old log, up to "+writer.Moment(plan.From))
+	}
+	lines = append(lines,
 		fmt.Sprintf("delete: %s and %s of platform %s in %s",
 			plural(len(plan.Removal.Topics), "topic"), plural(len(plan.Removal.Groups), "consumer group"), plan.Log.Platform, plan.Log.Environment),
-		"bind to the new log: " + strings.Join(plan.Rebound, ", "),
+		"bind to the new log: "+strings.Join(plan.Rebound, ", "),
+	)
+	for _, name := range plan.Republished {
+		lines = append(lines, "publish from the backup: config Concern "+name)
 	}
-	if from := plan.From.Log; from.Platform != plan.Log.Platform || from.Environment != plan.Log.Environment {
+	for _, text := range plan.Warnings {
+		lines = append(lines, "warning: "+text)
+	}
+	if from := plan.From.Log; !plan.Restores && (from.Platform != plan.Log.Platform || from.Environment != plan.Log.Environment) {
 		lines = append(lines, fmt.Sprintf("warning: platform %s in %s can never use this database again, and its pending inbox commands are cancelled; "+
 			"make sure that the address is that of a copy", from.Platform, from.Environment))
 	}
@@ -142,7 +179,8 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 		lines = append(lines, "unknown: "+text)
 	}
 	for _, name := range plan.Stale {
-		lines = append(lines, "stale: storage target "+name+" is not at the position of the primary; after the recovery, restore a copy of the primary to it")
+		lines = append(lines, "stale: storage target "+name+" is not at the position of the primary; after the recovery, "+
+			"run \"backup\", and restore that backup to an empty database with \"db restore --target "+name+"\"")
 	}
 	for _, scope := range plan.Pauses {
 		lines = append(lines, "paused until you resume it: "+registry.ScopeText(scope))
@@ -161,6 +199,12 @@ type recoverResult struct {
 	Environment string `json:"environment"`
 	// Log is the ID of the new log. It is empty after a dry run.
 	Log string `json:"log"`
+	// Restored is true if the backup is restored to the primary database.
+	Restored bool `json:"restored"`
+	// ReadEpoch is the first read epoch of the old log whose transactions are lost.
+	ReadEpoch uint64 `json:"read_epoch"`
+	// Time is when that read epoch began, by the clock of a processor.
+	Time *time.Time `json:"time,omitempty"`
 	// Lost describes what only the old log had.
 	Lost []string `json:"lost"`
 	// Unknown describes what may be lost, but cannot be determined.
@@ -175,10 +219,14 @@ type recoverResult struct {
 	Groups []string `json:"groups"`
 	// Targets are the storage targets that are bound to the new log.
 	Targets []string `json:"targets"`
-	// Stale are the storage targets that need a copy of the primary.
+	// Stale are the storage targets that need a backup of the recovered primary.
 	Stale []string `json:"stale"`
 	// Paused are the schedules, sources and change handlers that start paused.
 	Paused []string `json:"paused"`
+	// Republished are the config Concerns that are published from the backup.
+	Republished []string `json:"republished"`
+	// Warnings describe what you may not expect, such as a replay that stops early.
+	Warnings []string `json:"warnings"`
 }
 
 func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
@@ -187,6 +235,10 @@ func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 		Platform: plan.Log.Platform, Environment: plan.Log.Environment, Resumed: list(plan.Resumed),
 		Lost: list(plan.Losses.Known), Unknown: list(plan.Losses.Unknown), Transactions: list(plan.Losses.Transactions),
 		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound), Stale: list(plan.Stale), Paused: []string{},
+		Restored: plan.Restores, ReadEpoch: plan.From.ReadEpoch, Republished: list(plan.Republished), Warnings: list(plan.Warnings),
+	}
+	if !plan.From.Time.IsZero() {
+		r.Time = new(plan.From.Time.UTC())
 	}
 	if !dryRun {
 		r.Log = plan.Log.ID

@@ -76,6 +76,13 @@ func (f *Frontier) Changes() iter.Seq2[storage.Partition, uint64] {
 	}
 }
 
+// Idle reports whether a partition has no changes beyond the reported ones, and can have none before
+// another report: it has been retired, or released without locks.
+func (f *Frontier) Idle(p storage.Partition) bool {
+	own := f.index[p]
+	return own.GetRetired() || own.GetReport().GetReleased() && !own.GetReport().GetLocked()
+}
+
 // Laggard returns the last report of a partition that keeps ReadEpoch from advancing, or nil if no
 // partition has been reported. It prefers a partition that has not closed its read epochs to one
 // that only waits for markers, because the latter is usually waiting for the former.

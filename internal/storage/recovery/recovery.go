@@ -1,8 +1,9 @@
 // Package recovery starts a new log from the primary database; see docs/guide/recovery.md. Its tests
 // need whole programs, and are the drills in test/integration.
 //
-// A recovery first marks the databases as diverged, and binds the primary to the new log last. No
-// process starts in between, so an interrupted recovery can be repeated.
+// A recovery first restores a backup and replays the old log, if it is asked to. These steps only leave
+// the primary behind its log. It then marks the databases as diverged, and binds the primary to the
+// new log last. No process starts in between, so an interrupted recovery can be repeated.
 package recovery
 
 import (
@@ -13,7 +14,9 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
@@ -21,7 +24,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -41,6 +46,8 @@ type Config struct {
 	Platform platformfile.Config
 	// Definitions lists all Concerns of the application.
 	Definitions []concern.Definition
+	// ConfigConcerns lists its config Concerns.
+	ConfigConcerns []configset.Definition
 	// Targets holds every storage target of the platform, by name.
 	Targets map[string]*pg.Target
 	// Clone accepts a primary database that is bound to another platform or environment.
@@ -48,13 +55,27 @@ type Config struct {
 	// DiscardPending drops the database's delayed transactions and running sagas instead of resuming
 	// them. Clone implies it.
 	DiscardPending bool
+	// Backup, if not nil, is restored to the primary database, unless that has been done.
+	Backup *backup.Backup
+	// Replay applies the old log to the primary database before it is deleted.
+	Replay bool
+	// Until is the time at which the replay ends. If it is zero, the replay takes all that the log has.
+	Until time.Time
+	// Progress is called with a description of each step that may take long.
+	Progress func(string)
 	// Author and Reason are recorded in the audit log.
 	Author, Reason string
 }
 
 // Plan is a recovery that can be inspected before it is applied.
 type Plan struct {
-	// From is the position of the primary database.
+	// Start is the position of the primary database, or of the backup if Restores is true.
+	Start storage.Position
+	// Restores is true if the primary database is empty, and receives the backup.
+	Restores bool
+	// Replay leads from Start to From. It is nil if the old log is not replayed.
+	Replay *writer.Replay
+	// From is the position of the primary database from which the new log starts.
 	From storage.Position
 	// Log is the new log.
 	Log storage.Log
@@ -66,15 +87,21 @@ type Plan struct {
 	Resumed []string
 	// Rebound names the targets that continue with the new log, ending with the primary.
 	Rebound []string
-	// Stale names the other targets, which need a copy of the primary.
+	// Stale names the other targets, which need a backup of the recovered primary.
 	Stale []string
 	// Pauses lists the schedules, sources and change handlers that start paused.
 	Pauses []*rkcyv1.PauseScope
+	// Republished names the config Concerns whose instances are published from the backup.
+	Republished []string
+	// Warnings describes what the operator may not expect.
+	Warnings []string
 
 	cfg       Config
 	config    *rkcyv1.PlatformConfig      // of the new log
 	old       storage.Log                 // the log on the brokers; zero if there is none
 	positions map[string]storage.Position // by target
+	configs   map[string][]proto.Message  // the instances of Republished
+	step      string                      // the name of the running pass of the replay
 }
 
 // Prepare plans a recovery without changing anything. It returns a FailedPrecondition error if a
@@ -97,6 +124,15 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 		return nil, err
 	}
 	p.old = topology.LogOf(state.Current.GetConfig())
+	if err := p.checkPrimary(ctx); err != nil {
+		return nil, err
+	}
+	if err := p.checkStopped(ctx); err != nil { // a replay needs a log that no longer changes
+		return nil, err
+	}
+	if err := p.planReplay(ctx, state.Current.GetConfig()); err != nil {
+		return nil, err
+	}
 	if err := p.chooseTargets(ctx); err != nil {
 		return nil, err
 	}
@@ -106,7 +142,10 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err := p.choosePauses(ctx, admin); err != nil {
 		return nil, err
 	}
-	pending, err := p.pending(ctx)
+	if err := p.planConfigs(ctx); err != nil {
+		return nil, err
+	}
+	pending, err := p.plannedPending(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -122,25 +161,36 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	return p, err
 }
 
-// chooseTargets reads the positions, and sorts the targets into Rebound and Stale.
-func (p *Plan) chooseTargets(ctx context.Context) error {
+// primary returns the name of the primary storage target.
+func (p *Plan) primary() string { return p.cfg.Platform.Primary().GetName() }
+
+// checkPrimary sets Start, and checks that it is a position to recover from.
+func (p *Plan) checkPrimary(ctx context.Context) error {
+	err := p.readPrimary(ctx)
+	switch own := p.Start.Log.Platform == p.Log.Platform && p.Start.Log.Environment == p.Log.Environment; {
+	case err != nil:
+	case p.Start.Log == storage.Log{}:
+		err = errUnused
+	case !own && !p.cfg.Clone:
+		err = p.Start.Check(p.Log)
+	}
+	if err != nil {
+		return fmt.Errorf("storage target %s: %w", p.primary(), err)
+	}
+	return nil
+}
+
+// chooseTargets reads the positions of the other targets, and sorts all into Rebound and Stale.
+func (p *Plan) chooseTargets(ctx context.Context) (err error) {
+	primary := p.primary()
+	p.positions[primary] = p.From
 	for name, target := range p.cfg.Targets {
-		err := target.CheckSchema(ctx)
-		if err == nil {
-			p.positions[name], err = target.Position(ctx)
+		if name == primary || pg.CheckEmpty(ctx, target) == nil {
+			continue
 		}
-		if err != nil {
+		if p.positions[name], err = positionOf(ctx, target); err != nil {
 			return fmt.Errorf("storage target %s: %w", name, err)
 		}
-	}
-	primary := p.cfg.Platform.Primary().GetName()
-	p.From = p.positions[primary]
-	switch own := p.From.Log.Platform == p.Log.Platform && p.From.Log.Environment == p.Log.Environment; {
-	case p.From.Log == storage.Log{}:
-		return txn.Errorf(errcode.FailedPrecondition,
-			"no platform has written to the database of storage target %s, so there is nothing to recover from; correct its address, or restore a backup", primary)
-	case !own && !p.cfg.Clone:
-		return p.From.Check(p.Log)
 	}
 	for _, t := range p.cfg.Platform.GetStorage().GetTargets() {
 		at := p.positions[t.GetName()]
@@ -148,7 +198,7 @@ func (p *Plan) chooseTargets(ctx context.Context) error {
 		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old && at.ReadEpoch == 0 && at.Diverged == ""
 		switch {
 		case t.GetName() == primary:
-		case at.Log == p.From.Log && at.ReadEpoch > p.From.ReadEpoch:
+		case at.Log == p.From.Log && at.ReadEpoch > p.From.ReadEpoch && p.cfg.Until.IsZero(): // with a time, the operator gives them up
 			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is at read epoch %d, so it has transactions that the primary, at %d, lacks; "+
 				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), at.ReadEpoch, p.From.ReadEpoch)
 		case resumed, at.Log == p.From.Log && at.ReadEpoch == p.From.ReadEpoch:
@@ -239,6 +289,12 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := p.checkStopped(ctx); err != nil { // a process may have started since Prepare
 		return err
 	}
+	if err := p.preparePrimary(ctx); err != nil {
+		return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", p.primary(), err)
+	}
+	if err := p.checkStopped(ctx); err != nil { // that step may have taken hours
+		return err
+	}
 	detached := storage.Position{Log: p.From.Log, ReadEpoch: p.From.ReadEpoch, Diverged: unfinished}
 	copies := map[string]pg.CopyFunc{}
 	for _, d := range p.cfg.Definitions {
@@ -251,8 +307,11 @@ func (p *Plan) Apply(ctx context.Context) error {
 			return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", name, err)
 		}
 	}
-	op := p.operation(action, fmt.Sprintf("new log from the database of %v at read epoch %d", p.From.Log, p.From.ReadEpoch))
+	op := p.operation(action, fmt.Sprintf("new log from the database of %v at %s", p.From.Log, writer.Moment(p.From)))
 	err := p.replaceLog(ctx, op)
+	if err == nil {
+		err = p.publishConfigs(ctx)
+	}
 	if err == nil {
 		err = p.rebind(ctx, detached)
 	}

@@ -34,13 +34,10 @@ const (
 // commands that declare their output message in a "response" annotation.
 func jsonCommands() map[string]printed {
 	return map[string]printed{
-		"erase": {once, "cli.eraseResult"},
-
 		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
 		"db status": {aList, "cli.tablesStatus"}, "doctor": {aList, "cli.finding"}, "platform acls": {aList, "kafka.ACL"}, "platform replace": {once, "cli.replaceResult"},
-		"recover": {once, "cli.recoverResult"},
-
-		"verify": {once, "cli.verifyResult"}, "instance repair": {once, "cli.repairResult"},
+		"recover": {once, "cli.recoverResult"}, "backup": {once, "cli.backupResult"}, "db restore": {once, "cli.backupResult"},
+		"verify": {once, "cli.verifyResult"}, "instance repair": {once, "cli.repairResult"}, "erase": {once, "cli.eraseResult"},
 	}
 }
 

@@ -1,0 +1,337 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/control/configset"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// serverFlags select the brokers and databases of a command that also works while an embedded run is
+// stopped.
+type serverFlags struct {
+	file     fileFlags
+	logs     logFlags
+	embedded bool
+	dataDir  string
+}
+
+func (f *serverFlags) add(cmd *cobra.Command, app node.Application) {
+	f.file.add(cmd, app)
+	f.logs.add(cmd, "error")
+	cmd.Flags().BoolVar(&f.embedded, "embedded", false, "use the embedded broker and PostgreSQL, and start them if they are not running")
+	cmd.Flags().StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded, the directory in which the broker and the database keep their data")
+}
+
+// with passes the configuration to the callback. With --embedded, or if no servers are specified and
+// the working directory has the data of a stopped embedded run, it starts that run's servers for the
+// duration of the call. It creates their data directory only if create is true.
+func (f *serverFlags) with(cmd *cobra.Command, app node.Application, create bool, do func(platformfile.Config, kafka.Config) error) (err error) {
+	logger, err := f.logs.logger(cmd.ErrOrStderr())
+	if err != nil {
+		return err
+	}
+	cfg, err := f.file.load(app)
+	if err := checkConcerns(app, cfg, err); err != nil {
+		return err
+	}
+	_, stopped := stoppedRunDir(app.Name)
+	switch at, running := runIn(f.dataDir); {
+	case f.embedded && f.file.kafka+f.file.postgres != "":
+		return usagef("--embedded uses its own servers; omit --kafka and --postgres")
+	case !f.embedded && cmd.Flags().Changed("data-dir"):
+		return usagef("--data-dir requires --embedded")
+	case f.embedded && running && at.Kafka != "":
+		useEmbeddedServers(&cfg, at.Kafka, at.Postgres)
+	case f.embedded, stopped && f.file == fileFlags{}:
+		if _, err := os.Stat(filepath.Join(f.dataDir, databaseDir)); err != nil && !create {
+			return usagef("--data-dir: %s has no data of an embedded run", f.dataDir)
+		}
+		progressOf(cmd)("using the embedded servers in " + f.dataDir)
+		e, failed := startEmbedded(cmd.Context(), app, runFlags{dataDir: f.dataDir}, logger, cmd.ErrOrStderr())
+		if failed != nil {
+			return failed
+		}
+		defer func() { err = errors.Join(err, e.stop()) }()
+		useEmbeddedServers(&cfg, e.bootstrap, e.dsn)
+	}
+	if err := hasTarget(cfg); err != nil {
+		return err
+	}
+	return do(cfg, node.Stream(cfg, app.Name, logger))
+}
+
+// progressOf returns a function that prints a line to the command's standard error.
+func progressOf(cmd *cobra.Command) func(string) {
+	return func(text string) { _, _ = terminal.Fprintf(cmd.ErrOrStderr(), "%s\n", text) }
+}
+
+// openNamedTarget opens the storage target with the given name, or the primary if the name is empty.
+// The other targets need no address.
+func openNamedTarget(app node.Application, cfg platformfile.Config, name string) (*platformv1.Target, *pg.Target, error) {
+	var chosen *platformv1.Target
+	var others []string
+	for _, t := range cfg.GetStorage().GetTargets() {
+		if t.GetName() == name || name == "" && t == cfg.Primary() {
+			chosen = t
+		} else {
+			others = append(others, t.GetName())
+		}
+	}
+	if chosen == nil {
+		return nil, nil, usagef("the platform file has no storage target %q; available targets: %s", name, strings.Join(others, ", "))
+	}
+	if err := cfg.CheckServers(others...); err != nil {
+		return nil, nil, err
+	}
+	target, err := openTarget(app, chosen, nil)
+	return chosen, target, err
+}
+
+func configDefinitions(app node.Application) (all []configset.Definition) {
+	for _, d := range app.ConfigConcerns {
+		all = append(all, configset.Definition(d))
+	}
+	return all
+}
+
+// oneDirectory accepts exactly one argument.
+func oneDirectory(cmd *cobra.Command, args []string) error {
+	if len(args) != 1 || args[0] == "" {
+		return usagef("%s takes one argument, the directory of the backup; see %s --help", cmd.CommandPath(), cmd.CommandPath())
+	}
+	return nil
+}
+
+func newBackup(app node.Application) *cobra.Command {
+	var servers serverFlags
+	var wait time.Duration
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "backup DIR",
+		Short: "Write a consistent backup to a new directory",
+		Long: `Write a consistent backup to a new or empty directory, while the platform continues to run.
+
+The backup has the primary database, including idempotency records, timers and running sagas,
+the instances of config Concerns, and the published configuration as a platform file. It
+contains every transaction that was acknowledged before the command began. If the database is
+held back or the brokers are down, the command fails; use --wait 0 to back up the database as
+it is.
+
+The command runs pg_dump, whose major version must be at least the server's. To use a backup,
+see "db restore" and "recover".`,
+		Example: fmt.Sprintf("  %[1]s backup backups/monday\n  %[1]s backup backups/outage --wait 0", app.Name),
+		Args:    oneDirectory,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if wait < 0 || wait > txn.MaxTimeout {
+				return usagef("--wait is %v; it must be between 0 and %v", wait, txn.MaxTimeout)
+			}
+			return servers.with(cmd, app, false, func(cfg platformfile.Config, log kafka.Config) error {
+				primary, target, err := openNamedTarget(app, cfg, "")
+				if err != nil {
+					return err
+				}
+				defer target.Close()
+				b, err := backup.Take(cmd.Context(), backup.Config{
+					Dir: args[0], Log: log, Platform: cfg, Target: target, ConfigConcerns: configDefinitions(app), Wait: wait, Progress: progressOf(cmd),
+					Connect: func(ctx context.Context, published *rkcyv1.PlatformConfig) (backup.Client, func(), error) {
+						return connectClient(ctx, log, published, wait)
+					},
+				})
+				if err != nil {
+					return err
+				}
+				return printBackup(cmd.OutOrStdout(), asJSON, backupResultOf(b, primary.GetName()),
+					fmt.Sprintf("done: %s has %v at %s", b.Dir, b.Position().Log, writer.Moment(b.Position())))
+			})
+		},
+	}
+	servers.add(cmd, app)
+	cmd.Flags().DurationVar(&wait, "wait", 30*time.Second, "how long to wait for the database to apply the acknowledged transactions; 0 backs it up as it is")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
+	return cmd
+}
+
+// connectClient returns a transaction client that reads its responses until ctx is done or closeClient
+// is called.
+func connectClient(ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig, timeout time.Duration) (client backup.Client, closeClient func(), err error) {
+	router := topology.NewRouter(published)
+	session, err := submit.Open(submit.Config{
+		Log: log, ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: published.GetEdgeSlots(), Logger: log.Logger,
+		Client: txnclient.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout, Logger: log.Logger}, //nolint:gosec // the ID is not a secret
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var reader sync.WaitGroup
+	reader.Go(func() { supervise.Run(ctx, log.Logger, "responses", session.Run) })
+	closeClient = func() {
+		cancel()
+		reader.Wait()
+		session.Close()
+	}
+	select {
+	case <-session.Ready():
+		return session.Client(), closeClient, nil
+	case <-ctx.Done():
+		closeClient()
+		return nil, nil, txn.Errorf(errcode.Unavailable, "topic %s cannot be read: %w", router.Names().ResponseTopic(), ctx.Err())
+	}
+}
+
+func newDatabaseRestore(app node.Application) *cobra.Command {
+	var servers serverFlags
+	var name string
+	var dryRun, asJSON bool
+	cmd := &cobra.Command{
+		Use:   "restore DIR",
+		Short: "Restore a backup to the empty database of a storage target",
+		Long: `Restore a backup to the empty database of a storage target, in one transaction.
+
+Use this command to replace a lost database, or to fill a new storage target. A storage worker
+then applies the changes since the backup, so the platform loses nothing and can keep running.
+The command refuses a backup that is corrupt, or that cannot catch up with the log. If the log
+is lost too, use "recover --backup" instead.
+
+Do not run "db migrate" before the restore. Connect as the role that is to own the tables.
+Privileges are not restored; if you use several roles, run "db grants --apply" afterwards.`,
+		Example: fmt.Sprintf("  %[1]s db restore backups/monday\n  %[1]s db restore backups/monday --target reports", app.Name),
+		Args:    oneDirectory,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			b, err := backup.Open(args[0])
+			if err != nil {
+				return err
+			}
+			return servers.with(cmd, app, true, func(cfg platformfile.Config, log kafka.Config) error {
+				t, target, err := openNamedTarget(app, cfg, name)
+				if err != nil {
+					return err
+				}
+				defer target.Close()
+				result := backupResultOf(b, t.GetName())
+				result.Warnings = []string{} // the later transactions come from the log
+				if err := b.CheckRestore(cmd.Context(), target); err != nil {
+					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
+				}
+				switch err := checkCatchUp(cmd.Context(), cfg, log, b); {
+				case txn.CodeOf(err) == errcode.FailedPrecondition:
+					return err
+				case err != nil:
+					result.Warnings = append(result.Warnings, "it is unknown whether the database can catch up with the log: "+err.Error())
+				}
+				if dryRun {
+					return printBackup(cmd.OutOrStdout(), asJSON, result, "dry run: the backup is intact and can be restored; nothing was changed")
+				}
+				progressOf(cmd)("running pg_restore")
+				if err := b.Restore(cmd.Context(), target); err != nil {
+					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
+				}
+				if err := target.CheckSchema(cmd.Context()); err != nil {
+					result.Warnings = append(result.Warnings, "run \"db migrate\" next: "+oneLine(err.Error()))
+				}
+				return printBackup(cmd.OutOrStdout(), asJSON, result, fmt.Sprintf("done: storage target %s at %s is restored to %s; a storage worker applies the later changes",
+					t.GetName(), pg.Redact(t.GetDsn()), writer.Moment(b.Position())))
+			})
+		},
+	}
+	servers.add(cmd, app)
+	cmd.Flags().StringVar(&name, "target", "", "name of the storage target (default: the primary)")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "check the backup, the database and the log, and change nothing")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
+	return cmd
+}
+
+// checkCatchUp returns an error with errcode.FailedPrecondition if a database that is restored from b
+// cannot continue with the log. Any other error means that the brokers did not respond.
+func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) error {
+	at := b.Position()
+	if at.Log.Platform != cfg.GetName() || at.Log.Environment != cfg.GetEnvironment() {
+		return txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; to start a copy of that platform, run \"recover --clone --backup %s\"",
+			at.Log, cfg.GetName(), cfg.GetEnvironment(), b.Dir)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	state, err := registry.Read(ctx, log, cfg.Names())
+	if err != nil {
+		return err
+	}
+	reason := fmt.Sprintf("the brokers do not have its log, %s; use a backup from after the last recovery, or correct their address", at.Log.ID)
+	if published := state.Current.GetConfig(); topology.LogOf(published) == at.Log {
+		err := writer.Check(ctx, log, published, at)
+		refusal, ok := errors.AsType[*txn.Error](err)
+		if !ok || refusal.Code != errcode.FailedPrecondition {
+			return err
+		}
+		reason = refusal.Message
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To give up all later transactions instead, run \"recover --backup %s\"", reason, b.Dir)
+}
+
+// backupResult is the output of "backup --json" and "db restore --json".
+type backupResult struct {
+	// Directory is the directory of the backup.
+	Directory string `json:"directory"`
+	// Target is the storage target that was backed up or restored.
+	Target      string `json:"target"`
+	Platform    string `json:"platform"`
+	Environment string `json:"environment"`
+	// Log is the ID of the log that the backup belongs to.
+	Log string `json:"log"`
+	// ReadEpoch is the first read epoch whose transactions the backup lacks.
+	ReadEpoch uint64 `json:"read_epoch"`
+	// Time is when that read epoch began, by the clock of a processor.
+	Time *time.Time `json:"time,omitempty"`
+	// Files are the files of the backup, except for its manifest.
+	Files []string `json:"files"`
+	// Warnings describe what the backup may lack, or what remains to be done after the restore.
+	Warnings []string `json:"warnings"`
+}
+
+func backupResultOf(b *backup.Backup, target string) backupResult {
+	at := b.Position()
+	r := backupResult{
+		Directory: b.Dir, Target: target, Platform: at.Log.Platform, Environment: at.Log.Environment, Log: at.Log.ID, ReadEpoch: at.ReadEpoch,
+		Files: b.Files(), Warnings: append([]string{}, b.Warnings()...),
+	}
+	if !at.Time.IsZero() {
+		r.Time = &at.Time
+	}
+	return r
+}
+
+// printBackup prints r as JSON, or else its warnings and the given line.
+func printBackup(out io.Writer, asJSON bool, r backupResult, last string) error {
+	return write(out, asJSON, r, func(w io.Writer) {
+		for _, text := range r.Warnings {
+			_, _ = terminal.Fprintf(w, "warning: %s\n", text)
+		}
+		_, _ = terminal.Fprintf(w, "%s\n", last)
+	})
+}

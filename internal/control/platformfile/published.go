@@ -1,0 +1,47 @@
+package platformfile
+
+import (
+	"google.golang.org/protobuf/encoding/protojson"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Export returns a platform file in JSON that publishes the given configuration. It is the inverse of
+// Config.Proto, so the file has no addresses, credentials or per-process settings. The role of a target
+// is not published, so the caller names the primary.
+func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
+	duration := func(ms int64) *string { return new(quantity.RetentionText(ms)) }
+	f := &platformv1.File{
+		Name: new(p.GetName()), Environment: new(p.GetEnvironment()), Development: new(p.GetDevelopment()),
+		ReplicationFactor: new(p.GetReplicationFactor()), MinInsyncReplicas: new(p.GetMinInsyncReplicas()),
+		IdempotencyWindow: duration(p.GetIdempotencyWindowMs()), Schedules: p.GetSchedules(), Sources: p.GetSources(),
+		Edge:    &platformv1.Edge{Slots: new(p.GetEdgeSlots()), Callers: p.GetCallers()},
+		Storage: &platformv1.Storage{},
+	}
+	if len(p.GetEventTopics()) > 0 {
+		f.Events = &platformv1.Events{Topics: p.GetEventTopics()}
+	}
+	for _, c := range p.GetConcerns() {
+		own := &platformv1.Concern{Name: new(c.GetName()), Partitions: new(c.GetPartitions()), Retention: &platformv1.Retention{
+			Process: duration(c.GetProcessRetentionMs()), Storage: duration(c.GetStorageRetentionMs()), DeadLetter: duration(c.GetDeadLetterRetentionMs()),
+		}}
+		for _, h := range c.GetChangeHandlers() {
+			handler := &platformv1.ChangeHandler{Name: new(h.GetName())}
+			if h.GetAll() {
+				handler.From = new(FromBeginning)
+			}
+			own.ChangeHandlers = append(own.ChangeHandlers, handler)
+		}
+		f.Concerns = append(f.Concerns, own)
+	}
+	for _, name := range p.GetStorageTargets() {
+		role := "secondary"
+		if name == primary {
+			role = RolePrimary
+		}
+		f.Storage.Targets = append(f.Storage.Targets, &platformv1.Target{Name: &name, Role: &role})
+	}
+	return protojson.MarshalOptions{UseProtoNames: true, Multiline: true}.Marshal(f)
+}

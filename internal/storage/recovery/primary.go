@@ -1,0 +1,136 @@
+package recovery
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// progressInterval is the minimum time between the progress messages of a replay.
+const progressInterval = 5 * time.Second
+
+// readPrimary sets Start and Restores. With a backup, the database must be empty, or hold what an
+// earlier attempt or "db restore" has made of that backup.
+func (p *Plan) readPrimary(ctx context.Context) (err error) {
+	target, b := p.cfg.Targets[p.primary()], p.cfg.Backup
+	if b == nil {
+		if pg.CheckEmpty(ctx, target) == nil {
+			return errUnused
+		}
+		p.Start, err = positionOf(ctx, target)
+		return err
+	}
+	refusal := b.CheckRestore(ctx, target)
+	if !errors.Is(refusal, pg.ErrNotEmpty) {
+		p.Start, p.Restores = b.Position(), true
+		return refusal
+	}
+	at, err := target.Position(ctx)
+	switch want := b.Position(); {
+	case err != nil, at.Log != want.Log, at.ReadEpoch < want.ReadEpoch:
+		return refusal
+	case at.ReadEpoch > want.ReadEpoch && !p.cfg.Replay:
+		return txn.Errorf(errcode.FailedPrecondition, "the database is at %s, so it is more recent than the backup at %s; "+
+			"omit --backup to recover from the database, or restore to an empty one to give up the difference", writer.Moment(at), writer.Moment(want))
+	}
+	p.Start, err = positionOf(ctx, target)
+	return err
+}
+
+// errUnused is the error for a primary database that is not bound to any log.
+var errUnused = txn.Errorf(errcode.FailedPrecondition,
+	"no platform has written to the database, so there is nothing to recover from; correct its address, or use --backup with an empty database")
+
+// positionOf returns the position of a database whose schema matches the program.
+func positionOf(ctx context.Context, target *pg.Target) (storage.Position, error) {
+	if err := target.CheckSchema(ctx); err != nil {
+		return storage.Position{}, err
+	}
+	return target.Position(ctx)
+}
+
+// planReplay sets From, given the configuration of the log on the brokers.
+func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformConfig) (err error) {
+	p.From = p.Start
+	switch until := p.cfg.Until; {
+	case !p.cfg.Replay:
+		return nil
+	case p.Start.Diverged == unfinished: // the log may be gone
+		if !until.IsZero() && p.Start.Time.After(until) {
+			return txn.Errorf(errcode.FailedPrecondition, "an interrupted recovery has left the database at %s, which is past %s; omit --until to finish that recovery",
+				writer.Moment(p.Start), until.Format(time.RFC3339Nano))
+		}
+		p.Warnings = append(p.Warnings, "an interrupted recovery has already detached the database from its log, so nothing more is replayed")
+		return nil
+	case p.old != p.Start.Log:
+		return txn.Errorf(errcode.FailedPrecondition, "the brokers do not have the log of the database, %v, so it cannot be replayed; correct their address, or omit --until", p.Start.Log)
+	}
+	last := time.Now()
+	p.step = "reading the log"
+	p.Replay, err = writer.PlanReplay(ctx, writer.ReplayConfig{
+		Stream: p.cfg.Log, Published: published, From: p.Start, Until: p.cfg.Until,
+		Progress: func(at storage.Position) {
+			if time.Since(last) > progressInterval {
+				last = time.Now()
+				p.cfg.Progress(p.step + ": " + writer.Moment(at))
+			}
+		},
+	})
+	if err != nil {
+		return err
+	}
+	if p.From = p.Replay.To; p.Replay.Damage != nil {
+		p.Warnings = append(p.Warnings, "the replay stops before the end of the log: "+p.Replay.Damage.Error())
+	}
+	return nil
+}
+
+// plannedPending returns the pending transactions that the primary database will have at From.
+func (p *Plan) plannedPending(ctx context.Context) (pending []*rkcyv1.SuspendedVisit, err error) {
+	if p.Restores {
+		pending, err = p.cfg.Backup.Pending(ctx)
+	} else {
+		pending, err = p.pending(ctx)
+	}
+	if err != nil || p.Replay == nil {
+		return pending, err
+	}
+	return p.Replay.Pending(pending), nil
+}
+
+// preparePrimary brings the primary database to From. It leaves the log unchanged.
+func (p *Plan) preparePrimary(ctx context.Context) error {
+	target := p.cfg.Targets[p.primary()]
+	if p.Restores {
+		p.cfg.Progress("running pg_restore")
+		if err := p.cfg.Backup.Restore(ctx, target); err != nil {
+			return err
+		}
+		at, err := positionOf(ctx, target)
+		if err != nil {
+			return err
+		}
+		// The replay resumes at the offsets in the manifest.
+		if want := p.Start; at.Log != want.Log || at.ReadEpoch != want.ReadEpoch || !bytes.Equal(at.Frontier, want.Frontier) || !maps.Equal(at.Applied, want.Applied) {
+			return txn.Errorf(errcode.FailedPrecondition, "the position of the restored database, read epoch %d of %v, differs from that in the manifest of the backup", at.ReadEpoch, at.Log)
+		}
+	}
+	if p.Replay == nil {
+		return nil
+	}
+	p.step = "replaying the log"
+	if err := p.Replay.Apply(ctx, target); err != nil {
+		return fmt.Errorf("replay: %w", err)
+	}
+	return nil
+}
