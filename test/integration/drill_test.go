@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/grpc/codes"
@@ -107,15 +109,26 @@ func (s *system) wantRed(remedy string) {
 	}
 }
 
-// runRecover runs "recover" once the sessions of killed processes have expired, and requires success.
-func (s *system) runRecover(args ...string) (r result) {
+// tryRecover runs "recover" once the sessions of killed processes have expired.
+func (s *system) tryRecover(args ...string) (r result) {
 	s.t.Helper()
 	eventually(s.t, "no process is running", func() error {
+		began := time.Now()
 		if r = s.command(append([]string{"recover"}, args...)...); strings.Contains(r.stderr, "still running") {
 			return fmt.Errorf("exit code %d: %s", r.code, r.stderr)
 		}
+		if r.code == 0 && !slices.Contains(args, "--dry-run") {
+			s.remedyTime += time.Since(began)
+		}
 		return nil
 	})
+	return r
+}
+
+// runRecover is like tryRecover, but requires success.
+func (s *system) runRecover(args ...string) result {
+	s.t.Helper()
+	r := s.tryRecover(args...)
 	if r.code != 0 {
 		s.t.Fatalf("recover has exit code %d:\n%s%s", r.code, r.stdout, r.stderr)
 	}
@@ -140,7 +153,7 @@ func (s *system) checkRecovered(l *ledger) {
 			s.t.Errorf("owner%d has copies of %d characters, want 4 (%v)", i, len(parent.GetRelated()), err)
 		}
 	}
-	p := s.start()
+	p := l.resume(s)
 	l.retryFirst(p)
 	l.trade(p)
 	l.check(s, p)
@@ -163,7 +176,7 @@ func TestDrillDatabaseRestored(t *testing.T) {
 	d.ledger.during(p, p.kill)
 
 	d.dsn = backup
-	p = d.start()
+	p = d.ledger.resume(d.system)
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 	p.stop()
@@ -315,24 +328,12 @@ func TestDrillRecoverInterrupted(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
 	d.ledger.during(p, p.kill)
-	execute := func(sql string) {
-		t.Helper()
-		rows, done, err := d.query(sql)
-		defer done()
-		if err == nil {
-			rows.Close()
-			err = rows.Err()
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	d.runRecover("--dry-run")
-	execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (read_epoch > 0)")
+	d.execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (read_epoch > 0)")
 	if r := d.command("recover", "--yes"); r.code == 0 || !strings.Contains(r.stderr, "run again") {
 		t.Fatalf("recover has exit code %d, want a failure in its last step:\n%s%s", r.code, r.stdout, r.stderr)
 	}
-	execute("ALTER TABLE rkcy_position DROP CONSTRAINT interrupt")
+	d.execute("ALTER TABLE rkcy_position DROP CONSTRAINT interrupt")
 
 	d.refusedStart(exitRefused, "recover")
 	d.wantRed("recover")

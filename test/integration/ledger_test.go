@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -31,6 +32,10 @@ type ledger struct {
 	pairs []*pair
 	// acknowledged counts the trades of all pairs, including lost ones.
 	acknowledged atomic.Int64
+	// lost is the number of acknowledged trades that rewind has removed since the last measurement, and
+	// lostSpan the time from the oldest of them to the last acknowledged trade.
+	lost     int
+	lostSpan time.Duration
 }
 
 // pair is two characters who trade one request at a time.
@@ -42,6 +47,8 @@ type pair struct {
 	pending string
 	// first is the idempotency key of the first trade.
 	first string
+	// times lists when each trade was acknowledged.
+	times []time.Time
 }
 
 // newLedger creates the players and characters.
@@ -110,7 +117,7 @@ func (l *ledger) run(ctx context.Context, c rpgv1.RpgServiceClient, n int) error
 				if p.first == "" {
 					p.first = p.pending
 				}
-				p.trades, p.pending = p.trades+1, ""
+				p.trades, p.pending, p.times = p.trades+1, "", append(p.times, time.Now())
 				l.acknowledged.Add(1)
 			}
 			return nil
@@ -194,6 +201,7 @@ func (l *ledger) rewind(s *system) {
 	if err != nil {
 		l.t.Fatal(err)
 	}
+	var lost []time.Time
 	for _, p := range l.pairs {
 		paid, received, sent := fortune-rows[p.payer].gold, rows[p.payee].gold-fortune, p.trades
 		if p.pending != "" {
@@ -203,7 +211,30 @@ func (l *ledger) rewind(s *system) {
 			l.t.Fatalf("%s has paid %d and %s has received %d, want the same amount between %d and %d", p.payer, paid, p.payee, received, p.stored, sent)
 		}
 		p.trades, p.pending = paid, ""
+		for int64(len(p.times)) < paid { // the pending trade has committed
+			p.times = append(p.times, time.Now())
+		}
+		p.times, lost = p.times[:paid], append(lost, p.times[paid:]...)
 	}
+	if l.lost += len(lost); len(lost) > 0 {
+		l.lostSpan = slices.MaxFunc(lost, time.Time.Compare).Sub(slices.MinFunc(lost, time.Time.Compare))
+	}
+}
+
+// resume starts a process after a disaster, and makes one trade in every pair. It logs the time that
+// the remedy and the restart have taken, and the trades that were lost.
+func (l *ledger) resume(s *system) *process {
+	l.t.Helper()
+	began := time.Now()
+	p := s.start()
+	if err := l.run(l.t.Context(), p.client(), 1); err != nil {
+		l.t.Fatal(err)
+	}
+	restart := time.Since(began)
+	l.t.Logf("measured: %s: recovery %.1f s (commands %.1f s, restart %.1f s); lost %d of %d acknowledged trades, from the last %.2f s",
+		l.t.Name(), (s.remedyTime + restart).Seconds(), s.remedyTime.Seconds(), restart.Seconds(), l.lost, l.acknowledged.Load()-int64(len(l.pairs)), l.lostSpan.Seconds())
+	s.remedyTime, l.lost, l.lostSpan = 0, 0, 0
+	return p
 }
 
 // retryFirst sends the first trade of each pair again, which must have no effect.

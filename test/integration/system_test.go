@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -34,6 +35,8 @@ type system struct {
 	dataDir string
 	// database is the test's private server, or nil if it uses the shared one.
 	database *devpostgres.Server
+	// remedyTime is how long the commands of a remedy have run since the last measurement.
+	remedyTime time.Duration
 }
 
 func newSystem(t testing.TB) *system {
