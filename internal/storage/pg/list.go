@@ -47,9 +47,9 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	}
 	var page *Page
 	read := func(db querier) error {
-		if err = t.check(ctx, db); err == nil {
-			page, err = q.read(ctx, db)
-		}
+		work := &pgx.Batch{}
+		t.queueCheck(work)
+		page, err = q.read(ctx, db, work)
 		return err
 	}
 	if tbl.several() { // read all tables from one snapshot
@@ -190,36 +190,15 @@ func (q *listQuery) after(text string) (string, error) {
 	return out, nil
 }
 
-// read runs the query.
-func (q *listQuery) read(ctx context.Context, db querier) (*Page, error) {
-	rows, err := db.Query(ctx, q.sql, q.args...)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
+// read runs the statements in work and then the query, in one round trip.
+func (q *listQuery) read(ctx context.Context, db querier, work *pgx.Batch) (*Page, error) {
 	var keys []string
-	page, found, size := &Page{}, map[string]*loaded{}, 0
-	var last []any
-	n := len(q.mapping.Columns)
-	for rows.Next() {
-		if len(keys) == q.size || size > pageBytes {
-			if page.Next, err = q.token(last); err != nil {
-				return nil, err
-			}
-			break
-		}
-		values, err := rows.Values()
-		if err != nil {
-			return nil, err
-		}
-		size += sizeOf(values)
-		platform := len(values) - len(q.orders)
-		key := q.mapping.KeyOf(values)
-		keys, last = append(keys, key), values[platform:]
-		found[key] = &loaded{rows: storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.children))}, platform: values[n:platform:platform]}
-	}
-	rows.Close()
-	if err := rows.Err(); err != nil {
+	page, found := &Page{}, map[string]*loaded{}
+	work.Queue(q.sql, q.args...).Query(func(rows pgx.Rows) (err error) {
+		keys, page.Next, err = q.collectPage(rows, found)
+		return err
+	})
+	if err := db.SendBatch(ctx, work).Close(); err != nil {
 		return nil, err
 	}
 	if q.several() && len(keys) > 0 {
@@ -236,6 +215,33 @@ func (q *listQuery) read(ctx context.Context, db querier) (*Page, error) {
 		page.Instances[i] = PageItem{Key: key, Instance: instance}
 	}
 	return page, nil
+}
+
+// collectPage reads the rows of one page into found. It returns their keys in order, and the token
+// of the next page, or "" if there is none.
+func (q *listQuery) collectPage(rows pgx.Rows, found map[string]*loaded) (keys []string, next string, err error) {
+	defer rows.Close()
+	var last []any
+	n, size := len(q.mapping.Columns), 0
+	for rows.Next() {
+		if len(keys) == q.size || size > pageBytes {
+			if next, err = q.token(last); err != nil {
+				return nil, "", err
+			}
+			break
+		}
+		values, err := rows.Values()
+		if err != nil {
+			return nil, "", err
+		}
+		size += sizeOf(values)
+		platform := len(values) - len(q.orders)
+		key := q.mapping.KeyOf(values)
+		keys, last = append(keys, key), values[platform:]
+		found[key] = &loaded{rows: storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.children))}, platform: values[n:platform:platform]}
+	}
+	rows.Close()
+	return keys, next, rows.Err()
 }
 
 func (q *listQuery) token(values []any) (string, error) {

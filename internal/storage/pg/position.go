@@ -116,8 +116,8 @@ func (t *Target) Require(readEpoch uint64) {
 }
 
 // queueCheck adds a statement that fails if the database does not meet the conditions of Bind and
-// Require. It must precede the reads that it protects, on the same connection: those then see a
-// state that is at least as recent.
+// Require. It must precede the reads that it protects, in the same batch or transaction: those
+// then run on the same server, and see a state that is at least as recent.
 func (t *Target) queueCheck(work *pgx.Batch) {
 	log, required := t.log.Load(), t.required.Load()
 	work.Queue(selectBinding).QueryRow(func(row pgx.Row) error {
@@ -136,11 +136,4 @@ func (t *Target) queueCheck(work *pgx.Batch) {
 		}
 		return nil
 	})
-}
-
-// check runs the statement of queueCheck by itself.
-func (t *Target) check(ctx context.Context, db querier) error {
-	work := &pgx.Batch{}
-	t.queueCheck(work)
-	return db.SendBatch(ctx, work).Close()
 }
