@@ -376,6 +376,13 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		if !d.checkPosition(ctx, check, db) {
 			return
 		}
+		route := "reachable"
+		if pooled, err := pg.CheckPooler(ctx, db); err != nil {
+			d.add(check, checkFailed, "", "%v", err)
+			return
+		} else if pooled {
+			route += " through a connection pooler"
+		}
 		rejected, err := db.RejectedRows(ctx)
 		switch {
 		case err != nil:
@@ -383,10 +390,10 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		case len(rejected) > 0:
 			d.add(check, checkFailed, fmt.Sprintf("fix the cause, then run \"%s db resume\"", d.app.Name), "%s", node.RejectedRowsText(t.GetName(), rejected))
 		default:
-			d.add(check, checkOK, "", "reachable, schema up to date, no rejected rows")
+			d.add(check, checkOK, "", "%s, schema up to date, no rejected rows", route)
 		}
 	case txn.CodeOf(err) == errcode.Unauthenticated:
-		d.add(check, checkFailed, "fix the credentials in its dsn, or the database's access rules", "%v", err)
+		d.add(check, checkFailed, "fix the credentials or parameters in its dsn, or the database's access rules", "%v", err)
 	case txn.CodeOf(err) == errcode.Unavailable:
 		d.add(check, checkFailed, "start the database, or set its address with --postgres, "+platformfile.EnvPostgresDSN+" or dsn in the platform file", "%s is unreachable: %v", pg.Redact(t.GetDsn()), err)
 	default:

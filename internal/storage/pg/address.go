@@ -18,7 +18,8 @@ import (
 const passwordFile = "password_file"
 
 // ParseDSN parses a DSN. The files that it names are reread for each new connection, so passwords,
-// certificates and CAs can be rotated without a restart.
+// certificates and CAs can be rotated without a restart. The connections also work through a pooler
+// in transaction mode.
 func ParseDSN(dsn string) (*pgxpool.Config, error) {
 	if dsn == "" {
 		return nil, errors.New("DSN is empty; want postgres://user:password@host:port/name")
@@ -48,6 +49,7 @@ func ParseDSN(dsn string) (*pgxpool.Config, error) {
 		c.Host, c.Port, c.TLSConfig, c.Fallbacks, c.Password = now.Host, now.Port, now.TLSConfig, now.Fallbacks, now.Password
 		return nil
 	}
+	adaptToPooler(cfg)
 	return cfg, nil
 }
 

@@ -24,5 +24,10 @@
 // Loads go through a circuit breaker. While the database is unresponsive, one load every half
 // second probes it and all others fail immediately.
 //
+// A connection may lead to a pooler that runs each transaction in another server session. Code in
+// this package must therefore keep no state in a session: settings, advisory locks, cursors and
+// temporary tables end with their transaction. Statements that need the same server share a
+// transaction or a batch.
+//
 // This package must not depend on Kafka, processors or handlers.
 package pg

@@ -63,6 +63,9 @@ func Describe(err error) error {
 	if todo := connectRemedy(err); todo != "" {
 		return fmt.Errorf("%w; %s", err, todo)
 	}
+	if todo, _ := poolerRemedy(err); todo != "" {
+		return fmt.Errorf("%w; %s", err, todo)
+	}
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
 		return err

@@ -2,15 +2,17 @@ package pg
 
 import (
 	"context"
-	"database/sql"
 	"embed"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"regexp"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
@@ -28,45 +30,56 @@ const (
 	// migrationLock is the advisory lock held while migrations run. The value is arbitrary, but
 	// unlikely to be used by other programs.
 	migrationLock = 0x726b6379_6d696772
+	// tryMigrationLock is formatted with migrationLock. It also exempts the lock's transaction from
+	// the server's time limits.
+	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(%d), set_config('idle_in_transaction_session_timeout', '0', true),
+CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', '0', true) END`
 )
+
+// downSection matches the line that ends the statements that Migrate runs.
+var downSection = regexp.MustCompile(`(?im)^--\s*\+goose\s+down\b`)
 
 // Migrate runs the platform's pending migrations and then the application's. migrations contains
 // goose files named NNNNN_name.sql, and may be nil. Migrate returns the migrations that it applied,
 // even on error. It is idempotent and safe to run from several processes at once. If a pending
-// migration is an unfinished draft, Migrate fails without running any.
+// migration is an unfinished draft, or changes a session that a connection pooler shares, Migrate
+// fails without running any.
 func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) (applied []string, err error) {
-	err = withProviders(ctx, dsn, migrations, logger, func(db *sql.DB, providers []*goose.Provider) error {
-		unlock, err := lockMigrations(ctx, db)
-		if err != nil {
-			return err
-		}
-		defer unlock()
-		if err := rejectUnfinished(ctx, providers[1:], migrations); err != nil { // the first is the platform's
-			return err
-		}
-		for _, p := range providers {
-			results, err := p.Up(ctx)
-			if partial, ok := errors.AsType[*goose.PartialError](err); ok {
-				results = partial.Applied
-				if partial.Failed != nil && partial.Failed.Source != nil {
-					err = fmt.Errorf("migration %s: %w", partial.Failed.Source.Path, partial.Err)
-				}
-			}
-			for _, r := range results {
-				applied = append(applied, r.Source.Path)
-			}
-			if err != nil {
+	err = withProviders(ctx, dsn, migrations, logger, func(pool *pgxpool.Pool, providers []*goose.Provider) error {
+		return withMigrationLock(ctx, pool, func(ctx context.Context, pooled bool) error {
+			if err := checkPending(ctx, providers[1:], migrations, pooled); err != nil { // the first is the platform's
 				return err
 			}
-		}
-		return nil
+			applied, err = runPending(ctx, providers)
+			return err
+		})
 	})
 	return applied, err
 }
 
-// rejectUnfinished returns an error if a pending migration contains a line that Draft marked for
-// manual attention.
-func rejectUnfinished(ctx context.Context, providers []*goose.Provider, migrations fs.FS) error {
+// runPending runs the pending migrations, and returns the names of the applied ones, even on error.
+func runPending(ctx context.Context, providers []*goose.Provider) (applied []string, err error) {
+	for _, p := range providers {
+		results, err := p.Up(ctx)
+		if partial, ok := errors.AsType[*goose.PartialError](err); ok {
+			results = partial.Applied
+			if partial.Failed != nil && partial.Failed.Source != nil {
+				err = fmt.Errorf("migration %s: %w", partial.Failed.Source.Path, partial.Err)
+			}
+		}
+		for _, r := range results {
+			applied = append(applied, r.Source.Path)
+		}
+		if err != nil {
+			return applied, err
+		}
+	}
+	return applied, nil
+}
+
+// checkPending returns an error if a pending migration contains a line that Draft marked for manual
+// attention or, if pooled is true, a statement that changes the session.
+func checkPending(ctx context.Context, providers []*goose.Provider, migrations fs.FS, pooled bool) error {
 	for _, p := range providers {
 		status, err := p.Status(ctx)
 		if err != nil {
@@ -85,6 +98,11 @@ func rejectUnfinished(ctx context.Context, providers []*goose.Provider, migratio
 					return txn.Errorf(errcode.FailedPrecondition, "%s is an unfinished draft, so no migration was run. Resolve line %d by hand, then delete that line:%s", s.Source.Path, i+1, left)
 				}
 			}
+			if pooled {
+				if err := rejectSessionState(downSection.Split(string(text), 2)[0]); err != nil {
+					return fmt.Errorf("no migration was run, because of %s: %w", s.Source.Path, err)
+				}
+			}
 		}
 	}
 	return nil
@@ -92,12 +110,12 @@ func rejectUnfinished(ctx context.Context, providers []*goose.Provider, migratio
 
 // Pending returns the migrations that Migrate would run.
 func Pending(ctx context.Context, dsn string, migrations fs.FS) (pending []string, err error) {
-	err = withProviders(ctx, dsn, migrations, nil, func(db *sql.DB, providers []*goose.Provider) error {
+	err = withProviders(ctx, dsn, migrations, nil, func(pool *pgxpool.Pool, providers []*goose.Provider) error {
 		tables := []string{platformVersions, applicationVersions}
 		for i, p := range providers {
 			// Status would create the version table, and Pending must not modify the database.
 			var there bool
-			if err := db.QueryRowContext(ctx, "SELECT to_regclass($1) IS NOT NULL", tables[i]).Scan(&there); err != nil {
+			if err := pool.QueryRow(ctx, "SELECT to_regclass($1) IS NOT NULL", tables[i]).Scan(&there); err != nil {
 				return err
 			}
 			if !there {
@@ -122,7 +140,7 @@ func Pending(ctx context.Context, dsn string, migrations fs.FS) (pending []strin
 }
 
 func withProviders(
-	ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger, do func(*sql.DB, []*goose.Provider) error,
+	ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger, do func(*pgxpool.Pool, []*goose.Provider) error,
 ) error {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
@@ -164,37 +182,76 @@ func withProviders(
 		}
 		providers = append(providers, p)
 	}
-	if err := do(db, providers); err != nil {
+	if err := do(pool, providers); err != nil {
 		return fmt.Errorf("postgres: migrations: %w", err)
 	}
 	return nil
 }
 
-// lockMigrations acquires migrationLock. It polls instead of blocking, because a CREATE INDEX
-// CONCURRENTLY in the lock holder's migration would wait for the blocked statement.
-func lockMigrations(ctx context.Context, db *sql.DB) (unlock func(), err error) {
-	conn, err := db.Conn(ctx)
+// withMigrationLock calls fn while a transaction on another connection holds migrationLock. It
+// cancels the context of fn if that connection fails. pooled reports whether it leads to a pooler.
+//
+// The transaction must never hold a snapshot while fn runs, because CREATE INDEX CONCURRENTLY would
+// wait for it. It therefore reads committed data, and runs only empty queries after it has the lock.
+func withMigrationLock(ctx context.Context, pool *pgxpool.Pool, fn func(ctx context.Context, pooled bool) error) error {
+	tx, err := lockMigrations(ctx, pool)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	for {
-		var locked bool
-		if err := conn.QueryRowContext(ctx, "SELECT pg_try_advisory_lock($1)", int64(migrationLock)).Scan(&locked); err != nil {
-			return nil, errors.Join(fmt.Errorf("lock: %w", err), conn.Close())
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+		defer cancel()
+		_ = tx.Rollback(ctx) // if this fails, the connection is closed
+	}()
+	if err := checkSpare(ctx, pool, tx); err != nil {
+		return Describe(err)
+	}
+	pooled := isPooled(tx.Conn())
+	held, cancel := context.WithCancel(ctx)
+	var lost error
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer cancel()
+		for lost == nil {
+			select {
+			case <-held.Done():
+				return
+			case <-time.After(time.Second):
+			}
+			if err := tx.Conn().Ping(held); err != nil && held.Err() == nil {
+				lost = err
+			}
 		}
-		if locked {
-			break
+	})
+	err = fn(held, pooled)
+	cancel()
+	wg.Wait()
+	if err != nil && lost != nil {
+		return txn.Errorf(errcode.Unavailable, "the connection that held the migration lock failed; run the migrations again: %w", lost)
+	}
+	return err
+}
+
+// lockMigrations returns a transaction that holds migrationLock. It polls instead of blocking, because
+// a CREATE INDEX CONCURRENTLY in the lock holder's migration would wait for the blocked statement.
+func lockMigrations(ctx context.Context, pool *pgxpool.Pool) (pgx.Tx, error) {
+	for {
+		tx, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
+		if err != nil {
+			return nil, unavailable(fmt.Errorf("lock: %w", Describe(err)))
+		}
+		// With the extended protocol, the statement's portal would keep its snapshot.
+		locked, err := queryText(ctx, tx.Conn().PgConn(), fmt.Sprintf(tryMigrationLock, int64(migrationLock)))
+		if locked == "t" {
+			return tx, nil
+		}
+		if err := errors.Join(err, tx.Rollback(ctx)); err != nil {
+			return nil, unavailable(fmt.Errorf("lock: %w", Describe(err)))
 		}
 		select {
 		case <-ctx.Done():
-			return nil, errors.Join(fmt.Errorf("another process is running migrations: %w", ctx.Err()), conn.Close())
+			return nil, fmt.Errorf("another process is running migrations: %w", ctx.Err())
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
-	return func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
-		defer cancel()
-		_, _ = conn.ExecContext(ctx, "SELECT pg_advisory_unlock($1)", int64(migrationLock))
-		_ = conn.Close()
-	}, nil
 }

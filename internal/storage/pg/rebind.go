@@ -18,6 +18,13 @@ const (
 	// other roles' sessions.
 	countClients = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
 AND usesysid IS NOT NULL AND coalesce(backend_type, 'client backend') = 'client backend'`
+	// countActiveClients omits the sessions from this session's host that have been idle since $1. The
+	// state of other roles' sessions may be hidden, and these count as active.
+	countActiveClients = countClients + `
+AND (state = 'idle' AND state_change < $1 AND client_addr IS NOT DISTINCT FROM inet_client_addr()) IS NOT TRUE`
+	// quietPeriod is the time for which a pooler's sessions must stay idle to count as unused. Every
+	// process that uses a database reads its position once a second.
+	quietPeriod = 5 * time.Second
 
 	// replacePosition is a compare-and-set on the log ID and the read epoch.
 	replacePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, read_epoch, diverged) VALUES ($1, $2, $3, $4, $5)
@@ -45,11 +52,40 @@ WHERE answered IS NULL AND begun IS NOT NULL`
 )
 
 // OtherClients returns the number of other sessions in the database. It first closes the target's
-// own idle connections, which the server may continue to list for a moment.
+// own idle connections, which the server may continue to list for a moment. A connection pooler keeps
+// sessions open without clients, so its sessions count only if they are used within quietPeriod.
 func (t *Target) OtherClients(ctx context.Context) (n int, err error) {
 	t.pool.Reset()
-	if err := t.pool.QueryRow(ctx, countClients).Scan(&n); err != nil {
+	// The transaction holds its session, so a pooler has to serve other clients in other sessions.
+	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) (err error) {
+		if !isPooled(tx.Conn()) {
+			return tx.QueryRow(ctx, countClients).Scan(&n)
+		}
+		if err = checkSpare(ctx, t.pool, tx); err == nil {
+			n, err = watchClients(ctx, tx)
+		}
+		return err
+	})
+	if err != nil {
 		return 0, fmt.Errorf("postgres: count the clients: %w", Describe(err))
+	}
+	return n, nil
+}
+
+// watchClients returns the number of active sessions as soon as there are any, or 0 after quietPeriod.
+func watchClients(ctx context.Context, tx pgx.Tx) (n int, err error) {
+	var since time.Time
+	if err := tx.QueryRow(ctx, "SELECT clock_timestamp()").Scan(&since); err != nil {
+		return 0, err
+	}
+	for end := time.Now().Add(quietPeriod); n == 0 && time.Now().Before(end); {
+		// A transaction sees one snapshot of pg_stat_activity until it discards it.
+		if _, err := tx.Exec(ctx, "SELECT pg_sleep(0.25), pg_stat_clear_snapshot()"); err != nil {
+			return 0, err
+		}
+		if err := tx.QueryRow(ctx, countActiveClients, since).Scan(&n); err != nil {
+			return 0, err
+		}
 	}
 	return n, nil
 }

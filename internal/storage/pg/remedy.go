@@ -18,12 +18,18 @@ import (
 // no exported error type.
 const alertOp = "remote error"
 
-// connectRemedy returns the remedy for an authentication or TLS failure, or "" for any other error.
+const passwordRemedy = "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD" //nolint:gosec // not a credential
+
+// connectRemedy returns the remedy for an authentication or TLS failure, or for a DSN that a pooler
+// rejects. It returns "" for any other error.
 func connectRemedy(err error) string {
+	if remedy, rejected := poolerRemedy(err); rejected {
+		return remedy
+	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		switch e.Code {
 		case "28P01":
-			return "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD"
+			return passwordRemedy
 		case "28000":
 			return hbaRemedy(err)
 		}
@@ -64,7 +70,7 @@ func hbaRemedy(err error) string {
 }
 
 // IsUnavailable reports whether err means that the database could not be queried, because it is
-// unavailable (errcode.Unavailable) or authentication failed (errcode.Unauthenticated).
+// unavailable (errcode.Unavailable) or rejected the login (errcode.Unauthenticated).
 func IsUnavailable(err error) bool {
 	code := txn.CodeOf(err)
 	return code == errcode.Unavailable || code == errcode.Unauthenticated

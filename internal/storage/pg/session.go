@@ -12,7 +12,10 @@ import (
 )
 
 // Session is a connection for ad hoc SQL statements.
-type Session struct{ conn *pgx.Conn }
+type Session struct {
+	conn  *pgx.Conn
+	write bool
+}
 
 // Result is the result of one statement.
 type Result struct {
@@ -30,23 +33,64 @@ func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) 
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: %w", err)
 	}
-	if !write {
-		cfg.ConnConfig.RuntimeParams["default_transaction_read_only"] = "on"
-	}
 	conn, err := pgx.ConnectConfig(ctx, cfg.ConnConfig)
 	if err != nil {
 		return nil, unavailable(fmt.Errorf("postgres: %w", Describe(err)))
 	}
-	return &Session{conn}, nil
+	return &Session{conn, write}, nil
 }
 
 // Close ends the session.
 func (s *Session) Close(ctx context.Context) error { return s.conn.Close(ctx) }
 
 // Exec runs semicolon-separated statements and returns the results of the successful ones. The last
-// argument limits the number of rows in each result.
+// argument limits the number of rows in each result. Behind a connection pooler, Exec rejects
+// statements that change the session.
 func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Result, err error) {
-	results := s.conn.PgConn().Exec(ctx, sql)
+	if isPooled(s.conn) {
+		if err := rejectSessionState(sql); err != nil {
+			return nil, err
+		}
+	}
+	if s.write {
+		answers, err = collectResults(s.conn.PgConn().Exec(ctx, sql), most)
+	} else {
+		answers, err = s.execReadOnly(ctx, sql, most)
+	}
+	if err != nil {
+		return answers, txn.Errorf(errcode.FailedPrecondition, "%w", Describe(err))
+	}
+	return answers, nil
+}
+
+// execReadOnly runs statements in a read-only transaction, and begins another one whenever a
+// statement ends it. A pooler would reject or ignore default_transaction_read_only.
+func (s *Session) execReadOnly(ctx context.Context, sql string, most int) (answers []Result, err error) {
+	conn := s.conn.PgConn()
+	defer func() {
+		if conn.TxStatus() != 'I' {
+			_, _ = s.conn.Exec(ctx, "ROLLBACK") // fails only if the connection is unusable
+		}
+	}()
+	for _, statement := range splitStatements(sql) {
+		if conn.TxStatus() == 'I' {
+			if _, err := s.conn.Exec(ctx, "BEGIN READ ONLY"); err != nil {
+				return answers, err
+			}
+		}
+		// The extended protocol accepts only one statement, so none can hide after a COMMIT.
+		work := &pgconn.Batch{}
+		work.ExecParams(statement.text, nil, nil, nil, nil)
+		more, err := collectResults(conn.ExecBatch(ctx, work), most)
+		if answers = append(answers, more...); err != nil {
+			return answers, err
+		}
+	}
+	return answers, nil
+}
+
+// collectResults returns the results of the successful statements, each with up to most rows.
+func collectResults(results *pgconn.MultiResultReader, most int) (answers []Result, err error) {
 	for results.NextResult() {
 		r := results.ResultReader()
 		a := Result{}
@@ -67,10 +111,7 @@ func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Res
 		a.Done = done.String()
 		answers = append(answers, a)
 	}
-	if err := results.Close(); err != nil {
-		return answers, txn.Errorf(errcode.FailedPrecondition, "%w", Describe(err))
-	}
-	return answers, nil
+	return answers, results.Close()
 }
 
 func texts(r *pgconn.ResultReader) []*string {

@@ -28,7 +28,17 @@ INSERT INTO seat VALUES ('2026-01-02 03:04:05.6+00', 'left', 5, 0, 'anna');`
 // whatever order they commit. Their writes to the platform's columns are rejected.
 func TestSharedTables(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	conn, err := pgx.Connect(t.Context(), dsn)
+	testSharedTables(t, dsn, dsn)
+}
+
+func TestSharedTablesThroughPooler(t *testing.T) {
+	direct := devpostgres.Test(t).NewDatabase(t)
+	testSharedTables(t, devpostgres.StartPooler(t, direct, 2, "server_round_robin = 1").DSN(), direct)
+}
+
+// testSharedTables connects the platform to dsn, and the other programs to direct.
+func testSharedTables(t *testing.T, dsn, direct string) {
+	conn, err := pgx.Connect(t.Context(), direct)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +100,7 @@ func TestSharedTables(t *testing.T) {
 		}
 	}
 	execute("BEGIN; UPDATE seat SET price = 6")
-	other, err := pgx.Connect(t.Context(), dsn)
+	other, err := pgx.Connect(t.Context(), direct)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Tx is a database transaction, for hand-written or sqlc-generated queries.
+// Tx is a database transaction, for hand-written or sqlc-generated queries. Do not call its Prepare
+// method, which fails behind a connection pooler. Queries are prepared automatically where possible.
 type Tx = pgx.Tx
 
 // Reader gives services read access to a platform's primary database. It is safe for concurrent

@@ -1,0 +1,97 @@
+package pg
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// statement is one statement of a script that a user wrote.
+type statement struct {
+	// text is the statement without leading comments and without its semicolon.
+	text string
+	// outline has the tokens in upper case, each followed by a space. It omits comments, and has "?"
+	// for each string or quoted identifier.
+	outline string
+}
+
+var (
+	// sqlToken matches the next token. Of a block comment or a dollar-quoted string, it matches only
+	// the opening delimiter.
+	sqlToken = regexp.MustCompile(`(?s)^(?:\s+|--[^\r\n]*|/\*|[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|\$(?:[\pL_][\pL\d_]*)?\$|[\pL\d_][\pL\d_$]*|.)`)
+
+	// sessionState matches the outline of a statement whose effect outlasts its transaction, unless
+	// transactionSet matches too.
+	sessionState   = regexp.MustCompile(`^(?:SET|LISTEN) |\bSET_CONFIG \( .* , FALSE \)|\bPG_(?:TRY_)?ADVISORY_LOCK(?:_SHARED)? \(`)
+	transactionSet = regexp.MustCompile(`^SET (?:LOCAL|CONSTRAINTS|TRANSACTION) `)
+)
+
+// splitStatements returns the nonempty statements of a script. It does not validate them.
+func splitStatements(script string) (all []statement) {
+	var outline strings.Builder
+	start := 0
+	finish := func(end int) {
+		if outline.Len() > 0 {
+			all = append(all, statement{strings.TrimSpace(script[start:end]), outline.String()})
+		}
+		outline.Reset()
+	}
+	for at := 0; at < len(script); {
+		if outline.Len() == 0 {
+			start = at
+		}
+		token := nextToken(script[at:])
+		switch {
+		case token == ";":
+			finish(at)
+		case strings.TrimSpace(token) == "", strings.HasPrefix(token, "--"), strings.HasPrefix(token, "/*"):
+		case token[0] == '$', strings.ContainsAny(token, `'"`):
+			outline.WriteString("? ")
+		default:
+			outline.WriteString(strings.ToUpper(token) + " ")
+		}
+		at += len(token)
+	}
+	finish(len(script))
+	return all
+}
+
+// nextToken returns the token at the start of s, which must not be empty.
+func nextToken(s string) string {
+	token := sqlToken.FindString(s)
+	switch {
+	case token == "/*": // block comments nest
+		for at, depth := 2, 1; at+2 <= len(s); at++ {
+			switch s[at : at+2] {
+			case "/*":
+				depth, at = depth+1, at+1
+			case "*/":
+				depth, at = depth-1, at+1
+			}
+			if depth == 0 {
+				return s[:at+1]
+			}
+		}
+		return "/" // unterminated, so leave it for the server to reject
+	case len(token) > 1 && token[0] == '$':
+		if n := strings.Index(s[len(token):], token); n >= 0 {
+			return s[:n+2*len(token)]
+		}
+	}
+	return token
+}
+
+// rejectSessionState returns an error if a script changes the state of its session. Behind a pooler,
+// that state would apply to other clients, and not to the script's later transactions. The bodies of
+// functions and DO blocks are not examined.
+func rejectSessionState(script string) error {
+	for _, s := range splitStatements(script) {
+		if sessionState.MatchString(s.outline) && !transactionSet.MatchString(s.outline) {
+			return txn.Errorf(errcode.FailedPrecondition, "the statement %.80q changes the session, which a connection pooler shares with other clients; "+
+				"use SET LOCAL, set_config(…, true) or pg_advisory_xact_lock, or connect to PostgreSQL directly", s.text)
+		}
+	}
+	return nil
+}
