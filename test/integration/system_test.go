@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"cmp"
 	"crypto/rand"
 	"fmt"
 	"log/slog"
@@ -31,6 +32,8 @@ type system struct {
 	file  string // platform file
 	kafka string // with embedded servers, empty until they are running
 	dsn   string
+	// pooledDSN, if not empty, replaces dsn for rpg, but not for the test's own queries.
+	pooledDSN string
 	// dataDir is the data directory of the embedded servers, or empty with external ones.
 	dataDir string
 	// database is the test's private server, or nil if it uses the shared one.
@@ -123,8 +126,8 @@ func (s *system) env() []string {
 		return nil
 	}
 	env := []string{platformfile.EnvKafkaBootstrap + "=" + s.kafka}
-	if s.dsn != "" {
-		env = append(env, platformfile.EnvPostgresDSN+"="+s.dsn)
+	if dsn := cmp.Or(s.pooledDSN, s.dsn); dsn != "" {
+		env = append(env, platformfile.EnvPostgresDSN+"="+dsn)
 	}
 	return env
 }
@@ -143,7 +146,9 @@ func (s *system) launch(args ...string) *process {
 func (s *system) start(args ...string) *process {
 	s.t.Helper()
 	p := s.launch(args...).awaitReady()
-	s.kafka, s.dsn = p.at.Kafka, p.at.Postgres
+	if s.kafka = p.at.Kafka; s.pooledDSN == "" {
+		s.dsn = p.at.Postgres
+	}
 	return p
 }
 
