@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,6 +47,8 @@ func adaptToPooler(cfg *pgxpool.Config) {
 	// behind a pooler, and the other modes do not know the types of the parameters.
 	unnamed.Store(c.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement || c.StatementCacheCapacity <= 0)
 	c.DefaultQueryExecMode, c.DescriptionCacheCapacity = pgx.QueryExecModeCacheDescribe, statementCacheSize
+	// PgBouncer lets a client without a name inherit the name of the session's previous client.
+	c.RuntimeParams["application_name"] = cmp.Or(c.RuntimeParams["application_name"], "rocketcycle")
 
 	validate, before, parameters := c.ValidateConnect, cfg.BeforeConnect, startupParameters(c.RuntimeParams)
 	c.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {

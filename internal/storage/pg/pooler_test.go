@@ -112,6 +112,16 @@ func TestOnlyDirectConnectionsPrepareStatements(t *testing.T) {
 	}
 }
 
+func TestApplicationNameIsNotInherited(t *testing.T) {
+	dsn := pooledDatabase(t, 1)
+	for _, c := range [][2]string{{"&application_name=other", "other"}, {"", "rocketcycle"}} {
+		var got string
+		if err := open(t, Config{DSN: dsn + c[0]}).pool.QueryRow(t.Context(), "SHOW application_name").Scan(&got); err != nil || got != c[1] {
+			t.Errorf("got %q, %v; want %q", got, err, c[1])
+		}
+	}
+}
+
 func TestPoolerErrorsNameTheRemedy(t *testing.T) {
 	t.Parallel()
 	direct := devpostgres.Test(t).NewDatabase(t)
