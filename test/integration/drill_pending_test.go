@@ -20,9 +20,9 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 	d, p := newDrill(t, "")
 	partitionOf := func(id string) int32 { return record.PartitionFor([]byte(id), partitions) }
 	own := d.ledger.pairs[slices.IndexFunc(d.ledger.pairs, func(p *pair) bool { return partitionOf(p.payer) != partitionOf(p.payee) })]
-	// The payee returns one gold piece. Its key sorts first, so the saga begins with that debit.
+	// The payee returns one gold piece. The saga begins with the debit of the right-hand side.
 	request := trade{lhs: own.payee, rhs: own.payer, gold: 1}.request()
-	request.Mode = rpgv1.TradeMode_TRADE_MODE_SAGA
+	request.Lhs, request.Rhs, request.Mode = request.Rhs, request.Lhs, rpgv1.TradeMode_TRADE_MODE_SAGA
 	keyed := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "half a saga")
 	d.command("pause", "character", strconv.Itoa(int(partitionOf(own.payer))), "--reason", "drill").want(t, 0)
 	ctx, cancel := context.WithCancel(keyed)

@@ -29,7 +29,7 @@ const (
 
 // Client sends position requests; see txnclient.Client.
 type Client interface {
-	Position(ctx context.Context, topic string, partition int32) (*rkcyv1.Response, error)
+	Position(ctx context.Context, topic string, partition int32, keys ...string) (*rkcyv1.Response, error)
 }
 
 // await waits until the database, which was at the given position, has all transactions that were

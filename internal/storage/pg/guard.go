@@ -16,7 +16,8 @@ const (
 	ownGuard = "rkcy_write_guard"
 	// migrationClient is the application_name of the sessions that run migrations, which ownGuard lets
 	// pass. Unlike guardSetting, a connection pooler keeps it across transactions, and it does not hide
-	// a migration's changes of read-only columns from the processors.
+	// a migration's changes of read-only columns from the processors. A pooler also passes it on to
+	// clients that set no name, so it counts only while migrationLock is held.
 	migrationClient = "rkcy migrate"
 	// passGuard lets the rest of a transaction write to guarded tables.
 	passGuard = "SELECT set_config('" + guardSetting + "', 'on', true)"
@@ -25,7 +26,12 @@ const (
 
 	createOwnGuard = `CREATE OR REPLACE FUNCTION ` + ownGuard + `() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' AND current_setting('application_name') <> '` + migrationClient + `' THEN
+    IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' THEN
+        IF current_setting('application_name') = '` + migrationClient + `' THEN
+            IF NOT pg_try_advisory_xact_lock_shared(` + migrationLock + `) THEN
+                RETURN NULL;
+            END IF;
+        END IF;
         RAISE EXCEPTION '% of table % is reserved for the Concern %; submit a transaction to the platform instead', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
             USING ERRCODE = 'insufficient_privilege',
             HINT = 'To edit rows anyway, run SET LOCAL ` + guardSetting + ` = ''on'' in the same transaction, and then "instance repair --from database" for each instance.';

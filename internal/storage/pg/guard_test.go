@@ -55,6 +55,7 @@ func TestGuardRejectsOtherPrograms(t *testing.T) {
 		}
 	}
 	wantGuarded(t, target, "UPDATE first SET rkcy_version = 1", true)
+	wantGuarded(t, target, "SET LOCAL application_name = '"+migrationClient+"'; DELETE FROM first", true) // no migration is running
 	if err := target.Empty(t.Context()); err != nil {
 		t.Error(err)
 	}

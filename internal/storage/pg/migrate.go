@@ -29,10 +29,10 @@ const (
 	applicationVersions = "rkcy_application_migrations" // not schema_migrations, which other frameworks use
 	// migrationLock is the advisory lock held while migrations run. The value is arbitrary, but
 	// unlikely to be used by other programs.
-	migrationLock = 0x726b6379_6d696772
-	// tryMigrationLock is formatted with migrationLock. It also exempts the lock's transaction from
+	migrationLock = "8244792916009641842"
+	// tryMigrationLock also exempts the lock's transaction from
 	// the server's time limits.
-	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(%d), set_config('idle_in_transaction_session_timeout', '0', true),
+	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(` + migrationLock + `), set_config('idle_in_transaction_session_timeout', '0', true),
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', '0', true) END`
 )
 
@@ -241,7 +241,7 @@ func lockMigrations(ctx context.Context, pool *pgxpool.Pool) (pgx.Tx, error) {
 			return nil, unavailable(fmt.Errorf("lock: %w", Describe(err)))
 		}
 		// With the extended protocol, the statement's portal would keep its snapshot.
-		locked, err := queryText(ctx, tx.Conn().PgConn(), fmt.Sprintf(tryMigrationLock, int64(migrationLock)))
+		locked, err := queryText(ctx, tx.Conn().PgConn(), tryMigrationLock)
 		if locked == "t" {
 			return tx, nil
 		}
