@@ -20,6 +20,8 @@ name: rkcy-kafka-pg
 
 x-postgres: &postgres
   image: postgres:17.6-bookworm
+  # These are the defaults. Like the Kafka image, the servers must survive a power loss.
+  command: [postgres, -c, fsync=on, -c, synchronous_commit=on, -c, full_page_writes=on]
   environment:
     POSTGRES_USER: rpg
     POSTGRES_PASSWORD: rpg

@@ -17,6 +17,9 @@ ENV CLUSTER_ID=cm9ja2V0Y3ljbGUtMDAwMQ \
     KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1 \
     KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR=1 \
     KAFKA_SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR=1 \
+    # Kafka does not fsync by default, so a single node would lose acknowledged
+    # records on power loss.
+    KAFKA_LOG_FLUSH_INTERVAL_MESSAGES=1 \
     KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS=0 \
     # Allow session timeouts below 6 s.
     KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS=500 \

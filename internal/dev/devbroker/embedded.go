@@ -15,7 +15,11 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/durable"
 )
 
 // EmbeddedConfig configures an embedded broker.
@@ -23,6 +27,9 @@ type EmbeddedConfig struct {
 	// DataDir stores topics and groups across restarts. If it is empty, they are kept only in
 	// memory.
 	DataDir string
+	// Sync makes the broker fsync every write in DataDir before it acknowledges it, so that the data
+	// survives a power loss.
+	Sync bool
 	// Addr is the listen address as host:port. Port 0 selects a free port. The default is
 	// 127.0.0.1:0.
 	Addr string
@@ -61,7 +68,8 @@ type Embedded struct {
 const openMark = "open"
 
 // StartEmbedded starts a broker. Every write reaches the operating system before it is
-// acknowledged, so data survives a process crash, including kill -9, but not a machine crash.
+// acknowledged, so data survives a process crash, including kill -9. It survives a machine crash
+// only with EmbeddedConfig.Sync.
 func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 	if cfg.Addr == "" {
 		cfg.Addr = "127.0.0.1:0"
@@ -104,9 +112,18 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 		}
 		opts = append(opts, kfake.DataDir(cfg.DataDir))
 	}
+	if cfg.Sync {
+		opts = append(opts, kfake.SyncWrites())
+	}
 	if e.cluster, err = kfake.NewCluster(opts...); err != nil {
 		_ = e.lock.Close() // Close is safe on a nil file
 		return nil, fmt.Errorf("embedded broker at %s: %w", cfg.Addr, err)
+	}
+	if e.dir != "" {
+		saveEndOffsets(e.cluster, e.dir)
+	}
+	if cfg.Sync {
+		declareFlushing(e.cluster)
 	}
 	if e.sessions, err = watchSessions(e.cluster); err != nil {
 		e.Close()
@@ -126,12 +143,34 @@ func (e *Embedded) openDir(ctx context.Context) error {
 	if _, err = os.Stat(mark); err == nil {
 		err = recoverEmbedded(e.dir)
 	} else if errors.Is(err, os.ErrNotExist) {
-		err = os.WriteFile(mark, nil, 0o600)
+		err = durable.WriteFile(mark, nil)
+	}
+	if err == nil {
+		err = restoreEndOffsets(e.dir)
 	}
 	if err != nil {
 		return errors.Join(err, e.lock.Close())
 	}
 	return nil
+}
+
+// declareFlushing gives new topics the setting flush.messages=1, by which Apache Kafka shows that it
+// syncs every write.
+func declareFlushing(cluster *kfake.Cluster) {
+	cluster.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		if r, ok := r.(*kmsg.CreateTopicsRequest); ok {
+			for i := range r.Topics {
+				r.Topics[i].Configs = append(r.Topics[i].Configs, kmsg.CreateTopicsRequestTopicConfig{Name: "flush.messages", Value: new("1")})
+			}
+		}
+		return nil, nil, false
+	})
+}
+
+// Deny makes the broker reject all requests of one kind with err, until the returned function is
+// called. It is for tests.
+func (e *Embedded) Deny(key kmsg.Key, err *kerr.Error) (allow func()) {
+	return e.cluster.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1}).Remove
 }
 
 // Bootstrap returns the broker's address as host:port.

@@ -20,8 +20,7 @@ import (
 
 // recoverEmbedded repairs the data directory of a killed broker before kfake loads it. kfake
 // ignores a torn tail in its group and producer logs, but appends after it, so later entries would
-// be lost on the next start. This function truncates such tails, and partial entries in the
-// partition indexes. kfake truncates the partition segments itself.
+// be lost on the next start. This function truncates such tails, and those of the partitions.
 //
 // It depends on the file formats of the kfake version pinned in go.mod.
 func recoverEmbedded(dir string) error {
@@ -30,16 +29,41 @@ func recoverEmbedded(dir string) error {
 			return err
 		}
 	}
-	indexes, err := filepath.Glob(filepath.Join(dir, "partitions", "*", "*.idx"))
+	segments, err := filepath.Glob(filepath.Join(dir, "partitions", "*", "*.dat"))
 	if err != nil {
 		return err
 	}
-	for _, path := range indexes {
-		if err := truncateInvalid(path, func(raw []byte) int { return len(raw) - len(raw)%indexEntry }); err != nil {
+	for _, path := range segments {
+		if err := truncateSegment(path); err != nil {
 			return err
 		}
 	}
 	return recoverSequences(dir)
+}
+
+// truncateSegment truncates a segment and its index to the batches that are complete in both. Any
+// other batch was not acknowledged, and would shift the index entries of all later batches.
+func truncateSegment(path string) error {
+	index := strings.TrimSuffix(path, ".dat") + ".idx"
+	entries, kept := 0, 0
+	if info, err := os.Stat(index); err == nil {
+		entries = int(info.Size() / indexEntry)
+	} else if !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	err := truncateInvalid(path, func(raw []byte) (size int) {
+		for b := range batches(raw) {
+			if kept == entries {
+				break
+			}
+			kept, size = kept+1, size+lengthEnd+int(b.Length)
+		}
+		return size
+	})
+	if err != nil {
+		return err
+	}
+	return truncateInvalid(index, func([]byte) int { return kept * indexEntry })
 }
 
 // sequences describes a producer's last five batches in a partition, in kfake's file format.
@@ -108,13 +132,16 @@ func recoverSequences(dir string) error {
 	return os.WriteFile(filepath.Join(dir, "seq_windows.json"), raw, 0o600)
 }
 
+// lengthEnd and crcEnd are the end offsets of a batch's length and CRC fields, which cover the bytes
+// after them.
+const lengthEnd, crcEnd = 12, 21
+
 // batches iterates over the record batches of a segment, stopping at the first torn one.
 func batches(raw []byte) iter.Seq[*kmsg.RecordBatch] {
-	const lengthEnd, crcEnd = 12, 21 // end offsets of the length and CRC fields, which cover the bytes after them
 	table := crc32.MakeTable(crc32.Castagnoli)
 	return func(yield func(*kmsg.RecordBatch) bool) {
 		for b := new(kmsg.RecordBatch); b.ReadFrom(raw) == nil; raw = raw[lengthEnd+b.Length:] {
-			if crc32.Checksum(raw[crcEnd:lengthEnd+b.Length], table) != uint32(b.CRC) || !yield(b) {
+			if b.Length < crcEnd || crc32.Checksum(raw[crcEnd:lengthEnd+b.Length], table) != uint32(b.CRC) || !yield(b) {
 				return
 			}
 		}

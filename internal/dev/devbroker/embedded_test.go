@@ -241,6 +241,52 @@ func TestEmbeddedDeduplicatesAfterKill(t *testing.T) {
 	send(9, 10)
 }
 
+// A partition whose records have all been deleted continues at its end offset.
+func TestEmbeddedKeepsOffsetsOfEmptyPartition(t *testing.T) {
+	ctx := within(t, 2*time.Minute)
+	dir := t.TempDir()
+	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
+	create(ctx, t, b.addr, "kept", 1)
+	tp := record.TopicPartition{Topic: "kept"}
+	for want, end := range []func(*embedded){(*embedded).kill, (*embedded).stop, (*embedded).kill, (*embedded).stop} {
+		cfg := kafka.Config{Bootstrap: b.addr}
+		producer, err := kafka.NewProducer(cfg)
+		noError(t, err)
+		offsets, err := producer.Deliver(ctx, []record.Record{{Topic: tp.Topic, Value: []byte("v")}}).Wait(ctx)
+		producer.Close()
+		if err != nil || offsets[tp] != int64(want) {
+			t.Fatalf("the record has offset %d, want %d (%v)", offsets[tp], want, err)
+		}
+		admin, err := kafka.NewAdmin(cfg)
+		noError(t, err)
+		noError(t, admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{tp: offsets[tp] + 1}))
+		admin.Close()
+		for range 2 { // the second time, the partition is already empty at startup
+			end(b)
+			b = startEmbedded(ctx, t, dir, b.addr)
+		}
+	}
+}
+
+// A crash can leave a batch without its index entry. The batch was not acknowledged, and is dropped.
+func TestEmbeddedDropsBatchWithoutIndexEntry(t *testing.T) {
+	ctx := within(t, 2*time.Minute)
+	dir := t.TempDir()
+	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
+	create(ctx, t, b.addr, "kept", 1)
+	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: b.addr})
+	noError(t, err)
+	noError(t, producer.Send(ctx, "kept", 0, nil, []byte("whole")))
+	noError(t, producer.Send(ctx, "kept", 0, nil, []byte("torn")))
+	producer.Close()
+	b.kill()
+	noError(t, os.Truncate(filepath.Join(dir, "partitions", "kept-0", "0.idx"), 20)) // an entry has 15 bytes
+	b = startEmbedded(ctx, t, dir, b.addr)
+	if got := read(ctx, t, b.addr, "kept"); len(got) != 1 || got[0] != "whole" {
+		t.Errorf("the partition has %q, want only the first record", got)
+	}
+}
+
 type listener struct{ assigned int }
 
 func (l *listener) Assigned(tps []record.TopicPartition)  { l.assigned = len(tps) }

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/durable"
 )
 
 // superuser is the role that owns everything.
@@ -187,7 +189,7 @@ func (s *Server) moveOut(dir, blocked string) (string, error) {
 		return "", err
 	}
 	s.cfg.Progress(fmt.Sprintf("PostgreSQL does not run as root, and the user %s cannot traverse %s; its data is in %s", s.owner.name, blocked, out))
-	return out, os.WriteFile(filepath.Join(dir, "moved"), []byte(out+"\n"), 0o600)
+	return out, durable.WriteFile(filepath.Join(dir, "moved"), []byte(out+"\n"))
 }
 
 // initialize runs initdb, unless the data directory already exists.
@@ -211,7 +213,7 @@ func (s *Server) initialize(ctx context.Context) error {
 		}
 	}
 	s.password = rand.Text()
-	if err := os.WriteFile(passwordFile, []byte(s.password+"\n"), 0o600); err != nil {
+	if err := durable.WriteFile(passwordFile, []byte(s.password+"\n")); err != nil {
 		return err
 	}
 	if err := s.owner.own(passwordFile); err != nil {
@@ -229,7 +231,7 @@ func (s *Server) initialize(ctx context.Context) error {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("initdb: %w\n%s", err, out)
 	}
-	return os.Rename(unfinished, s.dataDir())
+	return durable.Rename(unfinished, s.dataDir())
 }
 
 func (s *Server) dataDir() string { return filepath.Join(s.dir, "data") }

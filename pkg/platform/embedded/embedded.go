@@ -12,9 +12,9 @@ import (
 type Servers struct{}
 
 // StartBroker starts a broker in this process, with its log in dir. It listens on addr, or on a free port if
-// that is empty.
+// that is empty. It syncs every write before it acknowledges it.
 func (Servers) StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error) {
-	broker, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{DataDir: dir, Addr: addr, Logger: logger})
+	broker, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{DataDir: dir, Sync: true, Addr: addr, Logger: logger})
 	if err != nil {
 		return "", nil, err
 	}

@@ -1,0 +1,36 @@
+// Package durable changes files so that the change survives a power loss.
+package durable
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+)
+
+// WriteFile atomically creates or replaces a file, with mode 0600.
+func WriteFile(path string, data []byte) error {
+	unfinished := path + ".tmp"
+	if err := os.WriteFile(unfinished, data, 0o600); err != nil {
+		return err
+	}
+	if err := sync(unfinished); err != nil {
+		return err
+	}
+	return Rename(unfinished, path)
+}
+
+// Rename renames a file or a directory within its parent directory.
+func Rename(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	return sync(filepath.Dir(to))
+}
+
+func sync(path string) error {
+	f, err := os.Open(path) //nolint:gosec // the caller chooses the path
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
