@@ -80,6 +80,9 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 	if s.GetSource() != "" {
 		subject = "source " + s.GetSource()
 	}
+	if s.GetReason() == registry.StallDeleteDenied {
+		subject = "retention"
+	}
 	if len(partitions) > 0 {
 		subject += fmt.Sprint(partitions)
 	}

@@ -108,7 +108,11 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	}
 	out.AuditId = op.GetId()
 	if err := admin.DeleteRecordsBefore(ctx, before); err != nil {
-		return nil, errors.Join(kafkalog.Unavailable(err), s.End(ctx, op, "failed: "+err.Error()))
+		outcome := "failed: " + err.Error()
+		if !errors.Is(err, kafka.ErrDeleteDenied) {
+			err = kafkalog.Unavailable(err)
+		}
+		return nil, errors.Join(err, s.End(ctx, op, outcome))
 	}
 	return out, s.End(ctx, op, "done")
 }

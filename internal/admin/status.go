@@ -31,7 +31,8 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	}
 	defer l.close()
 	p, names := s.Router.Config(), s.Router.Names()
-	out := &adminv1.PlatformStatus{Platform: p.GetName(), Environment: p.GetEnvironment(), Problems: l.missingTopics(), Waiting: map[string]int64{}}
+	out := &adminv1.PlatformStatus{Platform: p.GetName(), Environment: p.GetEnvironment(), Waiting: map[string]int64{}}
+	out.Problems, out.Warnings = l.checkPartitions()
 	complete := len(out.GetProblems()) == 0
 	brokers, err := l.admin.Brokers(ctx)
 	if err != nil {
@@ -53,6 +54,11 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		l.alive, err = registry.Alive(groupCtx, l.admin, names)
 		return err
 	})
+	var changedTopics []string
+	group.Go(func() (err error) {
+		changedTopics, err = l.checkSettings(groupCtx)
+		return err
+	})
 	if complete {
 		group.Go(func() (err error) {
 			l.waiting, err = s.listWaits(groupCtx, &adminv1.ListTransactionsRequest{})
@@ -63,6 +69,11 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		return nil, err
 	}
 	current := l.state.Current
+	replaced, err := l.checkTopicIDs(ctx, current)
+	if err != nil {
+		return nil, err
+	}
+	out.Problems = slices.Concat(out.GetProblems(), replaced, changedTopics)
 	out.Version, out.PublishedMs, out.Author = current.GetVersion(), current.GetTimeMs(), current.GetAuthor()
 	out.Members, out.Pauses = members(l.state.Members(), l.state, l.alive), pauses(l.state.Pauses)
 	for _, w := range l.waiting {
@@ -99,15 +110,15 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 // workers adds the members of the processor group to s, and returns the owner of each partition.
 func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]string {
 	names := l.service.Router.Names()
-	owners, current := map[record.TopicPartition]string{}, map[string]bool{}
+	owners, current := map[record.TopicPartition]string{}, map[string]int32{}
 	for _, c := range l.service.Router.Config().GetConcerns() {
-		current[names.ProcessTopic(c.GetName())] = true
+		current[names.ProcessTopic(c.GetName())] = c.GetPartitions()
 	}
 	for _, m := range l.positions.groups[names.ProcessGroup()].Members {
 		worker := &adminv1.Worker{Client: m.ClientID, Host: m.Host}
 		for _, tp := range m.Partitions {
 			owners[tp] = m.ClientID
-			if current[tp.Topic] { // skip retired generations
+			if tp.Partition < current[tp.Topic] { // skip retired generations and added partitions
 				worker.Partitions++
 			}
 		}
@@ -284,31 +295,6 @@ func (l *statusCollector) close() {
 	reader.Go(l.reader.Close)
 	l.admin.Close()
 	reader.Wait()
-}
-
-// missingTopics returns a problem for each published topic that is missing, lacks a leader, or has
-// the wrong number of partitions.
-func (l *statusCollector) missingTopics() (problems []string) {
-	for _, spec := range topology.Topics(l.service.Router.Config()) {
-		switch n, exists := l.topics[spec.Name]; {
-		case !exists && topology.IsIrreplaceable(spec.Name):
-			problems = append(problems, Problem(fmt.Sprintf("topic %s does not exist", spec.Name), "stop all processes and run "+l.service.command("recover")))
-		case !exists:
-			problems = append(problems, Problem(fmt.Sprintf("topic %s does not exist", spec.Name), l.service.command("platform update")+" creates it"))
-		case n == 0:
-			problems = append(problems, Problem(fmt.Sprintf("topic %s has a partition without a leader", spec.Name), "start the brokers that have its replicas"))
-		case n != spec.Partitions:
-			problems = append(problems, Problem(fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions),
-				"change the number of partitions only with "+l.service.command("platform update")+", which creates new topics"))
-		}
-	}
-	return problems
-}
-
-// usable reports whether a topic exists with the expected number of partitions, all of which have a
-// leader.
-func (l *statusCollector) usable(topic string, partitions int32) bool {
-	return l.topics[topic] == int(partitions)
 }
 
 func partitionsOf(topic string, n int32) []record.TopicPartition {

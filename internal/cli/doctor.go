@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -169,20 +170,26 @@ func (d *doctor) brokers(ctx context.Context) {
 		return
 	}
 	d.published = version.GetConfig()
-	if d.checkLogTopics(ctx, admin) {
+	if d.checkLogTopics(ctx, admin, version) {
 		d.checkVersion(ctx, version)
 	}
 	d.replication(ctx, admin, version.GetConfig(), n)
+	d.durability(ctx, admin, version.GetConfig())
 	d.settings(ctx, admin, version.GetConfig())
 	d.checkProcesses(ctx, version)
 }
 
-// checkLogTopics reports whether all topics exist that "platform update" cannot recreate.
-func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin) bool {
+// checkLogTopics reports whether all topics are intact that "platform update" cannot recreate.
+func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) bool {
 	const check = "topics"
 	topics, err := admin.Topics(ctx)
 	if err != nil {
 		d.add(check, checkFailed, "", "%v", err)
+		return false
+	}
+	if err := registry.CheckTopics(ctx, admin, version); err != nil {
+		cause, remedy, _ := strings.Cut(txn.AsError(err).Message, "; ")
+		d.add(check, checkFailed, remedy, "%s", cause)
 		return false
 	}
 	complete := true
@@ -214,13 +221,13 @@ func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersi
 	}
 	same := true
 	for _, a := range u.Actions {
-		same = false
+		same = same && a.Kind == rollout.ActionAlterTopic
 		switch a.Kind {
 		case rollout.ActionCreateTopic:
 			d.add("topics", checkFailed, update, "topic %s does not exist", a.Topic.Name)
 		case rollout.ActionPublish:
 			d.add(check, checkWarning, update, "the file has changes that are not published: %s", strings.Join(a.Changes, "; "))
-		case rollout.ActionAlterTopic: // the ActionPublish case already reports this change
+		case rollout.ActionAlterTopic: // the ActionPublish case or the check of the settings reports this change
 		}
 	}
 	if same {
@@ -268,6 +275,31 @@ func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 	case !wrong:
 		d.add(check, checkOK, "", "%d replicas, of which %d must acknowledge each record", p.GetReplicationFactor(), p.GetMinInsyncReplicas())
 	}
+}
+
+// durability checks that a record that only one broker has acknowledged is on its disk. Kafka does
+// not fsync by default.
+func (d *doctor) durability(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) {
+	const check = "durability"
+	if p.GetMinInsyncReplicas() > 1 {
+		d.add(check, checkOK, "", "an acknowledged record survives unless %d brokers lose power at once", p.GetMinInsyncReplicas())
+		return
+	}
+	var topics []string
+	for _, spec := range topology.Topics(p) {
+		topics = append(topics, spec.Name)
+	}
+	configs, err := admin.TopicConfigs(ctx, topics)
+	if err != nil { // the checks of the topics and their settings report the cause
+		d.add(check, checkSkipped, "", "%v", err)
+		return
+	}
+	if i := slices.IndexFunc(topics, func(t string) bool { return configs[t]["flush.messages"] != "1" }); i >= 0 {
+		d.add(check, checkWarning, "use three brokers with min_insync_replicas 2, or start the brokers with log.flush.interval.messages=1",
+			"one replica suffices to acknowledge a record, and topic %s is not flushed to disk first, so a power loss can lose acknowledged transactions", topics[i])
+		return
+	}
+	d.add(check, checkOK, "", "every record is flushed to disk before it is acknowledged")
 }
 
 // settings finds topics whose settings were changed manually. A retention limit on a state or
@@ -326,6 +358,10 @@ func (d *doctor) checkProcesses(ctx context.Context, version *rkcyv1.PlatformVer
 		own++
 		cause, remedy := admin.SplitProblem(p)
 		d.add("processes", checkFailed, remedy, "%s", cause)
+	}
+	for _, w := range s.GetWarnings() {
+		cause, remedy := admin.SplitProblem(w)
+		d.add("topics", checkWarning, remedy, "%s", cause)
 	}
 	for _, p := range s.GetPauses() {
 		d.add("pauses", checkWarning, d.app.Name+" resume …", "paused: %s, by %s since %s: %s", fieldText(p.ProtoReflect(), "scope"), p.GetAuthor(), formatTime(p.GetSinceMs()), p.GetReason())

@@ -76,6 +76,7 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 	expect(found, "topic settings", "failed: topic "+topic+" has retention.ms=1000, but needs -1")
 	expect(found, "published version", "ok: version 1")
 	expect(found, "replication", "warning", "one replica")
+	expect(found, "durability", "warning", "power loss", "log.flush.interval.messages=1")
 	expect(found, "storage target main", "failed", "table", "► game db migrate")
 	expect(found, "processes", `no processor is running ► start "game process"`, `storage target main ► start "game storage"`)
 	expect(found, "transactions", "ok")

@@ -284,6 +284,9 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	if len(s.GetPauses()) > 0 {
 		writeRows(w, columns(pauseTable), messages(s.GetPauses()))
 	}
+	for _, warning := range s.GetWarnings() {
+		p("warning: %s", warning)
+	}
 	for _, problem := range s.GetProblems() {
 		p("problem: %s", problem)
 	}

@@ -204,11 +204,13 @@ func (a *Admin) Brokers(ctx context.Context) (int, error) {
 	return len(meta.Brokers), nil
 }
 
-// DeleteRecordsBefore truncates each partition, deleting the records below the given offset.
+// DeleteRecordsBefore truncates each partition, deleting the records below the given offset. If the
+// brokers do not allow that, the error wraps ErrDeleteDenied.
 func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.TopicPartition]int64) (err error) {
 	defer func() {
 		if err != nil {
 			a.forgetLeaders(slices.Collect(maps.Keys(before)))
+			err = deleteError(err)
 		}
 	}()
 	if err := a.locate(ctx, slices.Collect(maps.Keys(before))); err != nil {
@@ -224,9 +226,15 @@ func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.Topic
 	}
 	var errs []error
 	for _, r := range results.DeleteRecordsResults {
-		if r.TopicPartition.Error != nil {
-			errs = append(errs, fmt.Errorf("kafka: delete records of %v: %w", r.TopicPartition, denied(r.TopicPartition.Error)))
+		tp := r.TopicPartition
+		if tp.Error == nil {
+			continue
 		}
+		err := fmt.Errorf("kafka: delete records of %s[%d]: %w", *tp.Topic, tp.Partition, denied(tp.Error))
+		if IsDenied(err) || isForbidden(err) { // it usually applies to all partitions, so report it once
+			return err
+		}
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }

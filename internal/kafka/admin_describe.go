@@ -188,9 +188,35 @@ func (a *Admin) TopicID(ctx context.Context, topic string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("kafka: topic %s at %s: %w", topic, a.cfg.Bootstrap, err)
 	}
-	id := found.TopicDescriptions[0].TopicID
-	if id.GetMostSignificantBits() == 0 && id.GetLeastSignificantBits() == 0 {
-		return "", nil
+	return idText(found.TopicDescriptions[0].TopicID), nil
+}
+
+// TopicIDs is like TopicID for several topics. It omits those that do not exist, that the client may
+// not see, or that have no id.
+func (a *Admin) TopicIDs(ctx context.Context, topics []string) (map[string]string, error) {
+	// Ask only for visible topics, because the brokers would log the others as denied requests.
+	visible, err := a.Topics(ctx)
+	topics = slices.DeleteFunc(slices.Clone(topics), func(t string) bool { _, ok := visible[t]; return !ok })
+	if err != nil || len(topics) == 0 {
+		return nil, err
 	}
-	return id.String(), nil
+	found, err := a.a.DescribeTopics(ctx, kafka.NewTopicCollectionOfTopicNames(topics), kafka.SetAdminRequestTimeout(timeout(ctx)))
+	if err != nil {
+		return nil, fmt.Errorf("kafka: topics at %s: %w", a.cfg.Bootstrap, err)
+	}
+	ids := map[string]string{}
+	for _, d := range found.TopicDescriptions {
+		if id := idText(d.TopicID); id != "" {
+			ids[d.Name] = id
+		}
+	}
+	return ids, nil
+}
+
+// idText formats a topic id, and returns "" for the zero id.
+func idText(id kafka.UUID) string {
+	if id.GetMostSignificantBits() == 0 && id.GetLeastSignificantBits() == 0 {
+		return ""
+	}
+	return id.String()
 }

@@ -82,6 +82,8 @@ func (c Config) common() kafka.ConfigMap {
 		"reconnect.backoff.max.ms":           1000,
 		"topic.metadata.refresh.interval.ms": 30_000,
 		"broker.address.family":              "v4",
+		// By default, a producer would have the brokers replace a deleted topic with an empty one.
+		"allow.auto.create.topics": false,
 	}
 }
 
@@ -131,7 +133,6 @@ func (c Config) consumer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"fetch.message.max.bytes":    4 << 20,
 		"receive.message.max.bytes":  128 << 20,
 		"enable.partition.eof":       false,
-		"allow.auto.create.topics":   false,
 	}
 	maps.Copy(m, more)
 	return c.with(m)

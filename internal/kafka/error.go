@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
@@ -25,6 +26,27 @@ func (e *UnreachableError) Error() string {
 
 // Unwrap returns the cause.
 func (e *UnreachableError) Unwrap() error { return e.Err }
+
+// ErrDeleteDenied means that the brokers do not let this client delete records, because of an ACL or
+// a policy, or because they lack the DeleteRecords API. A retry does not help.
+var ErrDeleteDenied = errors.New("the brokers deny DeleteRecords")
+
+// isForbidden reports whether the brokers reject a kind of request regardless of who sends it.
+func isForbidden(err error) bool {
+	e, ok := errors.AsType[kafka.Error](err)
+	return ok && slices.Contains([]kafka.ErrorCode{kafka.ErrPolicyViolation, kafka.ErrUnsupportedVersion, kafka.ErrUnsupportedFeature, kafka.ErrInvalidRequest}, e.Code())
+}
+
+// deleteError adds ErrDeleteDenied and a remedy to an error of DeleteRecords that a retry cannot fix.
+func deleteError(err error) error {
+	switch {
+	case IsDenied(err): // it already names the remedy
+		return txn.Errorf(errcode.PermissionDenied, "%w: %w", ErrDeleteDenied, err)
+	case isForbidden(err):
+		return txn.Errorf(errcode.FailedPrecondition, "%w: %w; ask the operator of the brokers to allow it, and check that the topic has cleanup.policy=delete", ErrDeleteDenied, err)
+	}
+	return err
+}
 
 // isInvalidRecord reports whether a record was rejected for its size or content.
 func isInvalidRecord(err error) bool {

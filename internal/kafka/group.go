@@ -33,6 +33,10 @@ type Listener interface {
 type GroupConfig struct {
 	Group  string
 	Topics []string
+	// Partitions holds the number of partitions that are in use, by topic. The member ignores any
+	// further ones, which an operator may have added. It uses all partitions of a topic whose number
+	// is missing or 0.
+	Partitions map[string]int32
 	// SessionTimeout is the time without a heartbeat after which the member's partitions are
 	// reassigned. The default is 6 s.
 	SessionTimeout time.Duration
@@ -158,6 +162,7 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 		if g.closing {
 			return nil // the library accepts and then revokes the assignment itself
 		}
+		e.Partitions = g.inUse(e.Partitions)
 		// Set a placeholder offset, which Start replaces. Otherwise the library would fetch the
 		// committed offsets, and that fetch could finish after Start and override it.
 		for i := range e.Partitions {
@@ -177,14 +182,23 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 		g.mismatchSince = time.Time{}
 		g.listener.Assigned(fromKafkaPartitions(e.Partitions))
 	case kafka.RevokedPartitions:
+		e.Partitions = g.inUse(e.Partitions)
 		tps := fromKafkaPartitions(e.Partitions)
-		if len(g.owned) > 0 {
+		if len(g.owned) > 0 && len(tps) > 0 {
 			g.listener.Revoked(tps, g.c.AssignmentLost())
 		}
 		g.revoked = append(g.revoked, tps...)
 		return g.unassign(e.Partitions)
 	}
 	return nil
+}
+
+// inUse returns tps without the partitions that GroupConfig.Partitions excludes.
+func (g *Group) inUse(tps []kafka.TopicPartition) []kafka.TopicPartition {
+	return slices.DeleteFunc(slices.Clone(tps), func(tp kafka.TopicPartition) bool {
+		n := g.group.Partitions[*tp.Topic]
+		return n > 0 && tp.Partition >= n
+	})
 }
 
 func (g *Group) assign(tps []kafka.TopicPartition) error {

@@ -84,6 +84,48 @@ func withBothProtocols(t *testing.T, test func(t *testing.T, cooperative bool)) 
 	}
 }
 
+// A partition that is in use moves between members as usual, and they never see the others.
+func TestGroupIgnoresAddedPartitions(t *testing.T) {
+	withBothProtocols(t, func(t *testing.T, cooperative bool) {
+		t.Parallel()
+		b := newFixture(t, 6)
+		ctx := within(t, 2*time.Minute)
+		cfg := kafka.GroupConfig{Group: kafkatest.Name("g"), Topics: []string{b.topic}, Partitions: map[string]int32{b.topic: 4}, Cooperative: cooperative}
+		var members []*member
+		join := func() {
+			m := &member{}
+			m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, cfg, m))
+			t.Cleanup(func() { noError(t, m.Close()) })
+			members = append(members, m)
+		}
+		settle := func() {
+			for {
+				noError(t, ctx.Err())
+				var all []int32
+				for _, m := range members {
+					must[[]record.Record](t)(m.Poll(ctx, 1, 20*time.Millisecond))
+					for _, tp := range m.owns() {
+						all = append(all, tp.Partition)
+					}
+				}
+				if slices.Sort(all); len(all) > 0 && all[len(all)-1] >= 4 {
+					t.Fatalf("the members own the partitions %v", all)
+				}
+				if slices.Equal(all, []int32{0, 1, 2, 3}) && len(members[len(members)-1].owns()) > 0 {
+					return
+				}
+			}
+		}
+		join()
+		settle()
+		join()
+		settle()
+		noError(t, members[0].Close())
+		members = members[1:]
+		settle()
+	})
+}
+
 func TestGroupTakeover(t *testing.T) { withBothProtocols(t, groupTakeover) }
 
 func groupTakeover(t *testing.T, cooperative bool) {

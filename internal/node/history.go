@@ -22,7 +22,7 @@ func (n *Node) history() *history.Table {
 func (n *Node) newRecorder(names topology.Names, table *history.Table) *history.Recorder {
 	return history.NewRecorder(history.Config{
 		Log: n.cfg.log(), Topic: names.ResponseTopic(), Group: names.HistoryGroup(n.cfg.Platform.Primary().GetName()),
-		Table: table, Keep: n.cfg.history(), SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger,
+		Partitions: n.published().GetEdgeSlots(), Table: table, Keep: n.cfg.history(), SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger,
 	})
 }
 

@@ -63,7 +63,7 @@ func (n *Node) maintenanceConfig(router *topology.Router) maintenance.Config {
 	author := "maintenance " + log.ClientID
 	cfg := maintenance.Config{
 		Log: log, Router: router, Member: n.id, State: n.member.State, Author: author, Logger: n.cfg.Logger,
-		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{},
+		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{}, Processor: n.cfg.Roles.Processor, Report: n.member.SetMaintenanceStall,
 		Operator: admin.New(admin.Config{Log: log, Router: router, History: n.history(), Author: func(context.Context) string { return author }}),
 		RenewOffsets: func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error {
 			return changehandler.RenewOffsets(ctx, n.changeHandlerConfig(c, handler, topic))

@@ -186,7 +186,11 @@ func (n *Node) readVersion(ctx context.Context) (*rkcyv1.PlatformVersion, error)
 		n.cfg.Logger.WarnContext(ctx, "waiting for the brokers", "kafka", n.cfg.Platform.GetKafka().GetBootstrap())
 	})
 	defer warning.Stop()
-	return registry.Current(ctx, n.cfg.log(), n.cfg.Platform.Names())
+	version, err := registry.Current(ctx, n.cfg.log(), n.cfg.Platform.Names())
+	if err != nil {
+		return nil, err
+	}
+	return version, member.CheckTopics(ctx, n.cfg.log(), version)
 }
 
 // components tracks the goroutines of a node.
@@ -236,6 +240,7 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	c.supervise(core, "member", n.member.KeepSession)
 	c.supervise(core, "acknowledgements", n.member.Acknowledge)
 	c.supervise(core, "lag detector", n.member.WatchLag)
+	c.supervise(core, "topic watch", n.member.WatchTopics)
 	c.Go(func() { n.peers.Gossip(front, n.localState()) })
 	c.Go(func() { n.peers.Serve(core) })
 	if n.guard.Target != nil {

@@ -243,7 +243,7 @@ func retiredTopics(p *rkcyv1.PlatformConfig, names topology.Names, name string) 
 	for _, r := range c.GetRetired() {
 		out = append(out, processor.Retired{
 			Process: names.Of(name, topology.KindProcess, r.GetGeneration()), Journal: names.Of(name, topology.KindJournal, r.GetGeneration()),
-			State: names.Of(name, topology.KindState, r.GetGeneration()), Ends: r.GetProcessEnds(),
+			State: names.Of(name, topology.KindState, r.GetGeneration()), Partitions: r.GetPartitions(), Ends: r.GetProcessEnds(),
 		})
 	}
 	return out

@@ -138,7 +138,7 @@ func (n *Node) changeHandlerConfig(c *rkcyv1.ConcernConfig, name, topic string) 
 	names, published := n.cfg.Platform.Names(), topology.ChangeHandlerOf(c, name)
 	group := names.HandlerGroup(c.GetName(), name)
 	return changehandler.Config{
-		Log: n.cfg.log(), Concern: c.GetName(), Group: group, Topic: topic,
+		Log: n.cfg.log(), Concern: c.GetName(), Group: group, Topic: topic, Partitions: topology.PartitionsOf(c, topic),
 		Primary: names.TargetGroup(n.cfg.Platform.Primary().GetName()),
 		Guard:   &registry.OffsetGuard{Log: n.cfg.log(), Names: names, State: n.member.State, Reader: &rkcyv1.PauseScope{Target: name}, Group: group},
 		Since:   time.UnixMilli(published.GetSinceMs()), All: published.GetAll(),

@@ -2,6 +2,7 @@ package processor
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"time"
 
@@ -171,8 +172,8 @@ func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
 	cp.member.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(cp.member.base, 30*time.Second)
 		defer cancel()
-		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil && cp.member.base.Err() == nil {
-			// The next snapshot tries again, with a later offset.
+		// After an error, the next snapshot tries again with a later offset. Maintenance reports a denial.
+		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil && !errors.Is(err, kafka.ErrDeleteDenied) && cp.member.base.Err() == nil {
 			cp.member.cfg.Logger.Warn("cannot delete obsolete state records", "error", err)
 		}
 	})

@@ -298,6 +298,8 @@ func (p *Processor) Ready() bool {
 // its partitions, such as a transaction's participants.
 type Retired struct {
 	Process, State, Journal string
+	// Partitions is the number of partitions of these topics.
+	Partitions int32
 	// Ends holds an offset for each retired partition. The repartitioning has already moved the
 	// records before that offset to the current topic.
 	Ends []int64
@@ -311,6 +313,18 @@ func (p *Processor) addRetired(s Served, set *engine.CommandSet) {
 			Retired: &engine.Retirement{Concern: s.Definition.Name, Process: s.Topics.Process, Partitions: s.Partitions, Ends: r.Ends},
 		}
 	}
+}
+
+// partitionCounts returns the number of partitions of each current and retired process topic.
+func (p *Processor) partitionCounts() map[string]int32 {
+	counts := map[string]int32{}
+	for _, s := range p.cfg.Concerns {
+		counts[s.Topics.Process] = s.Partitions
+		for _, r := range s.Retired {
+			counts[r.Process] = r.Partitions
+		}
+	}
+	return counts
 }
 
 // Owned returns the partitions assigned to the processor's workers, by Concern name.

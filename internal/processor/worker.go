@@ -136,7 +136,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	defer w.member.bulk.Close()
 	topics := slices.Sorted(maps.Keys(w.p.served))
 	w.member.group, err = kafka.NewGroup(w.cfg.Stream, kafka.GroupConfig{
-		Group: w.cfg.Group, Topics: topics, SessionTimeout: w.cfg.SessionTimeout, Cooperative: w.cfg.Cooperative,
+		Group: w.cfg.Group, Topics: topics, Partitions: w.p.partitionCounts(), SessionTimeout: w.cfg.SessionTimeout, Cooperative: w.cfg.Cooperative,
 	}, w.poller)
 	if err != nil {
 		return fmt.Errorf("processor: %w", err)

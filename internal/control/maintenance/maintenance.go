@@ -8,6 +8,7 @@ package maintenance
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -26,8 +27,6 @@ import (
 const (
 	// interval is the time between rounds.
 	interval = time.Minute
-	// settingsRounds is the number of rounds between checks of topic settings.
-	settingsRounds = 10
 	// taskTimeout bounds each task.
 	taskTimeout = 30 * time.Second
 	// maxPlatformRecords is the number of records at which the platform topic is compacted into a
@@ -62,7 +61,11 @@ type Config struct {
 	// RenewOffsets commits a change handler's offsets in a storage topic again, so that they do not
 	// expire.
 	RenewOffsets func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error
-	Logger       *slog.Logger
+	// Processor is true if this process owns partitions, and thus trims their state topics.
+	Processor bool
+	// Report publishes the stall of maintenance, or removes it if the argument is nil.
+	Report func(*rkcyv1.Stall)
+	Logger *slog.Logger
 }
 
 // Operator performs audited operations; see admin.Service.
@@ -89,6 +92,8 @@ type Worker struct {
 	renewals map[string]time.Time
 	// journalEnds are the end offsets of the journals in the previous round.
 	journalEnds map[record.TopicPartition]int64
+	// denied is the stall that checkDeletion has reported, or nil.
+	denied *rkcyv1.Stall
 }
 
 // New returns a Worker that uses admin, which the caller closes.
@@ -106,10 +111,8 @@ func Run(ctx context.Context, cfg Config) error {
 	defer tick.Stop()
 	for round := 1; ; round++ {
 		w.Round(ctx, round)
-		select {
-		case <-ctx.Done():
+		if !w.awaitRound(ctx, tick.C) {
 			return nil
-		case <-tick.C:
 		}
 	}
 }
@@ -117,7 +120,9 @@ func Run(ctx context.Context, cfg Config) error {
 // Round runs the tasks once if this process is the leader. Rounds are numbered from 1. A task that
 // fails is logged, and does not stop the others.
 func (w *Worker) Round(ctx context.Context, round int) {
-	if !w.isLeader(ctx) {
+	leader := w.isLeader(ctx)
+	w.checkDeletion(ctx, leader)
+	if !leader {
 		w.late = nil // if this process leads again, give late members a full round to acknowledge
 		return
 	}
@@ -130,16 +135,17 @@ func (w *Worker) Round(ctx context.Context, round int) {
 	})
 	w.try(ctx, "fence late members", w.fenceLateMembers)
 	w.try(ctx, "resolve overdue locks", w.resolveLocks)
-	if round%settingsRounds == 0 {
+	if round > 1 { // a process often starts during an update, which changes the settings itself
 		w.try(ctx, "restore topic settings", w.RestoreSettings)
 	}
 }
 
-// try runs a task with a timeout, and logs its error unless the process is stopping.
+// try runs a task with a timeout, and logs its error unless the process is stopping or
+// checkDeletion has already reported it.
 func (w *Worker) try(ctx context.Context, action string, task func(context.Context) error) {
 	limited, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	if err := task(limited); err != nil && ctx.Err() == nil {
+	if err := task(limited); err != nil && ctx.Err() == nil && (w.denied == nil || !errors.Is(err, kafka.ErrDeleteDenied)) {
 		w.cfg.Logger.Warn("cannot "+action+"; retrying in a later round", "error", err)
 	}
 }

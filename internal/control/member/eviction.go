@@ -4,10 +4,12 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // minLagLimit is the minimum time that a member may lag before it is evicted, regardless of its
@@ -79,6 +81,51 @@ func (m *Member) WatchLag(ctx context.Context) error {
 			m.cfg.Logger.Error("the process no longer receives the platform topic", "error", err)
 			m.Evict(err)
 			return nil
+		}
+	}
+}
+
+// topicsInterval is the time between the checks of WatchTopics.
+const topicsInterval = 5 * time.Second
+
+// CheckTopics returns the error of registry.CheckTopics if the process must not use the log of a
+// version. A broker outage is no reason to stop, so it returns nil if the check fails.
+func CheckTopics(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) error {
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	return checkTopics(ctx, admin, version)
+}
+
+func checkTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) error {
+	if err := registry.CheckTopics(ctx, admin, version); txn.CodeOf(err) == errcode.FailedPrecondition {
+		return err
+	}
+	return nil
+}
+
+// WatchTopics evicts the member if an irreplaceable topic is deleted and created again. It runs until
+// ctx is done.
+func (m *Member) WatchTopics(ctx context.Context) error {
+	admin, err := kafka.NewAdmin(m.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	tick := time.NewTicker(topicsInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+		if s := m.State(); s != nil {
+			if err := checkTopics(ctx, admin, s.Current); err != nil {
+				m.Evict(err)
+			}
 		}
 	}
 }

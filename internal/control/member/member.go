@@ -1,9 +1,10 @@
 // Package member makes a process a member of its platform. A Member announces the process in the
 // platform topic, follows that topic, and acknowledges each published version. It also decides when
-// the process must stop: when it has been fenced, or has fallen behind the topic.
+// the process must stop: when it has been fenced or has fallen behind the topic, or when a topic of the
+// log has been replaced.
 //
 //	m := member.New(cfg)
-//	// Run Watch, KeepSession, Acknowledge and WatchLag, and restart them when they fail.
+//	// Run Watch, KeepSession, Acknowledge, WatchLag and WatchTopics, and restart them when they fail.
 //	<-m.Announced()
 //	...
 //	<-m.Evicted()
@@ -109,6 +110,9 @@ func (m *Member) PausesChanged() <-chan struct{} {
 
 // SetStalls sets the stalls in the member's record. The caller must not modify them afterwards.
 func (m *Member) SetStalls(stalls []*rkcyv1.Stall) { m.membership.SetStalls(stalls) }
+
+// SetMaintenanceStall sets the stall of maintenance in the member's record, or removes it if s is nil.
+func (m *Member) SetMaintenanceStall(s *rkcyv1.Stall) { m.membership.SetMaintenanceStall(s) }
 
 // KeepSession announces the member and keeps its session alive until ctx is done. If the brokers
 // reject the session timeout, a retry cannot succeed, so the member is evicted.

@@ -36,6 +36,8 @@ type Membership struct {
 	needsAnnouncement atomic.Bool
 	// stalls is the argument of the latest SetStalls.
 	stalls atomic.Pointer[[]*rkcyv1.Stall]
+	// maintenanceStall is the argument of the latest SetMaintenanceStall.
+	maintenanceStall atomic.Pointer[rkcyv1.Stall]
 	// stallsWritten is when Run last tried to publish stalls, and stallsUnsure is set if that failed.
 	stallsWritten time.Time
 	stallsUnsure  bool

@@ -16,6 +16,10 @@ import (
 // advancing. Its cause is unknown.
 const StallNoProgress = "no_progress"
 
+// StallDeleteDenied is the reason given if the brokers do not let a process delete old records. Such a
+// stall concerns no particular Concern, and does not affect transactions.
+const StallDeleteDenied = "delete_denied"
+
 const (
 	// maxStalls limits the number of stalls in a member record, and maxStallCause the length of
 	// each cause in bytes.
@@ -37,22 +41,29 @@ func (m *Membership) SetStalls(stalls []*rkcyv1.Stall) {
 	m.stalls.Store(&stalls)
 }
 
+// SetMaintenanceStall sets a stall that the member publishes in addition to those of SetStalls. Nil
+// removes it. The caller must not modify the stall afterwards.
+func (m *Membership) SetMaintenanceStall(s *rkcyv1.Stall) { m.maintenanceStall.Store(s) }
+
 // publishStalls rewrites the member record if its stalls have changed. After an error the session
 // continues, and the next call tries again.
 func (m *Membership) publishStalls(ctx context.Context) {
-	stalls := m.stalls.Load()
-	if stalls == nil {
-		return
+	var stalls []*rkcyv1.Stall
+	if own := m.stalls.Load(); own != nil {
+		stalls = slices.Clip(*own)
+	}
+	if s := m.maintenanceStall.Load(); s != nil {
+		stalls = append(stalls, s)
 	}
 	refresh := time.Since(m.stallsWritten) >= stallRefresh
-	same := slices.EqualFunc(*stalls, m.member.GetStalls(), func(a, b *rkcyv1.Stall) bool {
+	same := slices.EqualFunc(stalls, m.member.GetStalls(), func(a, b *rkcyv1.Stall) bool {
 		return a.GetConcern() == b.GetConcern() && a.GetTarget() == b.GetTarget() && a.GetSource() == b.GetSource() && a.GetReason() == b.GetReason() &&
 			slices.Equal(a.GetPartitions(), b.GetPartitions()) && (!refresh || a.GetCause() == b.GetCause())
 	})
 	if same && !m.stallsUnsure {
 		return
 	}
-	m.member.Stalls, m.stallsWritten = *stalls, time.Now()
+	m.member.Stalls, m.stallsWritten = stalls, time.Now()
 	err := m.append(ctx, keyMember, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: m.member}})
 	if m.stallsUnsure = err != nil; err != nil {
 		m.log.Logger.LogAttrs(ctx, slog.LevelDebug, "stalls could not be published", slog.Any("error", err))

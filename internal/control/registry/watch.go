@@ -129,8 +129,12 @@ const readBackTimeout = 10 * time.Second
 
 // Publish appends a platform version to the platform topic. Its version number must be the next one
 // after the latest published version. If several callers publish the same number, the first record
-// in the log wins, and the other calls fail with code Aborted.
-func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) error {
+// in the log wins, and the other calls fail with code Aborted. Publish sets version.TopicIds, so the
+// topics must already exist.
+func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) (err error) {
+	if version.TopicIds, err = topicIDs(ctx, log, version.GetConfig()); err != nil {
+		return err
+	}
 	value, err := proto.Marshal(version)
 	if err != nil {
 		return fmt.Errorf("platform version: %w", err)

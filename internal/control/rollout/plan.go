@@ -82,9 +82,12 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s", spec.Name, storage.RecoverRemedy))
 		case !exists:
 			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.RetentionMs(wanted, spec.Name))})
-		case n != 0 && n != spec.Partitions: // 0 means that the topic currently has no leader
+		// A count of 0 means that the topic currently has no leader. Partitions that were added to a
+		// published topic cannot be removed, so they are tolerated.
+		case n != 0 && (n < spec.Partitions || n > spec.Partitions && have[spec.Name].Partitions != spec.Partitions):
 			if len(errs) == 0 { // otherwise an earlier error is the likely cause
-				errs = append(errs, fmt.Errorf("topic %s exists with %d partitions, but the configuration needs %d", spec.Name, n, spec.Partitions))
+				errs = append(errs, fmt.Errorf("topic %s exists with %d partitions, but the configuration needs %d; %s",
+					spec.Name, n, spec.Partitions, partitionsRemedy(spec, n, have[spec.Name].Name != "")))
 			}
 		default:
 			if settings := changedSettings(have[spec.Name].Config, spec.Config); len(settings) > 0 {
@@ -99,6 +102,17 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 		actions = append(actions, Action{Kind: ActionPublish, Version: current.GetVersion() + 1, Changes: changes})
 	}
 	return append(actions, alter...), nil
+}
+
+// partitionsRemedy returns the remedy for a topic that has n partitions instead of the wanted number.
+func partitionsRemedy(want kafka.TopicSpec, n int, published bool) string {
+	switch {
+	case published && topology.IsIrreplaceable(want.Name):
+		return storage.RecoverRemedy
+	case n < want.Partitions:
+		return "add the missing partitions with kafka-topics --alter"
+	}
+	return "use its number of partitions in the platform file, or delete it"
 }
 
 // changedSettings returns the wanted settings whose values differ from the current ones. It ignores
@@ -175,6 +189,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		case i < 0:
 			changes = append(changes, "add events in topic "+t.GetName())
 		default:
+			change("events["+t.GetName()+"].partitions", current.GetEventTopics()[i].GetPartitions(), t.GetPartitions())
 			change("events["+t.GetName()+"].retention", current.GetEventTopics()[i].GetRetention(), t.GetRetention())
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -18,6 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -141,12 +144,18 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 	if err != nil {
 		return nil, err
 	}
+	if err := checkLog(ctx, admin, names, state.Current, topics); err != nil {
+		return nil, err
+	}
 	u := &Update{log: log, Current: state.Current, Time: time.Now()}
 	var resolveErr, planErr error
 	u.Wanted, resolveErr = resolve(wanted, u.Current.GetConfig(), brokers, topics)
 	u.Actions, planErr = Plan(u.Current, u.Wanted, topics)
 	switch {
 	case resolveErr == nil && planErr == nil:
+		if err := u.restoreSettings(ctx, admin); err != nil {
+			return nil, err
+		}
 		return u, nil
 	case resolveErr == nil:
 		return nil, planErr // already has an error code
@@ -155,6 +164,43 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 		planErr = errors.New(e.Message)
 	}
 	return nil, txn.Errorf(errcode.FailedPrecondition, "%w", errors.Join(resolveErr, planErr))
+}
+
+// checkLog returns a FailedPrecondition error if publishing a version would hide the loss of a topic.
+// current is nil if nothing is published.
+func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, current *rkcyv1.PlatformVersion, topics map[string]int) error {
+	epochs := record.TopicPartition{Topic: names.EpochTopic()}
+	if current != nil || topics[epochs.Topic] == 0 {
+		return registry.CheckTopics(ctx, admin, current)
+	}
+	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{epochs})
+	if err != nil {
+		return registry.Unavailable(err)
+	}
+	if ends[epochs] > 0 {
+		return txn.Errorf(errcode.FailedPrecondition, "the platform has run on these brokers, but topic %s or its records have been deleted; %s", names.PlatformTopic(), storage.RecoverRemedy)
+	}
+	return nil
+}
+
+// restoreSettings adds the actions that revert manual changes to the deletion settings of a published
+// platform. It adds none if the client may not read the settings.
+func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error {
+	if u.Current == nil {
+		return nil
+	}
+	drift, err := Drift(ctx, admin, u.Wanted)
+	if err != nil && !kafka.IsDenied(err) {
+		return err
+	}
+	for _, topic := range slices.Sorted(maps.Keys(drift)) {
+		if i := slices.IndexFunc(u.Actions, func(a Action) bool { return a.Kind == ActionAlterTopic && a.Topic.Name == topic }); i >= 0 {
+			maps.Copy(u.Actions[i].Topic.Config, drift[topic])
+		} else {
+			u.Actions = append(u.Actions, Action{Kind: ActionAlterTopic, Topic: kafka.TopicSpec{Name: topic, Config: drift[topic]}})
+		}
+	}
+	return nil
 }
 
 // Apply performs the actions and returns the published version. Every action is idempotent, so

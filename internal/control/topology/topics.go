@@ -172,6 +172,18 @@ func ConcernOf(p *rkcyv1.PlatformConfig, name string) (*rkcyv1.ConcernConfig, er
 	return nil, unknownConcern(p, name)
 }
 
+// PartitionsOf returns the published number of partitions of a Concern's process, state, journal or
+// storage topic, which may belong to a retired generation.
+func PartitionsOf(c *rkcyv1.ConcernConfig, topic string) int32 {
+	_, _, _, _, generation, _ := ParseTopic(topic)
+	for _, r := range c.GetRetired() {
+		if r.GetGeneration() == generation {
+			return r.GetPartitions()
+		}
+	}
+	return c.GetPartitions()
+}
+
 // ChangeHandlerOf returns the named change handler of a Concern, or nil if it is not published.
 func ChangeHandlerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ChangeHandlerConfig {
 	for _, own := range c.GetChangeHandlers() {

@@ -75,9 +75,9 @@ func (p *Publisher) Run(ctx context.Context) error {
 		return fmt.Errorf("events: %w", err)
 	}
 	defer admin.Close()
-	p.group, err = kafka.NewGroup(p.cfg.Log, kafka.GroupConfig{
-		Group: p.cfg.Group, Topics: []string{p.cfg.Topic}, SessionTimeout: p.cfg.SessionTimeout, AwaitTransactions: true,
-	}, p)
+	member := p.cfg.groupConfig()
+	member.AwaitTransactions = true
+	p.group, err = kafka.NewGroup(p.cfg.Log, member, p)
 	if err != nil {
 		return fmt.Errorf("events: %w", err)
 	}

@@ -25,13 +25,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Config configures a Worker or a Publisher. All fields except All are required.
+// Config configures a Worker or a Publisher. All fields except All and Partitions are required.
 type Config struct {
 	Log kafka.Config
 	// Group is the consumer group that holds the handler's offsets.
 	Group string
 	// Topic is the storage topic to read.
 	Topic string
+	// Partitions is its published number of partitions. The default is all that exist.
+	Partitions int32
 	// Concern is the name of the Concern. It appears in log and error messages.
 	Concern string
 	// Primary is the consumer group of the primary's storage workers. A new handler derives the
@@ -51,6 +53,11 @@ type Config struct {
 	Logger         *slog.Logger
 	// Guard rejects offsets of Group that were lost or reset.
 	Guard *registry.OffsetGuard
+}
+
+// groupConfig returns the configuration of a member of the handler's group.
+func (c *Config) groupConfig() kafka.GroupConfig {
+	return kafka.GroupConfig{Group: c.Group, Topics: []string{c.Topic}, Partitions: map[string]int32{c.Topic: c.Partitions}, SessionTimeout: c.SessionTimeout}
 }
 
 const (
@@ -117,7 +124,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	defer admin.Close()
 	w.admin = admin
-	w.group, err = kafka.NewGroup(w.cfg.Log, kafka.GroupConfig{Group: w.cfg.Group, Topics: []string{w.cfg.Topic}, SessionTimeout: w.cfg.SessionTimeout}, w)
+	w.group, err = kafka.NewGroup(w.cfg.Log, w.cfg.groupConfig(), w)
 	if err != nil {
 		return fmt.Errorf("change handler: %w", err)
 	}
@@ -391,7 +398,7 @@ func RenewOffsets(ctx context.Context, c Config) error {
 	}
 	defer admin.Close()
 	k := &idleMember{}
-	group, err := kafka.NewGroup(c.Log, kafka.GroupConfig{Group: c.Group, Topics: []string{c.Topic}, SessionTimeout: c.SessionTimeout}, k)
+	group, err := kafka.NewGroup(c.Log, c.groupConfig(), k)
 	if err != nil {
 		return err
 	}

@@ -180,7 +180,8 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 	}
 	defer s.admin.Close()
 	s.group, err = kafka.NewGroup(r.Log, kafka.GroupConfig{
-		Group: names.SourceGroup(c.GetName()), Topics: []string{c.GetTopic(), names.SourceTopic()}, SessionTimeout: r.SessionTimeout,
+		Group: names.SourceGroup(c.GetName()), Topics: []string{c.GetTopic(), names.SourceTopic()}, Partitions: map[string]int32{names.SourceTopic(): 1},
+		SessionTimeout: r.SessionTimeout,
 	}, s)
 	if err != nil {
 		return err

@@ -167,6 +167,9 @@ func (p *Plan) primary() string { return p.cfg.Platform.Primary().GetName() }
 // checkPrimary sets Start, and checks that it is a position to recover from.
 func (p *Plan) checkPrimary(ctx context.Context) error {
 	err := p.readPrimary(ctx)
+	if p.Start.Log == (storage.Log{}) && len(p.Start.Applied) > 0 { // the database has been written, but its position was deleted
+		p.Start.Log = storage.Log{Platform: p.Log.Platform, Environment: p.Log.Environment, ID: "unknown"}
+	}
 	switch own := p.Start.Log.Platform == p.Log.Platform && p.Start.Log.Environment == p.Log.Environment; {
 	case err != nil:
 	case p.Start.Log == storage.Log{}:

@@ -117,8 +117,8 @@ func checkRange(ctx context.Context, admin *kafka.Admin, tps []record.TopicParti
 			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic ends at offset %d; "+
 				"bring back the brokers that have the records, or %s", errShort, tp.Topic, tp.Partition, next[i], end[tp], storage.RecoverRemedy)
 		case next[i] < low[tp]:
-			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic begins at offset %d; %s",
-				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy)
+			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, but the topic begins at offset %d; %s; if the primary has no such backup, %s",
+				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy, storage.RecoverRemedy)
 		}
 	}
 	return nil

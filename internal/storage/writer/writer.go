@@ -163,7 +163,7 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 	}
 	defer w.admin.Close()
 	w.group, err = kafka.NewGroup(w.cfg.Stream, kafka.GroupConfig{
-		Group: w.names.TargetGroup(w.cfg.TargetName), Topics: []string{w.epochs.Topic}, SessionTimeout: w.cfg.SessionTimeout,
+		Group: w.names.TargetGroup(w.cfg.TargetName), Topics: []string{w.epochs.Topic}, Partitions: map[string]int32{w.epochs.Topic: 1}, SessionTimeout: w.cfg.SessionTimeout,
 	}, w)
 	if err != nil {
 		return fmt.Errorf("storage writer: %w", err)

@@ -20,7 +20,9 @@ type Config struct {
 	Topic string
 	// Group is the consumer group of the platform's recorders.
 	Group string
-	Table *Table
+	// Partitions is the published number of partitions of Topic. The default is all that exist.
+	Partitions int32
+	Table      *Table
 	// Keep is the retention time of transactions in the table.
 	Keep           time.Duration
 	SessionTimeout time.Duration
@@ -98,7 +100,9 @@ func (r *Recorder) Run(ctx context.Context) error {
 	}
 	// Latency does not matter here, so let the brokers accumulate large fetches.
 	log.Extra["fetch.min.bytes"], log.Extra["fetch.wait.max.ms"] = "1048576", "500"
-	group, err := kafka.NewGroup(log, kafka.GroupConfig{Group: r.cfg.Group, Topics: []string{r.cfg.Topic}, SessionTimeout: r.cfg.SessionTimeout}, r)
+	group, err := kafka.NewGroup(log, kafka.GroupConfig{
+		Group: r.cfg.Group, Topics: []string{r.cfg.Topic}, Partitions: map[string]int32{r.cfg.Topic: r.cfg.Partitions}, SessionTimeout: r.cfg.SessionTimeout,
+	}, r)
 	if err != nil {
 		return fmt.Errorf("history: %w", err)
 	}

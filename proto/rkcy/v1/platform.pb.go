@@ -40,7 +40,10 @@ type PlatformVersion struct {
 	// If a repartitioning publishes this version, the offset at which that repartitioning was
 	// announced in the platform topic; otherwise 0. Readers ignore the version if the repartitioning
 	// was aborted before the version was written.
-	Announcement  int64 `protobuf:"varint,7,opt,name=announcement,proto3" json:"announcement,omitempty"`
+	Announcement int64 `protobuf:"varint,7,opt,name=announcement,proto3" json:"announcement,omitempty"`
+	// The IDs that the brokers gave the platform topic and the irreplaceable topics, by name. A topic
+	// with another ID has been deleted and created again.
+	TopicIds      map[string]string `protobuf:"bytes,8,rep,name=topic_ids,json=topicIds,proto3" json:"topic_ids,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -122,6 +125,13 @@ func (x *PlatformVersion) GetAnnouncement() int64 {
 		return x.Announcement
 	}
 	return 0
+}
+
+func (x *PlatformVersion) GetTopicIds() map[string]string {
+	if x != nil {
+		return x.TopicIds
+	}
+	return nil
 }
 
 // PlatformConfig is the part of the platform file on which all processes must agree.
@@ -1910,7 +1920,7 @@ var File_rkcy_v1_platform_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
-	"\x16rkcy/v1/platform.proto\x12\arkcy.v1\x1a\x1brkcy/platform/v1/file.proto\x1a\x11rkcy/v1/txn.proto\"\xea\x01\n" +
+	"\x16rkcy/v1/platform.proto\x12\arkcy.v1\x1a\x1brkcy/platform/v1/file.proto\x1a\x11rkcy/v1/txn.proto\"\xec\x02\n" +
 	"\x0fPlatformVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12/\n" +
 	"\x06config\x18\x02 \x01(\v2\x17.rkcy.v1.PlatformConfigR\x06config\x12\x17\n" +
@@ -1919,7 +1929,11 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vrollback_to\x18\x06 \x01(\x04R\n" +
 	"rollbackTo\x12\"\n" +
-	"\fannouncement\x18\a \x01(\x03R\fannouncement\"\xcd\x05\n" +
+	"\fannouncement\x18\a \x01(\x03R\fannouncement\x12C\n" +
+	"\ttopic_ids\x18\b \x03(\v2&.rkcy.v1.PlatformVersion.TopicIdsEntryR\btopicIds\x1a;\n" +
+	"\rTopicIdsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcd\x05\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
@@ -2099,7 +2113,7 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*PlatformVersion)(nil),     // 0: rkcy.v1.PlatformVersion
 	(*PlatformConfig)(nil),      // 1: rkcy.v1.PlatformConfig
@@ -2120,51 +2134,53 @@ var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*PauseScope)(nil),          // 16: rkcy.v1.PauseScope
 	(*Fence)(nil),               // 17: rkcy.v1.Fence
 	(*PlatformSnapshot)(nil),    // 18: rkcy.v1.PlatformSnapshot
-	(*v1.Schedule)(nil),         // 19: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),           // 20: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),      // 21: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),       // 22: rkcy.platform.v1.EventTopic
-	(*Error)(nil),               // 23: rkcy.v1.Error
+	nil,                         // 19: rkcy.v1.PlatformVersion.TopicIdsEntry
+	(*v1.Schedule)(nil),         // 20: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),           // 21: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),      // 22: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),       // 23: rkcy.platform.v1.EventTopic
+	(*Error)(nil),               // 24: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	1,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
-	2,  // 1: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
-	19, // 2: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
-	20, // 3: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
-	21, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
-	22, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
-	4,  // 6: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
-	3,  // 7: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
-	10, // 8: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
-	12, // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
-	13, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
-	17, // 11: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
-	18, // 12: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
-	8,  // 13: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
-	6,  // 14: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
-	7,  // 15: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
-	16, // 16: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
-	23, // 17: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
-	19, // 18: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
-	8,  // 19: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
-	11, // 20: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
-	16, // 21: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
-	14, // 22: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
-	15, // 23: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
-	0,  // 24: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
-	10, // 25: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
-	12, // 26: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
-	13, // 27: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
-	13, // 28: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
-	17, // 29: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
-	9,  // 30: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
-	7,  // 31: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
-	14, // 32: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	19, // 1: rkcy.v1.PlatformVersion.topic_ids:type_name -> rkcy.v1.PlatformVersion.TopicIdsEntry
+	2,  // 2: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
+	20, // 3: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
+	21, // 4: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
+	22, // 5: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
+	23, // 6: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
+	4,  // 7: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
+	3,  // 8: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
+	10, // 9: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
+	12, // 10: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
+	13, // 11: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
+	17, // 12: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
+	18, // 13: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
+	8,  // 14: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
+	6,  // 15: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
+	7,  // 16: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
+	16, // 17: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
+	24, // 18: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
+	20, // 19: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
+	8,  // 20: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
+	11, // 21: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
+	16, // 22: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
+	14, // 23: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
+	15, // 24: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
+	0,  // 25: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
+	10, // 26: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
+	12, // 27: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
+	13, // 28: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
+	13, // 29: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
+	17, // 30: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
+	9,  // 31: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
+	7,  // 32: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
+	14, // 33: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_platform_proto_init() }
@@ -2189,7 +2205,7 @@ func file_rkcy_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_platform_proto_rawDesc), len(file_rkcy_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -846,9 +846,11 @@ type PlatformStatus struct {
 	// Problems that need an operator, each as "CAUSE; remedy: REMEDY".
 	Problems []string `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Number of locks and waiting visits in each state.
-	Waiting       map[string]int64  `protobuf:"bytes,14,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	Databases     []*DatabaseStatus `protobuf:"bytes,15,rep,name=databases,proto3" json:"databases,omitempty"`
-	Sources       []*SourceStatus   `protobuf:"bytes,16,rep,name=sources,proto3" json:"sources,omitempty"`
+	Waiting   map[string]int64  `protobuf:"bytes,14,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Databases []*DatabaseStatus `protobuf:"bytes,15,rep,name=databases,proto3" json:"databases,omitempty"`
+	Sources   []*SourceStatus   `protobuf:"bytes,16,rep,name=sources,proto3" json:"sources,omitempty"`
+	// Deviations that the platform tolerates, in the same format as the problems.
+	Warnings      []string `protobuf:"bytes,17,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -991,6 +993,13 @@ func (x *PlatformStatus) GetDatabases() []*DatabaseStatus {
 func (x *PlatformStatus) GetSources() []*SourceStatus {
 	if x != nil {
 		return x.Sources
+	}
+	return nil
+}
+
+func (x *PlatformStatus) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -5375,7 +5384,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\vRepartition\x12\x19\n" +
 	"\bpause_ms\x18\x01 \x01(\x03R\apauseMs\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\"\x12\n" +
-	"\x10GetStatusRequest\"\x9a\x06\n" +
+	"\x10GetStatusRequest\"\xb6\x06\n" +
 	"\x0ePlatformStatus\x12\x1a\n" +
 	"\bplatform\x18\x01 \x01(\tR\bplatform\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x12\x18\n" +
@@ -5394,7 +5403,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bproblems\x18\r \x03(\tR\bproblems\x12D\n" +
 	"\awaiting\x18\x0e \x03(\v2*.rkcy.admin.v1.PlatformStatus.WaitingEntryR\awaiting\x12;\n" +
 	"\tdatabases\x18\x0f \x03(\v2\x1d.rkcy.admin.v1.DatabaseStatusR\tdatabases\x125\n" +
-	"\asources\x18\x10 \x03(\v2\x1b.rkcy.admin.v1.SourceStatusR\asources\x1a:\n" +
+	"\asources\x18\x10 \x03(\v2\x1b.rkcy.admin.v1.SourceStatusR\asources\x12\x1a\n" +
+	"\bwarnings\x18\x11 \x03(\tR\bwarnings\x1a:\n" +
 	"\fWaitingEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x92\x01\n" +

@@ -24,6 +24,9 @@ export function pauses(list) {
 export function problems(list) {
   return list.length ? callout('bad', plural(list.length, 'problem'), h('ul', null, list.map((p) => h('li', null, p)))) : null;
 }
+function warnings(list) {
+  return list.length ? callout('warn', plural(list.length, 'warning'), h('ul', null, list.map((w) => h('li', null, w)))) : null;
+}
 
 export const lagText = (n, exact) => h('span', { class: Number(n) ? 'lag' : 'muted' }, `${exact ? '' : 'up to '}${num(n)}`);
 
@@ -53,7 +56,7 @@ export function concerns(root) {
     const rates = new Map(t.partitions.map((p) => [`${p.concern}/${p.partition}`, p]));
     const waiting = Object.entries(s.waiting).filter(([, n]) => Number(n));
     put(sub, `${plural(s.concerns.length, 'Concern')} · ${plural(s.workers.length, 'worker')} · ${plural(s.brokers, 'broker')}`);
-    put(body, problems(s.problems), pauses(s.pauses),
+    put(body, problems(s.problems), warnings(s.warnings), pauses(s.pauses),
       h('div', { class: 'tiles' },
         tile('Committed', spark(t.committed, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'good' })), tile('Aborted', spark(t.aborted, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'bad' })),
         tile('Lag', h('b', { class: 'big' }, num(sum(s.concerns.flatMap((c) => c.partitions.map((p) => p.lag)))))),

@@ -1,0 +1,86 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// checkPartitions returns a problem for each published topic that is missing, lacks a leader, or has
+// too few partitions, and a warning for each that has too many.
+func (l *statusCollector) checkPartitions() (problems, warnings []string) {
+	update, recovery := l.service.command("platform update"), "stop all processes and run "+l.service.command("recover")
+	for _, spec := range topology.Topics(l.service.Router.Config()) {
+		n, exists := l.topics[spec.Name]
+		missing, count := fmt.Sprintf("topic %s does not exist", spec.Name), fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions)
+		switch {
+		case !exists && topology.IsIrreplaceable(spec.Name):
+			problems = append(problems, Problem(missing, recovery))
+		case !exists && spec.Name == l.service.Router.Names().ConfigTopic():
+			problems = append(problems, Problem(missing, "stop all processes, run "+update+", and publish the instances of config Concerns again with "+l.service.command("config replace")))
+		case !exists:
+			problems = append(problems, Problem(missing, update+" creates it"))
+		case n == 0:
+			problems = append(problems, Problem(fmt.Sprintf("topic %s has a partition without a leader", spec.Name), "start the brokers that have its replicas"))
+		case n < spec.Partitions && topology.IsIrreplaceable(spec.Name):
+			problems = append(problems, Problem(count, recovery))
+		case n < spec.Partitions:
+			problems = append(problems, Problem(count, "add the missing partitions with kafka-topics --alter"))
+		case n > spec.Partitions:
+			warnings = append(warnings, addedPartitions(spec.Name, count, update))
+		}
+	}
+	return problems, warnings
+}
+
+// addedPartitions returns the warning for a topic to which partitions were added manually.
+func addedPartitions(topic, count, update string) string {
+	const ignored = ", and the others are ignored"
+	switch _, _, concern, kind, _, own := topology.ParseTopic(topic); {
+	case !own:
+		return Problem(count+", so the later events of an instance can be in another partition than the earlier ones", "set the new number in the platform file, and run "+update)
+	case concern != topology.ReservedConcern && kind != topology.KindDeadLetter:
+		return Problem(count+ignored, fmt.Sprintf("to use more, change the partitions of Concern %s in the platform file and run %s, which creates new topics", concern, update))
+	}
+	return Problem(count+ignored, "none is needed")
+}
+
+// usable reports whether a topic has at least the given number of partitions, all with a leader.
+func (l *statusCollector) usable(topic string, partitions int32) bool {
+	return l.topics[topic] >= int(partitions)
+}
+
+// checkSettings returns a problem for each topic whose deletion settings were changed manually. It
+// returns none if this client may not read the settings.
+func (l *statusCollector) checkSettings(ctx context.Context) (problems []string, err error) {
+	drift, err := rollout.Drift(ctx, l.admin, l.service.Router.Config())
+	if err != nil && !kafka.IsDenied(err) {
+		return nil, err
+	}
+	for _, topic := range slices.Sorted(maps.Keys(drift)) {
+		settings := strings.Join(slices.Sorted(maps.Keys(drift[topic])), " and ")
+		problems = append(problems, Problem(fmt.Sprintf("topic %s does not have the published %s, so the brokers may delete needed records or keep obsolete ones", topic, settings),
+			l.service.command("platform update")+" restores the settings"))
+	}
+	return problems, nil
+}
+
+// checkTopicIDs returns a problem if an irreplaceable topic was deleted and created again.
+func (l *statusCollector) checkTopicIDs(ctx context.Context, version *rkcyv1.PlatformVersion) ([]string, error) {
+	err := registry.CheckTopics(ctx, l.admin, version)
+	if txn.CodeOf(err) != errcode.FailedPrecondition {
+		return nil, err
+	}
+	cause, remedy, _ := strings.Cut(txn.AsError(err).Message, "; ")
+	return []string{Problem(cause, remedy)}, nil
+}
