@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -76,7 +77,7 @@ func (l *statusCollector) hasHandlerError(s *rkcyv1.Stall) bool {
 }
 
 func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {
-	subject := s.GetConcern()
+	subject := cmp.Or(s.GetConcern(), "a producer")
 	if s.GetSource() != "" {
 		subject = "source " + s.GetSource()
 	}

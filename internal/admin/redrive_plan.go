@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
@@ -112,7 +113,17 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	case r.message.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED:
 		send = p.restart
 	}
-	return send(r)
+	d, err := send(r)
+	if err != nil {
+		return nil, err
+	}
+	messageBytes := topology.MessageBytes(p.router.Config())
+	for _, out := range d.records {
+		if size := out.Size(); size > kafka.PayloadBytes(messageBytes) { // the limit was lowered after the dead letter was written
+			return reject("the record has %d bytes, but kafka.max_message_bytes is %d; raise that setting or discard the dead letter", size, messageBytes)
+		}
+	}
+	return d, nil
 }
 
 // restart resubmits an aborted transaction under a new ID. It keeps the original submit time, and

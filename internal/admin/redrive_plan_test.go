@@ -392,3 +392,18 @@ func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 		}
 	}
 }
+
+func TestRedriveRejectsRecordAboveMessageLimit(t *testing.T) {
+	large := transaction(0, "alpha/a")
+	large.Steps[0].Payload = make([]byte, 1<<20)
+	r := &deadLetter{concern: "alpha", message: abortedLetter(large), visit: &rkcyv1.Visit{Txn: large}}
+	plan, config := testPlan(), testConfig()
+	if _, err := plan.prepare(r); err != nil {
+		t.Fatal(err)
+	}
+	config.MaxMessageBytes = 1 << 20
+	plan.router.Update(config)
+	if _, err := plan.prepare(r); err == nil || !strings.Contains(err.Message, "kafka.max_message_bytes") {
+		t.Errorf("got %v, want an error that names the setting", err)
+	}
+}

@@ -330,7 +330,11 @@ func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.Pla
 			have, known := configs[spec.Name][name]
 			if asked && known && have != want {
 				wrong = true
-				d.add(check, checkFailed, fmt.Sprintf("restore %s=%s with kafka-configs", name, want), "topic %s has %s=%s, but needs %s", spec.Name, name, have, want)
+				remedy := fmt.Sprintf("restore %s=%s with kafka-configs", name, want)
+				if name == kafka.SettingMessageBytes {
+					remedy += fmt.Sprintf("; if the brokers do not allow that, set kafka.max_message_bytes to their limit and run \"%s platform update\"", d.app.Name)
+				}
+				d.add(check, checkFailed, remedy, "topic %s has %s=%s, but needs %s", spec.Name, name, have, want)
 			}
 		}
 	}

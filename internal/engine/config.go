@@ -61,6 +61,9 @@ type Config struct {
 	Router   txnplan.Router
 	Database Database
 
+	// RecordBytes is the size limit of a transaction with its results; see sizeLimits. The default is
+	// txnplan.MaxRecordBytes.
+	RecordBytes int
 	// BatchRecords is the number of input records at which a batch is full. The default is
 	// defaults.BatchMax.
 	BatchRecords int
@@ -121,7 +124,7 @@ func (c Config) withDefaults() Config {
 	c.StateRecords = cmp.Or(c.StateRecords, defaultStateRecords)
 	c.IdempotencyBytes = cmp.Or(c.IdempotencyBytes, defaultIdempotencyBytes)
 	c.IdempotencyFilterBytes = cmp.Or(c.IdempotencyFilterBytes, defaults.IdempotencyFilterBytes)
-	c.limits.record = cmp.Or(c.limits.record, defaultRecordBytes)
+	c.limits.record = cmp.Or(c.limits.record, c.RecordBytes, defaultRecordBytes)
 	c.waitingBytes = cmp.Or(c.waitingBytes, defaultWaitingBytes)
 	c.locksOff = c.locksOff || failpoint.Off(failpoint.Locks)
 	c.readEpochsOff = c.readEpochsOff || failpoint.Off(failpoint.ReadEpochs)

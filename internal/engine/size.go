@@ -30,7 +30,9 @@ import (
 //
 // Any other visit has no response, but up to four copies of the transaction; see savePending.
 //
-// No record exceeds 2.25 R plus a few keys, and topics accept 2.5 R.
+// No record exceeds 2.25 R plus a few keys, and topics accept 2.5 R. The journal splits a larger batch.
+// R is at least 400,000, so records with fixed limits, such as aggregated records and blocks of idempotency
+// records, fit as well; see docs/design/limits.md.
 type sizeLimits struct{ record int }
 
 const defaultRecordBytes = txnplan.MaxRecordBytes

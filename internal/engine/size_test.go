@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"strings"
 	"testing"
@@ -8,6 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -233,5 +238,43 @@ func TestFullBatchKeepsSecondVisit(t *testing.T) {
 		x.rest()
 		x.wantPaths(s, want, "alpha/k0")
 		x.wantFree()
+	}
+}
+
+// Some limits do not shrink with the message limit. Records that reach them must fit in the smallest message.
+func TestFixedLimitsFitSmallestMessage(t *testing.T) {
+	const messageBytes, headerBytes = 1_000_000, 17 << 10 // kafka.MinMessageBytes; the longest trace context and the framing
+	limits := sizeLimits{txnplan.RecordBytes(messageBytes)}
+	failure := txn.Errorf(errcode.Internal, "%s", strings.Repeat("x", messageBytes))
+	for i := range 1000 {
+		failure = failure.With(fmt.Sprint(i, strings.Repeat("k", 2000)), strings.Repeat("v", 2000))
+	}
+	var block idempotency.Builder
+	add := func(outcome int) {
+		key, value := fmt.Sprint(block.Len()), make([]byte, outcome)
+		_, _ = rand.Read(value)
+		err := block.Add(idempotency.DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key, Outcome: &rkcyv1.Response{Results: []*rkcyv1.StepResult{{Value: value}}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for !block.Full() {
+		add(0)
+	}
+	add(maxOutcomeBytes)
+	for name, size := range map[string]int{
+		"change":                      limits.after() + limits.extras() + 4*txnplan.MaxKeyBytes,
+		"dead letter":                 limits.message() + 3*maxReasonBytes,
+		"undo of the largest input":   limits.message() + proto.Size(failure.ToProto()),
+		"idempotency block":           len(blockRecord("", 0, 1, 1, block.Finish(0, 0)).Value),
+		"sequence numbers of an edge": 2 * maxRanges * binary.MaxVarintLen64,
+		"aggregated record":           2 * record.MaxAggregateBytes,
+	} {
+		if size+headerBytes > messageBytes {
+			t.Errorf("%s: %d bytes do not fit in a message of %d", name, size, messageBytes)
+		}
+	}
+	if got := txnplan.RecordBytes(defaults.MessageBytes); got != defaultRecordBytes || limits.message() != txnplan.InputBytes(messageBytes) {
+		t.Errorf("package txnplan derives %d and %d, want %d and %d", got, txnplan.InputBytes(messageBytes), defaultRecordBytes, limits.message())
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 )
 
 // Config holds the connection settings shared by all clients.
@@ -26,9 +28,12 @@ type Config struct {
 	// Linger is the time for which the producer delays a record to batch it with others. The
 	// default is 0.
 	Linger time.Duration
-	// MaxMessageBytes is the maximum size of a record. The default is 8 MiB.
+	// MaxMessageBytes is the maximum size of a record, including its framing. The default is
+	// defaults.MessageBytes.
 	MaxMessageBytes int
-	Logger          *slog.Logger
+	// Rejections, if not nil, is notified when the brokers reject a record because of its size.
+	Rejections *Rejections
+	Logger     *slog.Logger
 }
 
 // WithDefaults returns c with zero values replaced by their defaults.
@@ -40,7 +45,7 @@ func (c Config) WithDefaults() Config {
 		c.SendTimeout = 30 * time.Second
 	}
 	if c.MaxMessageBytes == 0 {
-		c.MaxMessageBytes = 8 << 20
+		c.MaxMessageBytes = defaults.MessageBytes
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -104,6 +109,7 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"acks":                         "all",
 		"linger.ms":                    int(c.Linger.Milliseconds()),
 		"message.max.bytes":            c.MaxMessageBytes,
+		"batch.size":                   MinMessageBytes, // the brokers' limit applies to whole batches
 		"queue.buffering.max.kbytes":   256 << 10,
 		"queue.buffering.max.messages": 1_000_000,
 		"retry.backoff.ms":             20,

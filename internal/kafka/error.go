@@ -51,7 +51,7 @@ func deleteError(err error) error {
 // isInvalidRecord reports whether a record was rejected for its size or content.
 func isInvalidRecord(err error) bool {
 	e, ok := errors.AsType[kafka.Error](err)
-	return ok && (e.Code() == kafka.ErrMsgSizeTooLarge || e.Code() == kafka.ErrInvalidMsgSize || e.Code() == kafka.ErrInvalidRecord)
+	return ok && (isTooLarge(e) || e.Code() == kafka.ErrInvalidMsgSize || e.Code() == kafka.ErrInvalidRecord)
 }
 
 // sendError converts a produce error to a txn.Error, and marks the outcome as unknown if the record

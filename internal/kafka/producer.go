@@ -101,7 +101,10 @@ func (i *idempotent) events() {
 			switch e := e.(type) {
 			case *kafka.Message:
 				tp := &e.TopicPartition
-				err := acks.outcome(tp)
+				err := explainSize(acks.outcome(tp))
+				if isTooLarge(err) {
+					i.cfg.Rejections.add(*tp.Topic)
+				}
 				if r, ok := e.Opaque.(reporter); ok {
 					r.report(record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}, int64(tp.Offset), err)
 				}
@@ -122,7 +125,7 @@ func (i *idempotent) enqueue(m *kafka.Message, sender reporter) error {
 	if i.closed {
 		return errClosed
 	}
-	return i.p.Produce(m, nil)
+	return explainSize(i.p.Produce(m, nil))
 }
 
 // isBroken reports whether an error from produce means that the producer accepts no more records.

@@ -69,6 +69,9 @@ type Config struct {
 	// MeterProvider, if set, receives the metrics of the node. The node does not close it.
 	MeterProvider metric.MeterProvider
 	Logger        *slog.Logger
+
+	// rejections is shared by all producers of the node. New sets it.
+	rejections *kafka.Rejections
 }
 
 // WithDefaults returns the configuration with defaults in place of zero values.
@@ -116,7 +119,7 @@ func (c Config) Validate() error {
 // log returns the configuration of the node's Kafka clients.
 func (c Config) log() kafka.Config {
 	log := Stream(c.Platform, clientID(c.Application.Name), c.Logger)
-	log.SendTimeout = c.SendTimeout
+	log.SendTimeout, log.Rejections = c.SendTimeout, c.rejections
 	return log
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
@@ -70,6 +71,7 @@ func New(cfg Config) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
+	cfg.rejections = &kafka.Rejections{}
 	n := &Node{
 		cfg: cfg, id: uuid.NewString(), ready: make(chan struct{}), versions: generation.NewTracker(),
 		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},

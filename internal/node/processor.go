@@ -217,6 +217,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Logger:                 r.cfg.Logger,
 		TracerProvider:         r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 	}
+	cfg.Stream.MaxMessageBytes = topology.MessageBytes(v.GetConfig())
 	for _, c := range r.cfg.usedConcerns() {
 		name := c.Definition.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{

@@ -56,7 +56,7 @@ type Served struct {
 
 // Config configures a Processor.
 type Config struct {
-	// Stream configures the Kafka clients.
+	// Stream configures the Kafka clients. The engine's size limits derive from its MaxMessageBytes.
 	Stream kafka.Config
 	// Group is the consumer group that shares the process partitions.
 	Group string

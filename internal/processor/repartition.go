@@ -27,8 +27,6 @@ func Recover(
 	if err := checkpoints.Update(ctx, stream, admin, states); err != nil {
 		return nil, err
 	}
-	stream = stream.WithDefaults()
-	stream.MaxMessageBytes = engine.MaxBatchBytes
 	producer, err := kafka.NewProducer(stream)
 	if err != nil {
 		return nil, err

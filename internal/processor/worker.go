@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -98,6 +99,7 @@ func (w *worker) newEngine() *engine.Engine {
 	return engine.New(engine.Config{
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, Router: w.cfg.Router, Database: w.database,
 		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.UnflushedBytes/n, 1), StateRecords: w.cfg.StateRecords,
+		RecordBytes:      txnplan.RecordBytes(w.cfg.Stream.MaxMessageBytes),
 		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes,
 		SaveCheckpoint: w.saveCheckpoint, Exclusive: &w.p.attempts, Watchdog: &w.watchdog, Observer: w.recorder.observer(), Logger: w.cfg.Logger,
 	})
@@ -124,7 +126,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	defer w.member.admin.Close()
 	stream := w.cfg.Stream
 	stream = stream.WithDefaults()
-	stream.SendTimeout, stream.MaxMessageBytes = min(stream.SendTimeout, sendTimeout), engine.MaxBatchBytes
+	stream.SendTimeout = min(stream.SendTimeout, sendTimeout)
 	if w.member.fast, err = kafka.NewProducer(stream); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}

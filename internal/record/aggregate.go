@@ -20,7 +20,7 @@ import (
 const aggregateKey = "\x00pack"
 
 const (
-	// MaxAggregateBytes bounds the keys and values in an aggregated record.
+	// MaxAggregateBytes bounds the keys, values and headers in an aggregated record.
 	MaxAggregateBytes = 256 << 10
 	// maxAggregateRecords bounds the number of inner records.
 	maxAggregateRecords = 512
@@ -39,16 +39,23 @@ const (
 	fieldTime    = protowire.Number(5)
 )
 
-func canAggregate(key, value []byte) bool {
-	return value != nil && len(key)+len(value) <= MaxAggregateBytes/2
+func canAggregate(r *Record) bool { return r.Value != nil && r.Size() <= MaxAggregateBytes/2 }
+
+// Size returns the total length of the key, the value and the headers of r, in bytes.
+func (r *Record) Size() int {
+	size := len(r.Key) + len(r.Value)
+	for _, h := range r.Headers {
+		size += len(h.Key) + len(h.Value)
+	}
+	return size
 }
 
 // load counts the records and bytes in an aggregated record.
 type load struct{ records, bytes int }
 
 // add reports whether one more record fits, and counts it if so.
-func (l *load) add(key, value []byte) bool {
-	size := len(key) + len(value)
+func (l *load) add(r *Record) bool {
+	size := r.Size()
 	if l.records == maxAggregateRecords || l.records > 0 && l.bytes+size > MaxAggregateBytes {
 		return false
 	}
@@ -206,14 +213,14 @@ func Aggregate(records []Record) []Record {
 	for i := range records {
 		r := &records[i]
 		tp := TopicPartition{r.Topic, r.Partition}
-		if !r.Aggregatable || !canAggregate(r.Key, r.Value) {
+		if !r.Aggregatable || !canAggregate(r) {
 			delete(open, tp) // close the aggregate, so that later records cannot overtake r
 			continue
 		}
 		p := open[tp]
-		if p == nil || !p.add(r.Key, r.Value) {
+		if p == nil || !p.add(r) {
 			p = &aggregate{}
-			p.add(r.Key, r.Value)
+			p.add(r)
 			open[tp] = p
 		}
 		of[i] = p
@@ -247,7 +254,7 @@ func AggregateChanges(lists ...[]Record) (out []Record) {
 		keys = keys[:0]
 		for _, r := range rest[:min(len(rest), maxAggregateChanges)] {
 			key := maphash.Bytes(seed, r.Key)
-			if r.Partition != first.Partition || r.Topic != first.Topic || slices.Contains(keys, key) || !canAggregate(r.Key, r.Value) || !taken.add(r.Key, r.Value) {
+			if r.Partition != first.Partition || r.Topic != first.Topic || slices.Contains(keys, key) || !canAggregate(r) || !taken.add(r) {
 				break
 			}
 			keys, size = append(keys, key), size+sizeBytes(fieldRecords, sizeInner(r))
@@ -280,7 +287,7 @@ type Builder struct {
 // always fits.
 func (b *Builder) Add(r *Record) bool {
 	switch {
-	case !b.load.add(r.Key, r.Value):
+	case !b.load.add(r):
 		return false
 	case b.load.records == 1:
 		b.result = *r

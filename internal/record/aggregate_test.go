@@ -195,3 +195,12 @@ func TestBuilderAggregatesUntilFull(t *testing.T) {
 		t.Error("a full builder accepts a record")
 	}
 }
+
+func TestAggregateCountsHeaders(t *testing.T) {
+	r := Record{Value: []byte("v"), Headers: []Header{{"tracestate", make([]byte, 16<<10)}}, Aggregatable: true}
+	for _, out := range Aggregate(slices.Repeat([]Record{r}, maxAggregateRecords)) {
+		if limit := MaxAggregateBytes + 32*maxAggregateRecords; out.Size() > limit {
+			t.Fatalf("an aggregated record has %d bytes, want at most %d", out.Size(), limit)
+		}
+	}
+}

@@ -11,6 +11,9 @@ const (
 	GRPCAddr = "127.0.0.1:11371"
 )
 
+// MessageBytes is the size of the largest message that the brokers accept.
+const MessageBytes = 10 << 20
+
 // Request limits of an edge. The default request timeout is protocol.DefaultTimeout.
 const (
 	// RequestBytes is the maximum size of a request.

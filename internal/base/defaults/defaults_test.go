@@ -26,6 +26,7 @@ func TestDefaultsAgree(t *testing.T) {
 		"handler_timeout":          {quantity.Duration(file.GetProcessor().GetHandlerTimeout()), processor.HandlerTimeout},
 		"cache_bytes":              {quantity.Size(file.GetProcessor().GetCacheBytes()), processor.CacheBytes},
 		"max_request_bytes":        {int(quantity.Size(file.GetEdge().GetMaxRequestBytes())), server.MaxRequestBytes},
+		"max_message_bytes":        {int(quantity.Size(file.GetKafka().GetMaxMessageBytes())), defaults.MessageBytes},
 		"max_in_flight":            {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},
 		"default_timeout":          {quantity.Duration(file.GetEdge().GetDefaultTimeout()), server.DefaultTimeout, txnclient.Config{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
 		"session timeout":          {node.Config{}.WithDefaults().SessionTimeout, processor.SessionTimeout},

@@ -17,6 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -308,4 +309,15 @@ func (l *lockedBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
+}
+
+func TestSetMustFitMessageLimit(t *testing.T) {
+	log, d := kafkatest.Config(t), limits(t)
+	_, v := registrytest.Update(t, log, "name: "+kafkatest.Name("configset")+"\nkafka: {max_message_bytes: 1MiB}\nconcerns: [{name: player}]\n")
+	names := topology.NewNames(v.GetConfig())
+	replace(t, log, names, d, "- id: a\n  one: "+strings.Repeat("x", 400_000), "test")
+	_, err := configset.PrepareReplace(t.Context(), log, names, d, parse(t, d, "- id: a\n  one: "+strings.Repeat("x", 420_000)))
+	if err == nil || !strings.Contains(err.Error(), "at most 419430 are allowed while kafka.max_message_bytes") {
+		t.Errorf("got %v, want an error that names the limit and the setting", err)
+	}
 }

@@ -20,8 +20,8 @@ type Definition struct {
 	Validate func(proto.Message) error
 }
 
-// MaxBytes is the maximum serialized size of a set.
-const MaxBytes = 4 << 20
+// MaxBytes is the maximum serialized size of a set. A message limit below the default reduces it.
+const MaxBytes = txnplan.MaxRecordBytes
 
 // check validates a set of instances and returns all errors. The callback at(i) returns the source
 // location of instance i, as a Fault without a message.

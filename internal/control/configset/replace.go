@@ -10,8 +10,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -57,12 +60,28 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names,
 	}); err != nil {
 		return nil, err
 	}
+	if err := r.checkSize(ctx); err != nil {
+		return nil, err
+	}
 	before, err := d.Decode(r.Current)
 	if err != nil { // a corrupt set must still be replaceable
 		r.log.Logger.Warn("cannot decode the published set; treating it as empty", "concern", d.Name, "error", err)
 	}
 	r.Changes = compare(before.Instances, after)
 	return r, nil
+}
+
+// checkSize returns an error if the set is too large for the published message limit.
+func (r *Replacement) checkSize(ctx context.Context) error {
+	state, err := registry.Read(ctx, r.log, r.names)
+	if err != nil {
+		return err
+	}
+	messageBytes := topology.MessageBytes(state.Current.GetConfig())
+	if size, limit := proto.Size(r.wanted), txnplan.RecordBytes(messageBytes); size > limit {
+		return protofile.Faults{{Message: fmt.Sprintf("the set has %d bytes; at most %d are allowed while kafka.max_message_bytes is %d", size, limit, messageBytes)}}
+	}
+	return nil
 }
 
 // Apply publishes the set and returns the new version. If there are no changes, it returns Current.

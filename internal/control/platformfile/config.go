@@ -232,6 +232,7 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 		Name: c.GetName(), Environment: c.GetEnvironment(), EdgeSlots: c.GetEdge().GetSlots(),
 		ReplicationFactor: c.GetReplicationFactor(), MinInsyncReplicas: c.GetMinInsyncReplicas(), Development: c.GetDevelopment(), Schedules: c.GetSchedules(), Sources: c.GetSources(),
 		Callers: c.GetEdge().GetCallers(), IdempotencyWindowMs: quantity.RetentionMs(c.GetIdempotencyWindow()),
+		MaxMessageBytes: quantity.Size(c.GetKafka().GetMaxMessageBytes()),
 	}
 	for _, k := range c.GetConcerns() {
 		r := k.GetRetention()

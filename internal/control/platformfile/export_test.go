@@ -8,3 +8,6 @@ func CheckValue(text string, rule *platformv1.Rule) error {
 	k.value("", text, rule)
 	return k.errs.Err()
 }
+
+// PartitionReportBytes exports partitionReportBytes to tests.
+const PartitionReportBytes = partitionReportBytes

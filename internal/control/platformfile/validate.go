@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -109,6 +110,7 @@ func (c Config) check() protofile.Faults {
 	}
 	k.kafka(c)
 	k.concerns(c.GetConcerns())
+	k.epochReport(c)
 	k.changeHandlers(c)
 	k.events(c.GetEvents())
 	k.targets(c.GetStorage().GetTargets())
@@ -177,11 +179,27 @@ func (k *checker) value(path, text string, rule *platformv1.Rule) {
 	}
 }
 
+// partitionReportBytes bounds the size of an rkcyv1.PartitionReport, without the name of its Concern.
+const partitionReportBytes = 80
+
+// epochReport checks that the epoch report of a worker that owns all partitions fits in a message.
+func (k *checker) epochReport(c Config) {
+	size, partitions := 0, 0
+	for _, own := range c.GetConcerns() {
+		n := min(int(own.GetPartitions()), 4096) // a higher number is reported as out of range
+		size, partitions = size+n*(len(own.GetName())+partitionReportBytes), partitions+n
+	}
+	limit := int(quantity.Size(c.GetKafka().GetMaxMessageBytes()))
+	if limit >= kafka.MinMessageBytes && size > kafka.PayloadBytes(limit) {
+		k.errorf("concerns", "a report on %d partitions can have %d bytes, which does not fit in kafka.max_message_bytes; use fewer partitions", partitions, size)
+	}
+}
+
 // reservedSettings lists the librdkafka settings that the platform's guarantees depend on.
 var reservedSettings = []string{
 	"bootstrap.servers", "acks", "request.required.acks", "enable.idempotence", "transactional.id", "isolation.level",
 	"enable.auto.commit", "auto.commit.enable", "enable.auto.offset.store", "group.id", "group.protocol",
-	"partition.assignment.strategy", "partitioner",
+	"partition.assignment.strategy", "partitioner", "message.max.bytes", "batch.size",
 }
 
 func (k *checker) kafka(c Config) {

@@ -351,16 +351,18 @@ func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.
 			p.Operations = append(p.Operations, op)
 		}
 	}
-	for n := len(p.GetOperations()); n > 0 && proto.Size(p) > maxSnapshot; n = len(p.GetOperations()) {
+	limit := min(maxSnapshot, topology.MessageBytes(s.Current.GetConfig())*3/4)
+	for n := len(p.GetOperations()); n > 0 && proto.Size(p) > limit; n = len(p.GetOperations()) {
 		p.Operations = p.Operations[(n+1)/2:]
 	}
-	for n := len(p.GetVersions()); n > 1 && proto.Size(p) > maxSnapshot; n = len(p.GetVersions()) {
+	for n := len(p.GetVersions()); n > 1 && proto.Size(p) > limit; n = len(p.GetVersions()) {
 		p.Versions = p.Versions[n/2:]
 	}
 	return p
 }
 
-// maxSnapshot is the size above which a snapshot drops its oldest operations and versions.
+// maxSnapshot is the size above which a snapshot drops its oldest operations and versions, unless
+// the message limit requires a lower one.
 const maxSnapshot = 3 << 20
 
 // AuditRetention is the retention of operations in the audit log.

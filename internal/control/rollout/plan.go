@@ -154,6 +154,12 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
 	change("min_insync_replicas", current.GetMinInsyncReplicas(), wanted.GetMinInsyncReplicas())
 	change("idempotency_window", quantity.RetentionText(topology.IdempotencyWindow(current).Milliseconds()), quantity.RetentionText(topology.IdempotencyWindow(wanted).Milliseconds()))
+	if have, want := topology.MessageBytes(current), topology.MessageBytes(wanted); have != want {
+		changes = append(changes, fmt.Sprintf("kafka.max_message_bytes: %d instead of %d, which scales the size limits of transactions and instances", want, have))
+		if len(repartitionsOf(current, wanted)) > 0 {
+			errs = append(errs, errors.New("kafka.max_message_bytes and a partition count cannot be changed together; use two updates"))
+		}
+	}
 	change("development", current.GetDevelopment(), wanted.GetDevelopment())
 	for _, have := range current.GetConcerns() {
 		want, err := topology.ConcernOf(wanted, have.GetName())

@@ -228,6 +228,9 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 		return nil, err
 	}
 	defer admin.Close()
+	if err := u.prepareMessageLimit(ctx, admin); err != nil {
+		return nil, err
+	}
 	if _, err := admin.EnsureTopics(ctx, specs); err != nil {
 		return nil, registry.Unavailable(err)
 	}

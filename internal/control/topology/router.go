@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -63,6 +64,9 @@ func (r *Router) IdempotencyCoordinator() string {
 // Partitions returns a Concern's partition count, or 0 if the Concern is unknown.
 func (r *Router) Partitions(concern string) int32 { return r.table.Load().concerns[concern].partitions }
 
+// RecordBytes returns the size limit of a transaction with its results.
+func (r *Router) RecordBytes() int { return txnplan.RecordBytes(MessageBytes(r.Config())) }
+
 // Names returns the names of topics and groups.
 func (r *Router) Names() Names { return r.table.Load().names }
 
@@ -72,4 +76,9 @@ func (r *Router) Config() *rkcyv1.PlatformConfig { return r.table.Load().config 
 // IdempotencyWindow returns how long the platform keeps idempotency records.
 func IdempotencyWindow(p *rkcyv1.PlatformConfig) time.Duration {
 	return cmp.Or(time.Duration(p.GetIdempotencyWindowMs())*time.Millisecond, defaults.IdempotencyWindow)
+}
+
+// MessageBytes returns the size of the largest message in the platform's topics.
+func MessageBytes(p *rkcyv1.PlatformConfig) int {
+	return cmp.Or(int(p.GetMaxMessageBytes()), defaults.MessageBytes)
 }

@@ -11,13 +11,6 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// maxRecordBatch is max.message.bytes for all topics except journals. It leaves room for the
-// largest record.
-const maxRecordBatch = 10 << 20
-
-// maxCommitBatch is max.message.bytes for journals, where one record holds all effects of a batch.
-const maxCommitBatch = 70 << 20
-
 // ResponseRetention is the minimum retention of responses. A response that has not yet been copied
 // to the history is kept longer, but the brokers delete it after maxResponseRetention.
 const (
@@ -53,7 +46,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			"cleanup.policy":      "delete",
 			"retention.ms":        "-1",
 			"retention.bytes":     "-1",
-			"max.message.bytes":   strconv.Itoa(maxRecordBatch),
+			"max.message.bytes":   strconv.Itoa(MessageBytes(p)),
 			"min.insync.replicas": strconv.Itoa(int(p.GetMinInsyncReplicas())),
 			"segment.bytes":       strconv.Itoa(largeSegment),
 		}
@@ -82,9 +75,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			// Trimmed by the partition's owner, after a snapshot.
 			spec(n.StateTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(stateSegment), "segment.ms": roll}),
 			// Trimmed by maintenance, once no checkpoint needs the commits.
-			spec(n.JournalTopic(c.GetName()), c.GetPartitions(), map[string]string{
-				"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll, "max.message.bytes": strconv.Itoa(maxCommitBatch),
-			}),
+			spec(n.JournalTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll}),
 			// Trimmed by maintenance, once every target has applied the changes.
 			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetStorageRetentionMs())),
 			spec(n.DeadLetterTopic(c.GetName()), 1, expiry(c.GetDeadLetterRetentionMs())),

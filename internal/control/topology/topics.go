@@ -24,7 +24,7 @@ const (
 	KindProcess Kind = "process"
 	// KindState topics hold the locks, waiters, timers and checkpoints that a new owner restores.
 	KindState Kind = "state"
-	// KindJournal topics hold one record per committed batch.
+	// KindJournal topics hold the committed batches.
 	KindJournal Kind = "journal"
 	// KindStorage topics hold committed changes: the change feed.
 	KindStorage Kind = "storage"

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -419,6 +420,7 @@ func (s *source) call(t *job) {
 		return
 	}
 	letter.TimeMs, letter.Reason, letter.Disposition, letter.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), dispositionOf(err, txnIDs), nil
+	shrink(letter, topology.MessageBytes(s.runner.State().Current.GetConfig()))
 	value, err := proto.Marshal(letter)
 	if err != nil { // cannot happen
 		s.runner.Logger.Error("cannot encode a dead letter; the source record is lost", "source", s.GetName(), "record", key, "error", err)
@@ -440,6 +442,18 @@ func (s *source) call(t *job) {
 		case <-ctx.Done():
 		case <-time.After(time.Second):
 		}
+	}
+}
+
+// shrink truncates or omits the parts of a dead letter that could make it exceed the message limit. The
+// source's topic may have a higher limit, and even a record that fits there has no room for a reason.
+func shrink(letter *rkcyv1.DeadLetter, messageBytes int) {
+	const maxTextBytes = 8 << 10
+	letter.Key = letter.GetKey()[:min(len(letter.GetKey()), maxTextBytes)]
+	letter.Reason = strings.ToValidUTF8(letter.GetReason()[:min(len(letter.GetReason()), maxTextBytes)], "\uFFFD")
+	if n := len(letter.GetValue()); n > txnplan.InputBytes(messageBytes) {
+		letter.Value = nil
+		letter.Reason += fmt.Sprintf(" (its %d bytes are omitted here; read them from the source's topic)", n)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
@@ -27,13 +28,17 @@ import (
 //   - A record that directly follows the writer's previous one is therefore committed.
 //     If there is a gap, the writer must read the records in the gap.
 //
+// A value that does not fit in one message is appended as fragments, followed by a manifest that
+// lists their offsets. The manifest is the record that commits; fragments without one have no effect.
+//
 // To recover a writer's commits, seal it and read up to the seal (see Read).
 type Journal struct {
 	cfg    kafka.Config
 	p      *kafka.Producer
 	tp     record.TopicPartition
 	writer uint64
-	next   atomic.Int64
+	// next is the offset after the last commit, so it never points between the fragments of a value.
+	next atomic.Int64
 }
 
 // ErrLost means that another writer has taken over the journal, or that the outcome of an append is
@@ -45,14 +50,20 @@ const (
 	journalAcquire = 'c'
 	journalSeal    = 's'
 	journalRecord  = 'r'
+	// A fragment holds a part of a value, and a manifest the offsets of all its parts as varints.
+	journalFragment = 'f'
+	journalManifest = 'm'
 )
+
+// keyBytes is the length of a record's key.
+const keyBytes = 9
 
 func journalKey(kind byte, writer uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{kind}, writer)
 }
 
 func parseJournalKey(key []byte) (kind byte, writer uint64) {
-	if len(key) != 9 {
+	if len(key) != keyBytes {
 		return 0, 0
 	}
 	return key[0], binary.BigEndian.Uint64(key[1:])
@@ -64,9 +75,10 @@ func fences(writer uint64, kind byte, by uint64) bool {
 	return kind == journalAcquire && by != writer || kind == journalSeal && by == writer
 }
 
-// Acquire makes the caller the only writer of a partition, fencing all earlier writers.
+// Acquire makes the caller the only writer of a partition, fencing all earlier writers. No record of the
+// journal will exceed cfg.MaxMessageBytes.
 func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
-	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.Journal()}
+	j := &Journal{cfg: cfg.WithDefaults(), p: p, tp: tp, writer: writerid.Journal()}
 	at, err := appendOne(ctx, p, tp, journalKey(journalAcquire, j.writer), nil)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: acquire journal %s[%d]: %w", tp.Topic, tp.Partition, err)
@@ -90,27 +102,48 @@ func (j *Journal) Writer() uint64 { return j.writer }
 // Next returns the expected offset of the next record. It is safe for concurrent use.
 func (j *Journal) Next() int64 { return j.next.Load() }
 
-// Append writes a record and returns its offset once the record is known to be committed. Every
-// error wraps ErrLost, and means that the record may or may not be committed. Append must not be
-// called concurrently.
+// Append writes a value of any size, and returns the offset of the record that commits it once that
+// record is known to be committed. Every error wraps ErrLost, and means that the value may or may not
+// be committed. Append must not be called concurrently.
 func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
-	at, err := appendOne(ctx, j.p, j.tp, journalKey(journalRecord, j.writer), value)
-	if err == nil && at != j.next.Load() && !failpoint.Off(failpoint.JournalOrder) {
-		err = j.checkGap(ctx, at)
+	kind, next := byte(journalRecord), j.next.Load()
+	if limit := kafka.PayloadBytes(j.cfg.MaxMessageBytes) - keyBytes; len(value) > limit {
+		var manifest []byte
+		for fragment := range slices.Chunk(value, limit) {
+			at, err := j.appendAt(ctx, next, journalFragment, fragment)
+			if err != nil {
+				return 0, err
+			}
+			manifest, next = binary.AppendVarint(manifest, at), at+1
+		}
+		kind, value = journalManifest, manifest
 	}
+	at, err := j.appendAt(ctx, next, kind, value)
 	if err != nil {
-		return 0, fmt.Errorf("%w: %w", ErrLost, err)
+		return 0, err
 	}
 	j.next.Store(at + 1)
 	return at, nil
 }
 
-// checkGap reads the records between the writer's previous record and the given offset, and returns
+// appendAt writes one record, and returns its offset if the writer was not fenced before it. next is the
+// offset after the writer's previous record.
+func (j *Journal) appendAt(ctx context.Context, next int64, kind byte, value []byte) (int64, error) {
+	at, err := appendOne(ctx, j.p, j.tp, journalKey(kind, j.writer), value)
+	if err == nil && at != next && !failpoint.Off(failpoint.JournalOrder) {
+		err = j.checkGap(ctx, next, at)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("%w: %w", ErrLost, err)
+	}
+	return at, nil
+}
+
+// checkGap reads the records between two of the writer's records, from offset next on, and returns
 // an error if one of them fences the writer. Seals for earlier writers, and late records from those
 // writers, are harmless. A deleted record is an error: retention keeps everything that the current
 // writer's partitions need, so this writer must have been frozen and replaced.
-func (j *Journal) checkGap(ctx context.Context, before int64) error {
-	next := j.next.Load()
+func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 	if before < next {
 		return fmt.Errorf("%s[%d] has lost records: the next offset was %d, but a record was appended at %d", j.tp.Topic, j.tp.Partition, next, before)
 	}
@@ -136,8 +169,8 @@ func (j *Journal) checkGap(ctx context.Context, before int64) error {
 	return err
 }
 
-// Read fences the given writer and calls fn for each of its committed records. It starts at the
-// given offset, which must be after the writer's acquisition. If a required record was deleted,
+// Read fences the given writer and calls fn for each of its committed values. It starts at the
+// given offset, which must be a result of the writer's Next. If a required record was deleted,
 // Read returns a DATA_LOSS error.
 func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition, writer uint64, from int64, fn func(value []byte) error) error {
 	r, err := kafka.NewReader(cfg)
@@ -145,7 +178,7 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		return err
 	}
 	defer r.Close()
-	fenced, want := false, from
+	fenced, want, fragments := false, from, map[int64][]byte{}
 	missing := func() error {
 		return txn.Errorf(errcode.DataLoss, "journal %s[%d] no longer has offset %d, so committed transactions may be missing; "+
 			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
@@ -161,8 +194,17 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		switch kind, by := parseJournalKey(r.Key); {
 		case fences(writer, kind, by):
 			fenced = true
-		case kind == journalRecord && by == writer:
+		case by != writer:
+		case kind == journalRecord:
 			return fn(r.Value)
+		case kind == journalFragment:
+			fragments[r.Offset] = r.Value
+		case kind == journalManifest:
+			value, err := assemble(r, fragments, from)
+			if value == nil {
+				return err
+			}
+			return fn(value)
 		}
 		return nil
 	}
@@ -184,4 +226,23 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		return missing()
 	}
 	return err
+}
+
+// assemble returns the value that a manifest commits, given the writer's fragments by offset. It returns
+// nil if the value begins before the offset from. Such a manifest is a late duplicate of a commit that the
+// reader did not ask for.
+func assemble(manifest record.Record, fragments map[int64][]byte, from int64) ([]byte, error) {
+	var parts [][]byte
+	for rest := manifest.Value; len(parts) == 0 || len(rest) > 0; {
+		at, n := binary.Varint(rest)
+		if n > 0 && at < from && len(parts) == 0 {
+			return nil, nil
+		}
+		if n <= 0 || fragments[at] == nil {
+			return nil, txn.Errorf(errcode.DataLoss, "journal %s[%d] lacks a fragment of the commit at offset %d; see the runbook partition-stalled",
+				manifest.Topic, manifest.Partition, manifest.Offset)
+		}
+		parts, rest = append(parts, fragments[at]), rest[n:]
+	}
+	return slices.Concat(parts...), nil
 }

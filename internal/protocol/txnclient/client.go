@@ -10,6 +10,7 @@ import (
 	"hash/maphash"
 	"log/slog"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,10 +49,10 @@ type Config struct {
 	// DefaultTimeout is the timeout of a transaction whose context has no deadline. The default is
 	// 30 s, and the maximum is txn.MaxTimeout.
 	DefaultTimeout time.Duration
-	// MaxBytes limits the size of a serialized transaction. The default and maximum is
-	// txnplan.MaxRecordBytes / 2, which leaves room for results.
-	MaxBytes int
-	Logger   *slog.Logger
+	// RecordBytes returns the processors' current limit for a transaction with its results. A
+	// submitted transaction may have half that size. The default is txnplan.MaxRecordBytes.
+	RecordBytes func() int
+	Logger      *slog.Logger
 	// OnSubmit, if not nil, is called with the id of each transaction just before it is sent. It
 	// must not block.
 	OnSubmit func(txn.ID)
@@ -73,8 +74,8 @@ func (c Config) WithDefaults() Config {
 	if c.DefaultTimeout == 0 {
 		c.DefaultTimeout = protocol.DefaultTimeout
 	}
-	if c.MaxBytes == 0 {
-		c.MaxBytes = txnplan.MaxRecordBytes / 2
+	if c.RecordBytes == nil {
+		c.RecordBytes = func() int { return txnplan.MaxRecordBytes }
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -99,9 +100,6 @@ func (c Config) Validate() error {
 	}
 	if c.DefaultTimeout > txn.MaxTimeout {
 		errs = append(errs, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
-	}
-	if c.MaxBytes < 0 || c.MaxBytes > txnplan.MaxRecordBytes/2 {
-		errs = append(errs, fmt.Errorf("MaxBytes is %d; at most %d is allowed", c.MaxBytes, txnplan.MaxRecordBytes/2))
 	}
 	return errors.Join(errs...)
 }
@@ -364,8 +362,9 @@ func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	if err != nil {
 		return r, txn.Errorf(errcode.InvalidArgument, "transaction: %w", err)
 	}
-	if len(r.value) > c.cfg.MaxBytes {
-		return r, txn.Errorf(errcode.InvalidArgument, "the transaction has %d bytes; at most %d are allowed", len(r.value), c.cfg.MaxBytes)
+	if limit := c.cfg.RecordBytes() / 2; len(r.value) > limit {
+		return r, txn.Errorf(errcode.InvalidArgument, "the transaction has %d bytes; at most %d are allowed", len(r.value), limit).
+			With(errdetail.LimitBytes, strconv.Itoa(limit))
 	}
 	return r, nil
 }

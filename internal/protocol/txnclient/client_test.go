@@ -81,8 +81,8 @@ func isUnknown(err error) bool {
 }
 
 func TestClientConfigIsChecked(t *testing.T) {
-	err := Config{MaxInFlight: -1, MaxBytes: txnplan.MaxRecordBytes}.WithDefaults().Validate()
-	for _, want := range []string{"router", "sender", "negative", "MaxBytes"} {
+	err := Config{MaxInFlight: -1}.WithDefaults().Validate()
+	for _, want := range []string{"router", "sender", "negative"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not name %s", err, want)
 		}
@@ -164,7 +164,7 @@ func TestClientLimitsWritersPerInstance(t *testing.T) {
 }
 
 func TestClientRejectsInvalidTransactions(t *testing.T) {
-	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxBytes = 1000 })
+	c, log := newTestClient(t, func(cfg *Config) { cfg.RecordBytes = func() int { return 2000 } })
 	run := func(steps ...txn.Step) error {
 		b := txn.New()
 		for _, s := range steps {

@@ -17,7 +17,7 @@ import (
 // is sent.
 func TestLimitsAreExact(t *testing.T) {
 	const most = 3000
-	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxBytes = most })
+	c, log := newTestClient(t, func(cfg *Config) { cfg.RecordBytes = func() int { return 2 * most } })
 	step := txn.Step{Concern: "thing", Key: "k", Command: "Do"}
 	submit := func(ctx context.Context, steps ...txn.Step) error {
 		b := txn.New()

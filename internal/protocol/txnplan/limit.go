@@ -18,9 +18,17 @@ const (
 	// MaxKeyBytes is the maximum length of an instance key.
 	MaxKeyBytes = 512
 	// MaxRecordBytes is the maximum size of a transaction together with the results of its
-	// completed steps.
+	// completed steps. It is RecordBytes of the default message limit, which is also the highest.
 	MaxRecordBytes = 4 << 20
 )
+
+// RecordBytes returns the maximum size of a transaction together with its results, on brokers that
+// accept messages of up to messageBytes. The engine derives its other limits from the result.
+func RecordBytes(messageBytes int) int { return messageBytes * 2 / 5 }
+
+// InputBytes returns the maximum size of a record that a processor accepts, on brokers that accept
+// messages of up to messageBytes. Such a record still fits in a message as part of a dead letter.
+func InputBytes(messageBytes int) int { return 2 * RecordBytes(messageBytes) }
 
 // CheckKey returns an error unless key can be the key of an instance: valid
 // UTF-8 without NUL, 1 to MaxKeyBytes bytes.

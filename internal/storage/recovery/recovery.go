@@ -292,6 +292,9 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := p.checkStopped(ctx); err != nil { // a process may have started since Prepare
 		return err
 	}
+	if err := rollout.CheckMessageLimit(ctx, p.cfg.Log, p.config); err != nil {
+		return err
+	}
 	if err := p.preparePrimary(ctx); err != nil {
 		return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", p.primary(), err)
 	}

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,6 +21,9 @@ const (
 	stallInterval = time.Second
 	// readerGrace is how long a storage worker or change handler must fail before it is reported.
 	readerGrace = 10 * time.Second
+	// rejectionLife is the duration of the stall for an oversized record. The cause outlasts the request that
+	// revealed it, so the report must not end when that request expires.
+	rejectionLife = 5 * time.Minute
 )
 
 type readerCondition struct{ concern, target, reason string }
@@ -40,7 +45,7 @@ func (m *Monitor) WatchStalls(ctx context.Context) error {
 }
 
 func (m *Monitor) collect(now time.Time) []*rkcyv1.Stall {
-	stalls := append(m.processorStalls(), m.readerStalls(m.cfg.Readers(), now)...)
+	stalls := slices.Concat(m.rejectionStalls(now), m.processorStalls(), m.readerStalls(m.cfg.Readers(), now))
 	for _, s := range stalls {
 		s.Cause = strings.ToValidUTF8(pg.Redact(s.GetCause()), "\uFFFD")
 	}
@@ -48,6 +53,20 @@ func (m *Monitor) collect(now time.Time) []*rkcyv1.Stall {
 		stalls = append(stalls, m.cfg.SourceStalls()...)
 	}
 	return append(stalls, latest(&m.unmoved)...)
+}
+
+// rejectionStalls returns a stall if the brokers have recently rejected a record because of its size.
+func (m *Monitor) rejectionStalls(now time.Time) []*rkcyv1.Stall {
+	r := m.cfg.Log.Rejections.Latest()
+	if r == nil || now.Sub(r.Time) > rejectionLife {
+		return nil
+	}
+	return []*rkcyv1.Stall{{
+		Reason: "message_too_large", SinceMs: r.Time.UnixMilli(),
+		Cause: fmt.Sprintf("the brokers rejected a record for %s as too large; kafka.max_message_bytes is %d", r.Topic, topology.MessageBytes(m.cfg.Router.Config())),
+		Remedy: "raise the limit of the brokers and topics; or stop all processes, set kafka.max_message_bytes to the brokers' limit, " +
+			"and run \"platform update\" (see the runbook partition-stalled)",
+	}}
 }
 
 // processorStalls returns the stalls of the processor. Partitions that are stalled for the same

@@ -144,6 +144,8 @@ type PlatformConfig struct {
 	EdgeSlots         int32 `protobuf:"varint,4,opt,name=edge_slots,json=edgeSlots,proto3" json:"edge_slots,omitempty"`
 	ReplicationFactor int32 `protobuf:"varint,5,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
 	MinInsyncReplicas int32 `protobuf:"varint,6,opt,name=min_insync_replicas,json=minInsyncReplicas,proto3" json:"min_insync_replicas,omitempty"`
+	// Size of the largest message that the brokers accept, in bytes. All size limits derive from it.
+	MaxMessageBytes int64 `protobuf:"varint,24,opt,name=max_message_bytes,json=maxMessageBytes,proto3" json:"max_message_bytes,omitempty"`
 	// Names of the storage targets, sorted. A change is retained until all of them have applied it.
 	StorageTargets []string `protobuf:"bytes,7,rep,name=storage_targets,json=storageTargets,proto3" json:"storage_targets,omitempty"`
 	// Allows "platform replace" to delete the platform and its data.
@@ -235,6 +237,13 @@ func (x *PlatformConfig) GetReplicationFactor() int32 {
 func (x *PlatformConfig) GetMinInsyncReplicas() int32 {
 	if x != nil {
 		return x.MinInsyncReplicas
+	}
+	return 0
+}
+
+func (x *PlatformConfig) GetMaxMessageBytes() int64 {
+	if x != nil {
+		return x.MaxMessageBytes
 	}
 	return 0
 }
@@ -1933,7 +1942,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\ttopic_ids\x18\b \x03(\v2&.rkcy.v1.PlatformVersion.TopicIdsEntryR\btopicIds\x1a;\n" +
 	"\rTopicIdsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcd\x05\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf9\x05\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
@@ -1941,7 +1950,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
 	"edge_slots\x18\x04 \x01(\x05R\tedgeSlots\x12-\n" +
 	"\x12replication_factor\x18\x05 \x01(\x05R\x11replicationFactor\x12.\n" +
-	"\x13min_insync_replicas\x18\x06 \x01(\x05R\x11minInsyncReplicas\x12'\n" +
+	"\x13min_insync_replicas\x18\x06 \x01(\x05R\x11minInsyncReplicas\x12*\n" +
+	"\x11max_message_bytes\x18\x18 \x01(\x03R\x0fmaxMessageBytes\x12'\n" +
 	"\x0fstorage_targets\x18\a \x03(\tR\x0estorageTargets\x12 \n" +
 	"\vdevelopment\x18\b \x01(\bR\vdevelopment\x127\n" +
 	"\x17idempotency_coordinator\x18\t \x01(\tR\x16idempotencyCoordinator\x122\n" +

@@ -306,10 +306,19 @@ type Kafka struct {
 	Bootstrap *string   `protobuf:"bytes,1,opt,name=bootstrap" json:"bootstrap,omitempty"`
 	Security  *Security `protobuf:"bytes,2,opt,name=security" json:"security,omitempty"`
 	// Additional librdkafka settings for every client.
-	Extra         map[string]string `protobuf:"bytes,3,rep,name=extra" json:"extra,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Extra map[string]string `protobuf:"bytes,3,rep,name=extra" json:"extra,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Size of the largest message that the brokers accept. It becomes the max.message.bytes of every
+	// topic. A transaction may have 20% of this size when it is submitted, and an instance 10%.
+	// Lowering it requires that all processes are stopped.
+	MaxMessageBytes *string `protobuf:"bytes,4,opt,name=max_message_bytes,json=maxMessageBytes,def=10MiB" json:"max_message_bytes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
+
+// Default values for Kafka fields.
+const (
+	Default_Kafka_MaxMessageBytes = string("10MiB")
+)
 
 func (x *Kafka) Reset() {
 	*x = Kafka{}
@@ -360,6 +369,13 @@ func (x *Kafka) GetExtra() map[string]string {
 		return x.Extra
 	}
 	return nil
+}
+
+func (x *Kafka) GetMaxMessageBytes() string {
+	if x != nil && x.MaxMessageBytes != nil {
+		return *x.MaxMessageBytes
+	}
+	return Default_Kafka_MaxMessageBytes
 }
 
 // Security configures TLS and authentication for connections to the brokers. Environment variables
@@ -1854,11 +1870,12 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\asources\x18\r \x03(\v2\x18.rkcy.platform.v1.SourceR\asources\x120\n" +
 	"\x06events\x18\x0f \x01(\v2\x18.rkcy.platform.v1.EventsR\x06events\x12D\n" +
 	"\x12idempotency_window\x18\x11 \x01(\t:\x0324hB\x10\xf2\x86\x19\f\x1a\n" +
-	"1h to 365dR\x11idempotencyWindow\"\xd1\x01\n" +
+	"1h to 365dR\x11idempotencyWindow\"\x9c\x02\n" +
 	"\x05Kafka\x12\x1c\n" +
 	"\tbootstrap\x18\x01 \x01(\tR\tbootstrap\x126\n" +
 	"\bsecurity\x18\x02 \x01(\v2\x1a.rkcy.platform.v1.SecurityR\bsecurity\x128\n" +
-	"\x05extra\x18\x03 \x03(\v2\".rkcy.platform.v1.Kafka.ExtraEntryR\x05extra\x1a8\n" +
+	"\x05extra\x18\x03 \x03(\v2\".rkcy.platform.v1.Kafka.ExtraEntryR\x05extra\x12I\n" +
+	"\x11max_message_bytes\x18\x04 \x01(\t:\x0510MiBB\x16\xf2\x86\x19\x12\"\x101000000 to 10MiBR\x0fmaxMessageBytes\x1a8\n" +
 	"\n" +
 	"ExtraEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

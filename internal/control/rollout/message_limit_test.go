@@ -1,0 +1,207 @@
+package rollout_test
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const limited = "kafka: {max_message_bytes: 1MiB}\n" + registrytest.Small
+
+func must[T any](t *testing.T) func(T, error) T {
+	return func(v T, err error) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+// wantRejected requires that a platform file is rejected, with an error that contains the given text.
+func wantRejected(t *testing.T, log kafka.Config, file, text string) {
+	t.Helper()
+	u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file))
+	if err == nil {
+		_, err = u.Apply(t.Context(), "tester")
+	}
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "kafka.max_message_bytes") || !strings.Contains(err.Error(), text) {
+		t.Fatalf("got %v, want FAILED_PRECONDITION with the name of the setting and %q", err, text)
+	}
+}
+
+// wantLimit requires that the published version and all topics on the brokers have the given message limit.
+func wantLimit(t *testing.T, log kafka.Config, want int) {
+	t.Helper()
+	v := must[*rkcyv1.PlatformVersion](t)(registry.Current(t.Context(), log, registrytest.Parse(t, limited).Names()))
+	if got := topology.MessageBytes(v.GetConfig()); got != want {
+		t.Errorf("the published limit is %d, want %d", got, want)
+	}
+	admin := must[*kafka.Admin](t)(kafka.NewAdmin(log))
+	defer admin.Close()
+	var names []string
+	for name := range must[map[string]int](t)(admin.Topics(t.Context())) {
+		if names = append(names, name); strings.Contains(name, "probe") {
+			t.Errorf("topic %s was not deleted", name)
+		}
+	}
+	for name, config := range must[map[string]map[string]string](t)(admin.TopicConfigs(t.Context(), names)) {
+		if got := config[kafka.SettingMessageBytes]; got != strconv.Itoa(want) {
+			t.Errorf("topic %s has the limit %s, want %d", name, got, want)
+		}
+	}
+}
+
+// highLimits returns the settings in a CreateTopics request that ask for more than 1 MiB.
+func highLimits(r kmsg.Request) (out []*kmsg.CreateTopicsRequestTopicConfig) {
+	create, ok := r.(*kmsg.CreateTopicsRequest)
+	if !ok {
+		return nil
+	}
+	for _, topic := range create.Topics {
+		for i, c := range topic.Configs {
+			if n, _ := strconv.Atoi(*c.Value); c.Name == kafka.SettingMessageBytes && n > 1<<20 {
+				out = append(out, &topic.Configs[i])
+			}
+		}
+	}
+	return out
+}
+
+// Managed services impose their limit of 1 MiB in three ways.
+func TestUpdateDetectsLowerBrokerLimit(t *testing.T) {
+	for text, service := range map[string]func(kmsg.Request) kmsg.Response{
+		"they reject a topic": func(r kmsg.Request) kmsg.Response {
+			create, ok := r.(*kmsg.CreateTopicsRequest)
+			if !ok || len(highLimits(r)) == 0 {
+				return nil
+			}
+			return &kmsg.CreateTopicsResponse{
+				Version: create.Version, Topics: []kmsg.CreateTopicsResponseTopic{{Topic: create.Topics[0].Topic, ErrorCode: kerr.PolicyViolation.Code}},
+			}
+		},
+		"they reduce max.message.bytes to 1048576": func(r kmsg.Request) kmsg.Response {
+			for _, c := range highLimits(r) {
+				c.Value = new("1048576")
+			}
+			return nil
+		},
+		"they reject a record": func(r kmsg.Request) kmsg.Response {
+			produce, ok := r.(*kmsg.ProduceRequest)
+			if !ok || len(produce.Topics[0].Partitions[0].Records) <= 1<<20 {
+				return nil
+			}
+			return &kmsg.ProduceResponse{Version: produce.Version, Topics: []kmsg.ProduceResponseTopic{{
+				Topic: produce.Topics[0].Topic, TopicID: produce.Topics[0].TopicID,
+				Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.MessageTooLarge.Code, BaseOffset: -1}},
+			}}}
+		},
+	} {
+		t.Run(text, func(t *testing.T) {
+			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
+			defer cluster.Close()
+			cluster.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
+				cluster.KeepControl()
+				response := service(r)
+				return response, nil, response != nil
+			})
+			log := kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}
+			wantRejected(t, log, registrytest.Small, text)
+			registrytest.Update(t, log, limited)
+			wantRejected(t, log, registrytest.Small, text)
+			wantLimit(t, log, 1<<20)
+		})
+	}
+}
+
+func TestUpdateRaisesMessageLimit(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	registrytest.Update(t, log, limited)
+	wantRejected(t, log, strings.Replace(registrytest.Small, "partitions: 2", "partitions: 3", 1), "use two updates")
+	registrytest.Update(t, log, registrytest.Small)
+	wantLimit(t, log, 10<<20)
+}
+
+func TestLoweringMessageLimitRequiresStoppedProcesses(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	_, v := registrytest.Update(t, log, registrytest.Small)
+	m := registry.NewMembership(log, topology.NewNames(v.GetConfig()), &rkcyv1.Member{Id: "one"}, 6*time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { _ = m.Run(ctx) })
+	<-m.Joined()
+	wantRejected(t, log, limited, "still running")
+	wantLimit(t, log, 10<<20)
+	cancel()
+	wg.Wait()
+	registrytest.Update(t, log, limited)
+	wantLimit(t, log, 1<<20)
+}
+
+func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
+	names, large := registrytest.Parse(t, limited).Names(), make([]byte, 900_000)
+	encode := func(m proto.Message) []byte { return must[[]byte](t)(proto.Marshal(m)) }
+	visit := func(v *rkcyv1.Visit) record.Record {
+		v.Txn = &rkcyv1.Transaction{Steps: []*rkcyv1.Step{{Payload: large}}}
+		return record.Record{Topic: names.ProcessTopic("player"), Partition: 1, Value: encode(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
+	}
+	request, continued := visit(&rkcyv1.Visit{}), visit(&rkcyv1.Visit{Visit: 1, Results: []*rkcyv1.StepResult{{Version: 1}}})
+	state := record.Record{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("q"), Sequence: 1, Value: encode(
+		&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{Value: large}}})}
+	tombstone := record.Record{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 2}
+	for name, c := range map[string]struct {
+		records []record.Record
+		next    int64           // the checkpoint's offset in the process topic
+		changes []record.Record // the effects of a commit after the checkpoint
+		blocker string
+	}{
+		"request":         {records: []record.Record{request}},
+		"later visit":     {records: []record.Record{continued}, blocker: continued.Topic + "[1]"},
+		"processed visit": {records: []record.Record{continued}, next: 1},
+		"live state":      {records: []record.Record{state}, blocker: state.Topic + "[1]"},
+		"deleted state":   {records: []record.Record{tombstone, state}},
+		"unsent change":   {changes: []record.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic("player") + "[0]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			log := registrytest.Broker(t, 1)
+			registrytest.Update(t, log, registrytest.Small)
+			p := must[*kafka.Producer](t)(kafka.NewProducer(log))
+			defer p.Close()
+			j := must[*journal.Journal](t)(journal.Acquire(t.Context(), log, p, record.TopicPartition{Topic: names.JournalTopic("player")}))
+			checkpoint := engine.Checkpoint{Epoch: 1, Next: c.next, Writer: j.Writer(), Journal: j.Partition(), From: j.Next()}
+			batch := &engine.Batch{Effects: engine.Effects{Changes: c.changes}, Offset: j.Next()}
+			must[int64](t)(j.Append(t.Context(), batch.Marshal(nil)))
+			written := p.Deliver(t.Context(), c.records, []record.Record{checkpoint.Record(record.TopicPartition{Topic: state.Topic, Partition: 1})})
+			must[map[record.TopicPartition]int64](t)(written.Wait(t.Context()))
+			if c.blocker != "" {
+				wantRejected(t, log, limited, c.blocker)
+				wantLimit(t, log, 10<<20)
+				return
+			}
+			registrytest.Update(t, log, limited)
+			wantLimit(t, log, 1<<20)
+		})
+	}
+}
