@@ -22,10 +22,15 @@ var (
 	// the opening delimiter.
 	sqlToken = regexp.MustCompile(`(?s)^(?:\s+|--[^\r\n]*|/\*|[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|\$(?:[\pL_][\pL\d_]*)?\$|[\pL\d_][\pL\d_$]*|.)`)
 
-	// sessionState matches the outline of a statement whose effect outlasts its transaction, unless
-	// transactionSet matches too.
-	sessionState   = regexp.MustCompile(`^(?:SET|LISTEN) |\bSET_CONFIG \( .* , FALSE \)|\bPG_(?:TRY_)?ADVISORY_LOCK(?:_SHARED)? \(`)
-	transactionSet = regexp.MustCompile(`^SET (?:LOCAL|CONSTRAINTS|TRANSACTION) `)
+	// sessionCommand matches the outline of a statement whose effect outlasts its transaction, unless
+	// transactionCommand matches too.
+	sessionCommand     = regexp.MustCompile(`^(?:SET|LISTEN|PREPARE|CREATE (?:OR REPLACE )?(?:GLOBAL |LOCAL )?TEMP(?:ORARY)?) `)
+	transactionCommand = regexp.MustCompile(`^SET (?:LOCAL|CONSTRAINTS|TRANSACTION) |^PREPARE TRANSACTION \? |^CREATE .* ON COMMIT DROP `)
+
+	// sessionCall matches a function call whose effect outlasts its transaction. It matches set_config
+	// only if the arguments have no parentheses.
+	sessionCall      = regexp.MustCompile(`\bSET_CONFIG \( [^()]* , FALSE \)|\bPG_(?:TRY_)?ADVISORY_LOCK(?:_SHARED)? \(`)
+	innerParentheses = regexp.MustCompile(`\([^()]*\)`)
 )
 
 // splitStatements returns the nonempty statements of a script. It does not validate them.
@@ -83,14 +88,24 @@ func nextToken(s string) string {
 	return token
 }
 
+// changesSession reports whether the effect of s outlasts its transaction.
+func (s statement) changesSession() bool {
+	for outline := s.outline; !sessionCall.MatchString(outline); outline = innerParentheses.ReplaceAllString(outline, "?") {
+		if !innerParentheses.MatchString(outline) {
+			return sessionCommand.MatchString(s.outline) && !transactionCommand.MatchString(s.outline)
+		}
+	}
+	return true
+}
+
 // rejectSessionState returns an error if a script changes the state of its session. Behind a pooler,
 // that state would apply to other clients, and not to the script's later transactions. The bodies of
 // functions and DO blocks are not examined.
 func rejectSessionState(script string) error {
 	for _, s := range splitStatements(script) {
-		if sessionState.MatchString(s.outline) && !transactionSet.MatchString(s.outline) {
+		if s.changesSession() {
 			return txn.Errorf(errcode.FailedPrecondition, "the statement %.80q changes the session, which a connection pooler shares with other clients; "+
-				"use SET LOCAL, set_config(…, true) or pg_advisory_xact_lock, or connect to PostgreSQL directly", s.text)
+				"use SET LOCAL, set_config(…, true), pg_advisory_xact_lock or ON COMMIT DROP, or connect to PostgreSQL directly", s.text)
 		}
 	}
 	return nil
