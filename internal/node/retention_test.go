@@ -122,11 +122,6 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	small := map[string]map[string]string{}
 	for _, spec := range topology.Topics(version.GetConfig()) {
 		small[spec.Name] = map[string]string{"segment.bytes": fmt.Sprint(segment), "segment.ms": "1000"}
-		if spec.Name == names.ResponseTopic() {
-			// Allow a generous retention. A response's age counts from its creation, but on a busy
-			// machine it can take seconds to become readable.
-			small[spec.Name]["retention.ms"] = "10000"
-		}
 	}
 	if err := admin.AlterTopics(t.Context(), small); err != nil {
 		t.Fatal(err)
@@ -177,6 +172,11 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		t.Helper()
 		var sizes map[string]int64
 		eventually(t, what, func() bool {
+			// Set this every time, because maintenance reverts it once a minute. It is generous: a response's
+			// age counts from its creation, but on a busy machine it can take seconds to become readable.
+			if err := admin.AlterTopics(t.Context(), map[string]map[string]string{names.ResponseTopic(): {"retention.ms": "10000"}}); err != nil {
+				t.Fatal(err)
+			}
 			trim()
 			sizes = topicSizes(t, w.stream.Bootstrap)
 			for _, topic := range topics {
