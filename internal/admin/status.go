@@ -54,10 +54,10 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		l.alive, err = registry.Alive(groupCtx, l.admin, names)
 		return err
 	})
-	var changedTopics []string
-	group.Go(func() (err error) {
-		changedTopics, err = l.checkSettings(groupCtx)
-		return err
+	var changedTopics, uncheckedSettings []string
+	group.Go(func() error {
+		changedTopics, uncheckedSettings = l.checkSettings(groupCtx)
+		return nil
 	})
 	if complete {
 		group.Go(func() (err error) {
@@ -69,10 +69,8 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		return nil, err
 	}
 	current := l.state.Current
-	replaced, err := l.checkTopicIDs(ctx, current)
-	if err != nil {
-		return nil, err
-	}
+	replaced, uncheckedIDs := l.checkTopicIDs(ctx, current)
+	out.Warnings = slices.Concat(out.GetWarnings(), uncheckedIDs, uncheckedSettings)
 	out.Problems = slices.Concat(out.GetProblems(), replaced, changedTopics)
 	out.Version, out.PublishedMs, out.Author = current.GetVersion(), current.GetTimeMs(), current.GetAuthor()
 	out.Members, out.Pauses = members(l.state.Members(), l.state, l.alive), pauses(l.state.Pauses)

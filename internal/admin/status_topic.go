@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
@@ -60,26 +61,38 @@ func (l *statusCollector) usable(topic string, partitions int32) bool {
 	return l.topics[topic] >= int(partitions)
 }
 
-// checkSettings returns a problem for each topic whose deletion settings were changed manually. It
-// returns none if this client may not read the settings.
-func (l *statusCollector) checkSettings(ctx context.Context) (problems []string, err error) {
-	drift, err := rollout.Drift(ctx, l.admin, l.service.Router.Config())
-	if err != nil && !kafka.IsDenied(err) {
-		return nil, err
+// describeTimeout limits checkSettings and checkTopicIDs. The status is needed most while a broker is
+// down, so their failures are only warnings.
+const describeTimeout = 5 * time.Second
+
+// unchecked returns the warning for a check that failed, or none if the client lacks the permission.
+func unchecked(what string, err error) []string {
+	if err == nil || kafka.IsDenied(err) {
+		return nil
 	}
+	return []string{Problem(what+" could not be checked: "+txn.AsError(err).Message, "check that all brokers are running")}
+}
+
+// checkSettings returns a problem for each topic whose deletion settings were changed manually.
+func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings []string) {
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	drift, err := rollout.Drift(ctx, l.admin, l.service.Router.Config())
 	for _, topic := range slices.Sorted(maps.Keys(drift)) {
 		settings := strings.Join(slices.Sorted(maps.Keys(drift[topic])), " and ")
 		problems = append(problems, Problem(fmt.Sprintf("topic %s does not have the published %s, so the brokers may delete needed records or keep obsolete ones", topic, settings),
 			l.service.command("platform update")+" restores the settings"))
 	}
-	return problems, nil
+	return problems, unchecked("the topic settings", err)
 }
 
 // checkTopicIDs returns a problem if an irreplaceable topic was deleted and created again.
-func (l *statusCollector) checkTopicIDs(ctx context.Context, version *rkcyv1.PlatformVersion) ([]string, error) {
+func (l *statusCollector) checkTopicIDs(ctx context.Context, version *rkcyv1.PlatformVersion) (problems, warnings []string) {
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
 	err := registry.CheckTopics(ctx, l.admin, version)
 	if txn.CodeOf(err) != errcode.FailedPrecondition {
-		return nil, err
+		return nil, unchecked("the topic IDs", err)
 	}
 	cause, remedy, _ := strings.Cut(txn.AsError(err).Message, "; ")
 	return []string{Problem(cause, remedy)}, nil

@@ -28,6 +28,8 @@ type Admin struct {
 	mu      sync.Mutex
 	groups  map[string]*groupView // by group
 	located map[string]bool       // topics whose leaders the library has looked up
+	visible map[string]bool       // the results of VisibleTopics
+	listed  time.Time             // when VisibleTopics last listed all topics
 }
 
 // NewAdmin returns an Admin. It succeeds even if no broker is reachable; the methods then fail when
@@ -228,6 +230,11 @@ func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.Topic
 	for _, r := range results.DeleteRecordsResults {
 		tp := r.TopicPartition
 		if tp.Error == nil {
+			continue
+		}
+		// Unlike Kafka, the embedded broker rejects an offset below the start of the log.
+		if e, ok := errors.AsType[kafka.Error](tp.Error); ok && e.Code() == kafka.ErrOffsetOutOfRange &&
+			before[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] == 0 {
 			continue
 		}
 		err := fmt.Errorf("kafka: delete records of %s[%d]: %w", *tp.Topic, tp.Partition, denied(tp.Error))

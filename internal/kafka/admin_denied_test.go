@@ -37,7 +37,7 @@ func TestDeleteRecordsReportsDenials(t *testing.T) {
 			cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DeleteRecords}, Err: c.response, Count: -1})
 			admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}))
 			defer admin.Close()
-			err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{{Topic: "t"}: 0})
+			err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{{Topic: "t"}: 1})
 			if denied := errors.Is(err, kafka.ErrDeleteDenied); err == nil || denied != (c.code != 0) || denied && txn.CodeOf(err) != c.code {
 				t.Errorf("the error is %v, want a denial with code %v", err, c.code)
 			}

@@ -191,14 +191,58 @@ func (a *Admin) TopicID(ctx context.Context, topic string) (string, error) {
 	return idText(found.TopicDescriptions[0].TopicID), nil
 }
 
-// TopicIDs is like TopicID for several topics. It omits those that do not exist, that the client may
-// not see, or that have no id.
+// visibleTTL is the time for which VisibleTopics remembers that a topic was not visible.
+const visibleTTL = time.Minute
+
+// VisibleTopics returns those of the topics that the client may see. The brokers would log a request
+// that names the others as denied. The answer takes a list of all topics, which is expensive in a
+// large cluster, so VisibleTopics does not retry, and caches it: a topic that was visible once is
+// returned even after it has been deleted.
+func (a *Admin) VisibleTopics(ctx context.Context, topics []string) ([]string, error) {
+	a.mu.Lock()
+	stale := slices.ContainsFunc(topics, func(t string) bool {
+		visible, known := a.visible[t]
+		return !known || !visible && time.Since(a.listed) > visibleTTL
+	})
+	a.mu.Unlock()
+	if stale {
+		if err := a.listVisible(ctx, topics); err != nil {
+			return nil, err
+		}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(topics), func(t string) bool { return !a.visible[t] }), nil
+}
+
+func (a *Admin) listVisible(ctx context.Context, topics []string) error {
+	// Wait for a connection first, because the long request cannot be cancelled. Brokers would not do:
+	// the library lists all topics for it too.
+	if _, err := a.a.DescribeCluster(ctx, kafka.SetAdminRequestTimeout(timeout(ctx))); err != nil {
+		return fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
+	}
+	meta, err := a.a.GetMetadata(nil, true, int(timeout(ctx).Milliseconds()))
+	if err != nil {
+		return fmt.Errorf("kafka: topics at %s: %w", a.cfg.Bootstrap, err)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.visible == nil {
+		a.visible = map[string]bool{}
+	}
+	for _, t := range topics {
+		_, listed := meta.Topics[t]
+		a.visible[t] = a.visible[t] || listed
+	}
+	a.listed = time.Now()
+	return nil
+}
+
+// TopicIDs is like TopicID for several topics. It omits those that do not exist or that the client may
+// not see.
 func (a *Admin) TopicIDs(ctx context.Context, topics []string) (map[string]string, error) {
-	// Ask only for visible topics, because the brokers would log the others as denied requests.
-	visible, err := a.Topics(ctx)
-	topics = slices.DeleteFunc(slices.Clone(topics), func(t string) bool { _, ok := visible[t]; return !ok })
-	if err != nil || len(topics) == 0 {
-		return nil, err
+	if len(topics) == 0 {
+		return map[string]string{}, nil
 	}
 	found, err := a.a.DescribeTopics(ctx, kafka.NewTopicCollectionOfTopicNames(topics), kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
@@ -206,8 +250,8 @@ func (a *Admin) TopicIDs(ctx context.Context, topics []string) (map[string]strin
 	}
 	ids := map[string]string{}
 	for _, d := range found.TopicDescriptions {
-		if id := idText(d.TopicID); id != "" {
-			ids[d.Name] = id
+		if d.Error.Code() == kafka.ErrNoError {
+			ids[d.Name] = idText(d.TopicID)
 		}
 	}
 	return ids, nil

@@ -13,8 +13,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// denialInterval is the time between the checks of a process that may not delete records.
-const denialInterval = 15 * time.Second
+const (
+	// denialInterval is the time between the checks of a process that may not delete records.
+	denialInterval = 15 * time.Second
+	// probeTimeout bounds checkDeletion, for which the other tasks of a round wait.
+	probeTimeout = 5 * time.Second
+)
 
 // awaitRound waits for the next tick, and returns false if ctx is done first. In the meantime it
 // rechecks a denial, so that an operator soon sees whether the remedy has worked.
@@ -27,30 +31,36 @@ func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
 			return true
 		case <-time.After(denialInterval):
 			if w.denied != nil {
-				w.checkDeletion(ctx, w.isLeader(ctx))
+				leader, known := w.isLeader(ctx)
+				w.checkDeletion(ctx, leader, known)
 			}
 		}
 	}
 }
 
-// checkDeletion reports a stall while the brokers do not let this process trim its topics. It asks
-// them to delete the records before offset 0, which changes nothing, so a denial is found before any
-// record is due. It leaves other errors to the tasks that delete records.
-func (w *Worker) checkDeletion(ctx context.Context, leader bool) {
-	before := map[record.TopicPartition]int64{}
-	for _, topic := range w.trimmedTopics(leader) {
-		before[record.TopicPartition{Topic: topic}] = 0
+// checkDeletion reports a stall while the brokers do not let this process trim its topics. If it
+// cannot tell, because a request fails or the leader is not known, it changes nothing.
+func (w *Worker) checkDeletion(ctx context.Context, leader, known bool) {
+	limited, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	if known && !leader {
+		w.deniedAsLeader = false
 	}
-	var err error
-	if len(before) > 0 {
-		limited, cancel := context.WithTimeout(ctx, taskTimeout)
-		defer cancel()
-		err = w.admin.DeleteRecordsBefore(limited, before)
+	own, shared := w.trimmedTopics()
+	err := w.probe(limited, own)
+	if err == nil && leader {
+		err = w.probe(limited, shared)
+		// While the admin process restarts, a role without its permissions leads for a moment.
+		if errors.Is(err, kafka.ErrDeleteDenied) && !w.deniedAsLeader {
+			w.deniedAsLeader = true
+			return
+		}
+		if err == nil {
+			w.deniedAsLeader = false
+		}
 	}
-	switch denied := errors.Is(err, kafka.ErrDeleteDenied); {
-	case ctx.Err() != nil, denied == (w.denied != nil):
-		return
-	case denied:
+	switch {
+	case errors.Is(err, kafka.ErrDeleteDenied) && w.denied == nil:
 		w.cfg.Logger.Warn("old records cannot be deleted, so the topics grow without bound; transactions continue", "error", err)
 		cause, remedy, _ := strings.Cut(txn.AsError(err).Message, "; ")
 		if kafka.IsDenied(err) {
@@ -59,26 +69,38 @@ func (w *Worker) checkDeletion(ctx context.Context, leader bool) {
 		w.denied = &rkcyv1.Stall{
 			Reason: registry.StallDeleteDenied, Cause: "transactions continue, but the topics grow without bound, because " + cause, Remedy: remedy, SinceMs: time.Now().UnixMilli(),
 		}
-	default:
+	case err == nil && known && w.denied != nil:
 		w.cfg.Logger.Info("the deletion of old records is no longer denied")
 		w.denied = nil
+	default:
+		return
 	}
 	w.cfg.Report(w.denied)
 }
 
-// trimmedTopics returns the topics from which this process deletes records.
-func (w *Worker) trimmedTopics(leader bool) (topics []string) {
+// probe asks the brokers to delete the records before offset 0, which changes nothing, so a denial is
+// found before any record is due.
+func (w *Worker) probe(ctx context.Context, topics []string) error {
+	if len(topics) == 0 {
+		return nil
+	}
+	before := map[record.TopicPartition]int64{}
+	for _, topic := range topics {
+		before[record.TopicPartition{Topic: topic}] = 0
+	}
+	return w.admin.DeleteRecordsBefore(ctx, before)
+}
+
+// trimmedTopics returns the topics from which this process always deletes records, and those from
+// which the leader does.
+func (w *Worker) trimmedTopics() (own, shared []string) {
 	names := w.cfg.Router.Names()
-	if leader {
-		topics = append(topics, names.PlatformTopic(), names.EpochTopic(), names.ResponseTopic())
-	}
+	shared = []string{names.PlatformTopic(), names.EpochTopic(), names.ResponseTopic()}
 	for _, c := range w.cfg.Router.Config().GetConcerns() {
-		if leader {
-			topics = append(topics, names.ProcessTopic(c.GetName()), names.JournalTopic(c.GetName()), names.StorageTopic(c.GetName()))
-		}
+		shared = append(shared, names.ProcessTopic(c.GetName()), names.JournalTopic(c.GetName()), names.StorageTopic(c.GetName()))
 		if w.cfg.Processor {
-			topics = append(topics, names.StateTopic(c.GetName()))
+			own = append(own, names.StateTopic(c.GetName()))
 		}
 	}
-	return topics
+	return own, shared
 }

@@ -94,6 +94,8 @@ type Worker struct {
 	journalEnds map[record.TopicPartition]int64
 	// denied is the stall that checkDeletion has reported, or nil.
 	denied *rkcyv1.Stall
+	// deniedAsLeader is true if the last conclusive check was denied for the topics of the leader.
+	deniedAsLeader bool
 }
 
 // New returns a Worker that uses admin, which the caller closes.
@@ -120,8 +122,8 @@ func Run(ctx context.Context, cfg Config) error {
 // Round runs the tasks once if this process is the leader. Rounds are numbered from 1. A task that
 // fails is logged, and does not stop the others.
 func (w *Worker) Round(ctx context.Context, round int) {
-	leader := w.isLeader(ctx)
-	w.checkDeletion(ctx, leader)
+	leader, known := w.isLeader(ctx)
+	w.checkDeletion(ctx, leader, known)
 	if !leader {
 		w.late = nil // if this process leads again, give late members a full round to acknowledge
 		return
@@ -141,22 +143,24 @@ func (w *Worker) Round(ctx context.Context, round int) {
 }
 
 // try runs a task with a timeout, and logs its error unless the process is stopping or
-// checkDeletion has already reported it.
+// checkDeletion has found the same denial.
 func (w *Worker) try(ctx context.Context, action string, task func(context.Context) error) {
 	limited, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
-	if err := task(limited); err != nil && ctx.Err() == nil && (w.denied == nil || !errors.Is(err, kafka.ErrDeleteDenied)) {
+	if err := task(limited); err != nil && ctx.Err() == nil && (w.denied == nil && !w.deniedAsLeader || !errors.Is(err, kafka.ErrDeleteDenied)) {
 		w.cfg.Logger.Warn("cannot "+action+"; retrying in a later round", "error", err)
 	}
 }
 
-func (w *Worker) isLeader(ctx context.Context) (leader bool) {
+// isLeader reports whether this process leads. Both results are false if it cannot tell.
+func (w *Worker) isLeader(ctx context.Context) (leader, known bool) {
 	w.try(ctx, "determine the maintenance leader", func(ctx context.Context) error {
 		alive, err := registry.Alive(ctx, w.admin, w.cfg.Router.Names())
-		leader = err == nil && w.cfg.State().MaintenanceLeader(alive).GetId() == w.cfg.Member
+		known = err == nil
+		leader = known && w.cfg.State().MaintenanceLeader(alive).GetId() == w.cfg.Member
 		return err
 	})
-	return leader
+	return leader, known
 }
 
 // targets returns the storage targets in the published version or in the platform file.

@@ -85,8 +85,14 @@ func (m *Member) WatchLag(ctx context.Context) error {
 	}
 }
 
-// topicsInterval is the time between the checks of WatchTopics.
-const topicsInterval = 5 * time.Second
+const (
+	// topicsInterval is the pause between the checks of WatchTopics.
+	topicsInterval = 5 * time.Second
+	// topicsTimeout bounds each check.
+	topicsTimeout = 10 * time.Second
+	// topicsBackoff is the pause after a check that failed.
+	topicsBackoff = 15 * time.Second
+)
 
 // CheckTopics returns the error of registry.CheckTopics if the process must not use the log of a
 // version. A broker outage is no reason to stop, so it returns nil if the check fails.
@@ -96,36 +102,42 @@ func CheckTopics(ctx context.Context, log kafka.Config, version *rkcyv1.Platform
 		return err
 	}
 	defer admin.Close()
-	return checkTopics(ctx, admin, version)
-}
-
-func checkTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) error {
-	if err := registry.CheckTopics(ctx, admin, version); txn.CodeOf(err) == errcode.FailedPrecondition {
+	if err := checkTopics(ctx, admin, version); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return err
 	}
 	return nil
 }
 
+func checkTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) error {
+	ctx, cancel := context.WithTimeout(ctx, topicsTimeout)
+	defer cancel()
+	return registry.CheckTopics(ctx, admin, version)
+}
+
 // WatchTopics evicts the member if an irreplaceable topic is deleted and created again. It runs until
 // ctx is done.
 func (m *Member) WatchTopics(ctx context.Context) error {
+	select {
+	case <-m.announced:
+	case <-ctx.Done():
+		return nil
+	}
 	admin, err := kafka.NewAdmin(m.cfg.Log)
 	if err != nil {
 		return err
 	}
 	defer admin.Close()
-	tick := time.NewTicker(topicsInterval)
-	defer tick.Stop()
 	for {
+		pause := topicsInterval
+		if err := checkTopics(ctx, admin, m.State().Current); txn.CodeOf(err) == errcode.FailedPrecondition {
+			m.Evict(err)
+		} else if err != nil {
+			pause = topicsBackoff
+		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
-		}
-		if s := m.State(); s != nil {
-			if err := checkTopics(ctx, admin, s.Current); err != nil {
-				m.Evict(err)
-			}
+		case <-time.After(pause):
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -13,7 +14,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// topicIDs returns the value of PlatformVersion.topic_ids for a configuration.
+const (
+	// topicIDsWait is how long topicIDs waits for a broker that does not know all topics yet.
+	topicIDsWait = 5 * time.Second
+	// topicIDsPause is the time between its attempts.
+	topicIDsPause = 200 * time.Millisecond
+)
+
+// topicIDs returns the value of PlatformVersion.topic_ids for a configuration. It is empty if the
+// brokers do not support topic IDs.
 func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig) (map[string]string, error) {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
@@ -26,11 +35,27 @@ func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 			topics = append(topics, spec.Name)
 		}
 	}
-	ids, err := admin.TopicIDs(ctx, topics)
-	if err != nil {
-		return nil, Unavailable(err)
+	for end := time.Now().Add(topicIDsWait); ; {
+		ids, err := admin.TopicIDs(ctx, topics)
+		if err != nil {
+			return nil, Unavailable(err)
+		}
+		visible := len(ids)
+		maps.DeleteFunc(ids, func(_, id string) bool { return id == "" })
+		if len(ids) == len(topics) || visible == len(topics) && len(ids) == 0 {
+			return ids, nil
+		}
+		if time.Now().After(end) {
+			log.WithDefaults().Logger.Warn("the brokers report no ID for some topics, so until the next version, processes may not notice if a topic is deleted and created again",
+				"topics", slices.DeleteFunc(topics, func(t string) bool { return ids[t] != "" }))
+			return ids, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, Unavailable(ctx.Err())
+		case <-time.After(topicIDsPause):
+		}
 	}
-	return ids, nil
 }
 
 // CheckTopics returns a FailedPrecondition error if an irreplaceable topic has been deleted and
@@ -41,13 +66,17 @@ func CheckTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Platfo
 	if len(published) == 0 {
 		return nil
 	}
-	topics := slices.Sorted(maps.Keys(published))
+	topics, err := admin.VisibleTopics(ctx, slices.Sorted(maps.Keys(published)))
+	if err != nil {
+		return Unavailable(err)
+	}
 	ids, err := admin.TopicIDs(ctx, topics)
 	if err != nil {
 		return Unavailable(err)
 	}
 	// If the version itself is in another topic now, the whole log was copied to another cluster.
-	if own := topology.NewNames(version.GetConfig()).PlatformTopic(); ids[own] != "" && ids[own] != published[own] {
+	// Without the ID of that topic, such a copy cannot be ruled out.
+	if own := topology.NewNames(version.GetConfig()).PlatformTopic(); ids[own] == "" || ids[own] != published[own] {
 		return nil
 	}
 	for _, topic := range topics {

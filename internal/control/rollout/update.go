@@ -183,15 +183,23 @@ func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, cur
 	return nil
 }
 
+// driftTimeout limits the time that an update waits for the settings of the topics.
+const driftTimeout = 5 * time.Second
+
 // restoreSettings adds the actions that revert manual changes to the deletion settings of a published
-// platform. It adds none if the client may not read the settings.
+// platform. It adds none if the settings cannot be read, because maintenance restores them too.
 func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error {
 	if u.Current == nil {
 		return nil
 	}
-	drift, err := Drift(ctx, admin, u.Wanted)
+	limited, cancel := context.WithTimeout(ctx, driftTimeout)
+	defer cancel()
+	drift, err := Drift(limited, admin, u.Wanted)
 	if err != nil && !kafka.IsDenied(err) {
-		return err
+		if ctx.Err() != nil {
+			return err
+		}
+		u.log.WithDefaults().Logger.Warn("cannot read the topic settings, so this update does not restore those that were changed manually", "error", err)
 	}
 	for _, topic := range slices.Sorted(maps.Keys(drift)) {
 		if i := slices.IndexFunc(u.Actions, func(a Action) bool { return a.Kind == ActionAlterTopic && a.Topic.Name == topic }); i >= 0 {

@@ -59,12 +59,19 @@ processor:
 // Broker starts an in-process cluster of n brokers, which is closed when the test ends.
 func Broker(t *testing.T, n int) kafka.Config {
 	t.Helper()
+	_, log := Cluster(t, n)
+	return log
+}
+
+// Cluster is like Broker, but also returns the cluster, so that a test can inject faults.
+func Cluster(t *testing.T, n int) (*kfake.Cluster, kafka.Config) {
+	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(n))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.Close)
-	return kafka.Config{Bootstrap: strings.Join(c.ListenAddrs(), ",")}
+	return c, kafka.Config{Bootstrap: strings.Join(c.ListenAddrs(), ",")}
 }
 
 // Parse parses a platform file, and fails the test if it is invalid.
