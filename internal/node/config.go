@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -133,7 +134,7 @@ func Stream(p platformfile.Config, client string, logger *slog.Logger) kafka.Con
 // Target is a storage target that a node's storage workers write to and its processor reads from.
 // It must be safe for concurrent use.
 type Target interface {
-	storage.Target
+	writer.IndexedTarget
 	storage.Inbox
 	query.Target
 	processor.Loader
@@ -143,9 +144,6 @@ type Target interface {
 	// CheckSchema returns an error if the tables do not match the mappings. The code is
 	// errcode.Unavailable if the database is unreachable.
 	CheckSchema(ctx context.Context) error
-	// CompleteValues indexes the unique values of rows that predate the platform. It may take a
-	// long time. Its errors are like those of CheckSchema.
-	CompleteValues(ctx context.Context) error
 	// Close is called after the node has stopped.
 	Close()
 }

@@ -141,7 +141,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if err := Fits(n.cfg.Application, version.GetConfig()); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
-	if err := n.targets.check(ctx, &n.cfg); err != nil {
+	if err := n.targets.check(ctx, &n.cfg, version.GetConfig()); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
 	router := topology.NewRouter(version.GetConfig())

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // targetSet holds the open storage targets of a node, by name.
@@ -36,7 +38,7 @@ func (s targetSet) close() {
 // unique values of rows that predate the platform. An unavailable database does not prevent the
 // node from starting: cached instances can still be served, and the storage workers wait for the
 // database.
-func (s targetSet) check(ctx context.Context, cfg *Config) error {
+func (s targetSet) check(ctx context.Context, cfg *Config, published *rkcyv1.PlatformConfig) error {
 	var schemaErrs, valueErrs []error
 	for _, used := range cfg.usedTargets() {
 		name, t := used.GetName(), s[used.GetName()]
@@ -45,14 +47,14 @@ func (s targetSet) check(ctx context.Context, cfg *Config) error {
 		cancel()
 		schemaOK := err == nil
 		if schemaOK {
-			err = t.CompleteValues(ctx)
+			err = writer.CompleteValues(ctx, cfg.log(), published, t)
 		}
 		switch {
 		case err == nil:
 		case txn.CodeOf(err) == errcode.Unavailable, txn.CodeOf(err) == errcode.Unauthenticated: // an operator can fix permissions without a restart
 			message := "a database is unavailable; starting without it"
 			if schemaOK {
-				message = "cannot index the unique values of existing rows; retrying when they are needed"
+				message = "cannot index the unique values of existing rows; a storage worker will do it"
 			}
 			cfg.Logger.Warn(message, "target", name, "error", err)
 		case schemaOK:

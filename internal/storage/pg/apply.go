@@ -76,11 +76,6 @@ type row struct {
 
 // Apply implements storage.Target.
 func (t *Target) Apply(ctx context.Context, u storage.Update) error {
-	for _, b := range u.Batches { // an index of unique values must be backfilled before its first write
-		if err := t.completeValues(ctx, t.tables[b.Partition.Concern]); err != nil {
-			return fmt.Errorf("postgres: %w", Describe(err))
-		}
-	}
 	err := t.apply(ctx, &u, false)
 	if errors.Is(err, errRejected) {
 		err = t.apply(ctx, &u, true)

@@ -35,9 +35,6 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := t.completeValues(ctx, tbl); err != nil {
-		return nil, loadError(in.Concern, err)
-	}
 	missing, err := t.scans.missing(ctx, t.pool, q)
 	if err != nil {
 		return nil, listError(in.Concern, err)
@@ -49,6 +46,7 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	read := func(db querier) error {
 		work := &pgx.Batch{}
 		t.queueCheck(work)
+		tbl.queueComplete(work)
 		page, err = q.read(ctx, db, work)
 		return err
 	}

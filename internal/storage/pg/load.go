@@ -153,9 +153,6 @@ func (e scanError) Unwrap() error { return e.error }
 
 // read returns the readable instances, and an error for each unreadable one.
 func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
-	if err := t.completeValues(ctx, tbl); err != nil {
-		return nil, nil, err
-	}
 	found := map[string]*loaded{}
 	rejected, err := t.readTables(ctx, tbl, keys, found)
 	if _, ok := errors.AsType[scanError](err); ok {
@@ -230,6 +227,7 @@ func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, foun
 		work.Queue(beginRead)
 	}
 	t.queueCheck(work)
+	tbl.queueComplete(work)
 	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
 		rejected, err = collectRejected(rows)
 		return err

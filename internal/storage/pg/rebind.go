@@ -33,10 +33,7 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = E
 WHERE p.log_id = $6 AND p.read_epoch = $7`
 	resetFrontier = `UPDATE ` + positionTable + ` SET time = NULL, frontier = NULL`
 
-	// Any applied offset of a unique index counts as its backfill flag; see isComplete. keepComplete
-	// writes the flag itself, so that the offsets can be deleted.
-	keepComplete = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
-SELECT DISTINCT concern, 0, -1, 0, 0 FROM ` + appliedOffsetTable + ` WHERE concern = ANY($1::text[]) ON CONFLICT DO NOTHING`
+	// resetAppliedOffsets keeps the flags of the unique indexes; see markComplete.
 	resetAppliedOffsets = `DELETE FROM ` + appliedOffsetTable + ` WHERE partition >= 0`
 	// The new log reuses generation numbers, but may have other partition counts. No log has a
 	// generation 0, so every partition scans these rows; see scanKeys.
@@ -133,19 +130,12 @@ type Discard struct {
 // Rebind binds the database to the beginning of a new log, and keeps its instances. It fails the
 // started commands in the inbox. It returns storage.ErrStale if the database is not at from.
 func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.Log, discard Discard) error {
-	var indexes []string
-	for _, m := range t.cfg.Mappings {
-		if m.Unique != nil {
-			indexes = append(indexes, m.Concern)
-		}
-	}
 	err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
 		if err := setPosition(ctx, tx, from, storage.Position{Log: log}); err != nil {
 			return err
 		}
 		work := &pgx.Batch{}
 		work.Queue(resetFrontier)
-		work.Queue(keepComplete, indexes)
 		work.Queue(resetAppliedOffsets)
 		work.Queue(resetKeys)
 		work.Queue(resetRejected)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 	pgxtype "github.com/jackc/pgx/v5/pgtype"
@@ -19,9 +18,6 @@ type table struct {
 	children []*childTable
 	// split splits a key into column values. ok is false if no row can have the key.
 	split func(key string) (parts []string, ok bool)
-	// complete is true once this table of unique values is known to be backfilled. See
-	// Target.CompleteValues.
-	complete atomic.Bool
 
 	// selected is the select list for reading a row.
 	selected, selectRows, upsertRows, deleteRows string

@@ -18,61 +18,96 @@ import (
 const (
 	// An applied offset for the nonexistent partition -1 marks a table of unique values as backfilled.
 	markComplete = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number) VALUES ($1, 0, -1, 0, 0)`
-	isComplete   = `SELECT EXISTS (SELECT FROM ` + appliedOffsetTable + ` WHERE concern = $1)`
+	isComplete   = `SELECT EXISTS (SELECT FROM ` + appliedOffsetTable + ` WHERE concern = $1 AND partition = -1)`
+	hasRejected  = `SELECT EXISTS (SELECT FROM ` + rejectedTable + ` WHERE concern = $1)`
 
 	// valuesAtOnce is the number of rows read or written per statement.
 	valuesAtOnce = 1000
 )
 
-// CompleteValues backfills the index table of each unique field from the rows that existed before
-// the platform's first write. Each table is backfilled only once: afterward, rows and their
-// reserved values are written independently, so a row may be out of date. If two rows have the same
-// value, the error names them. Load and Apply also backfill if necessary, but with shorter
-// timeouts.
-func (t *Target) CompleteValues(ctx context.Context) error {
+// CompleteValues backfills the index table of each unique field from the rows, unless the table is
+// marked as complete. Until then, the table cannot be read. If two rows have the same value, the
+// error names them.
+//
+// Changes that precede a unique field have no index changes, so the caller must know that the
+// database has caught up with the log at the given position. If the database is no longer at or
+// past that position, the error wraps storage.ErrStale.
+func (t *Target) CompleteValues(ctx context.Context, at storage.Position) error {
 	for _, m := range t.cfg.Mappings {
-		if err := t.completeValues(ctx, t.tables[m.Concern]); err != nil {
-			if _, ok := errors.AsType[*txn.Error](err); ok {
-				return err
-			}
+		if m.Unique == nil {
+			continue
+		}
+		var done bool
+		err := t.pool.QueryRow(ctx, isComplete, m.Concern).Scan(&done)
+		if err == nil && !done {
+			// The snapshot of the rows must be taken after the lock.
+			err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error { return takeValues(ctx, tx, m, at) })
+		}
+		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {
+			return txn.Errorf(errcode.Unauthenticated, "only the role of the storage workers can backfill the unique index %s: %w", m.Concern, err)
+		}
+		if _, ok := errors.AsType[*txn.Error](err); ok {
+			return err
+		}
+		if err != nil {
 			return schemaError(err)
 		}
 	}
 	return nil
 }
 
-func (t *Target) completeValues(ctx context.Context, tbl *table) error {
-	if tbl == nil || tbl.mapping.Unique == nil || tbl.complete.Load() {
-		return nil
-	}
-	var done bool
-	if err := t.pool.QueryRow(ctx, isComplete, tbl.mapping.Concern).Scan(&done); err != nil {
-		return err
-	}
-	if !done {
-		if err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error { return t.takeValues(ctx, tx, tbl) }); err != nil {
-			if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {
-				return txn.Errorf(errcode.Unavailable, "the unique index %s is not complete yet; a storage worker backfills it when it starts: %w", tbl.mapping.Concern, err)
-			}
-			return err
-		}
-	}
-	tbl.complete.Store(true)
-	return nil
-}
-
 // notAllowed is the SQLSTATE for insufficient_privilege.
 const notAllowed = "42501"
 
-// takeValues backfills a table of unique values, unless the platform has already written to it.
-func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
-	index, of := tbl.mapping, tbl.mapping.Unique.Of
-	// Block writers and concurrent backfills.
-	if _, err := tx.Exec(ctx, passGuard+"; LOCK TABLE "+quote(index.Table)+" IN SHARE ROW EXCLUSIVE MODE"); err != nil {
+// queueComplete adds a statement that fails if t is an index table that has not been backfilled. Like
+// queueCheck, it must precede the reads. The result is not cached, because a restore can undo it.
+func (t *table) queueComplete(work *pgx.Batch) {
+	if t.mapping.Unique == nil {
+		return
+	}
+	work.Queue(isComplete, t.mapping.Concern).QueryRow(func(row pgx.Row) error {
+		var done bool
+		if err := row.Scan(&done); err != nil || done {
+			return err
+		}
+		return txn.Errorf(errcode.Unavailable, "the unique index %s is not complete yet; a storage worker backfills it when the database has caught up with the log; "+
+			"if this persists, run \"status\"", t.mapping.Concern)
+	})
+}
+
+// checkRows returns an error unless the table of m has all changes up to the given position.
+func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at storage.Position) error {
+	var p storage.Position
+	err := tx.QueryRow(ctx, selectBinding).Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.ReadEpoch, &p.Diverged)
+	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return err
+	}
+	if p.Check(at.Log) != nil || p.ReadEpoch < at.ReadEpoch {
+		return txn.Errorf(errcode.Unavailable, "the unique values of table %s cannot be indexed yet: %w", m.Table, storage.ErrStale)
+	}
+	var rejected bool
+	if err := tx.QueryRow(ctx, hasRejected, m.Concern).Scan(&rejected); err != nil || !rejected {
+		return err
+	}
+	return txn.Errorf(errcode.Unavailable, "the unique values of table %s cannot be indexed until its rejected rows are written; the command \"status\" lists them", m.Table)
+}
+
+// takeValues backfills an index table. The table may already have entries from the log. These agree
+// with the rows, because the database holds whole transactions.
+func takeValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, at storage.Position) error {
+	of := index.Unique.Of
+	if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
+		return err
+	}
+	// Block concurrent backfills, and the updates that change unique values.
+	if _, err := tx.Exec(ctx, "LOCK TABLE "+quote(index.Table)+" IN SHARE ROW EXCLUSIVE MODE"); err != nil {
 		return err
 	}
 	var done bool
 	if err := tx.QueryRow(ctx, isComplete, index.Concern).Scan(&done); err != nil || done {
+		return err
+	}
+	if err := checkRows(ctx, tx, of, at); err != nil {
 		return err
 	}
 	columns := make([]string, len(of.Columns))

@@ -38,6 +38,69 @@ func owner(t *testing.T, target *Target, value string) string {
 	return e.GetOwner()
 }
 
+func positionOf(t *testing.T, target *Target) storage.Position {
+	t.Helper()
+	at, err := target.Position(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return at
+}
+
+func checkIncomplete(t *testing.T, target *Target) {
+	t.Helper()
+	if _, err := target.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("Load of an incomplete index: %v", err)
+	}
+	if _, err := target.List(t.Context(), ListRequest{Concern: storagetest.Names}); txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("List of an incomplete index: %v", err)
+	}
+}
+
+// A restore undoes a backfill. Neither reads nor index changes from the log make the index complete
+// again, and a backfill refuses rows that are out of date.
+func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
+	k := storagetest.NewKind()
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
+	target := readyAt(t, cfg)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	put := func(key, user string) storage.Batch {
+		return batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))
+	}
+	must(target.CompleteValues(t.Context(), positionOf(t, target)))
+	execute(t, cfg.DSN, "DELETE FROM "+appliedOffsetTable)
+	checkIncomplete(t, target)
+
+	entry, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: "bob", Owner: "b"})
+	must(err)
+	reserve := batch(storagetest.Names, &rkcyv1.Change{Key: "bob", After: &rkcyv1.Instance{Value: entry, Version: 1}})
+	at := positionOf(t, target)
+	to := storage.Position{Log: at.Log, ReadEpoch: at.ReadEpoch + 1, Applied: map[storage.Partition]storage.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}}}
+	if err := target.CompleteValues(t.Context(), to); !errors.Is(err, storage.ErrStale) {
+		t.Errorf("a backfill of a database that is behind: %v", err)
+	}
+	must(target.Apply(t.Context(), storage.Update{From: at.ReadEpoch, To: to, Batches: []storage.Batch{put("b", "bob"), reserve}}))
+	checkIncomplete(t, target)
+
+	execute(t, cfg.DSN, "ALTER TABLE first ADD CONSTRAINT closed CHECK (false) NOT VALID")
+	must(storagetest.Write(t.Context(), target, put("a", "zoe")))
+	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err == nil || !strings.Contains(err.Error(), "rejected rows") {
+		t.Errorf("a backfill of a table with a rejected row: %v", err)
+	}
+	execute(t, cfg.DSN, "ALTER TABLE first DROP CONSTRAINT closed")
+	_, err = target.RetryRejected(t.Context())
+	must(err)
+	must(target.CompleteValues(t.Context(), positionOf(t, target)))
+	if a, b := owner(t, target, "zoe"), owner(t, target, "bob"); a != "a" || b != "b" {
+		t.Errorf("the owners are %q and %q", a, b)
+	}
+}
+
 // Values of preexisting rows are reserved, even if the table of values is partly filled. A released
 // value is not reserved again, even if its row has not been updated yet.
 func TestUniqueValuesAreBackfilled(t *testing.T) {
@@ -53,6 +116,9 @@ func TestUniqueValuesAreBackfilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	execute(t, cfg.DSN, `INSERT INTO first_name (value, owner, rkcy_version, rkcy_time) VALUES ('user7', '7', 1, now())`)
+	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
+		t.Fatal(err)
+	}
 	for value, want := range map[string]string{"user0": "0", "user7": "7", "user2004": "2004", "User0": "", "user2005": ""} {
 		if got := owner(t, target, value); got != want {
 			t.Errorf("%s is taken by %q, want %q", value, got, want)
@@ -62,7 +128,7 @@ func TestUniqueValuesAreBackfilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := open(t, cfg)
-	if err := again.CompleteValues(t.Context()); err != nil {
+	if err := again.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
 		t.Fatal(err)
 	}
 	if got := owner(t, again, "user0"); got != "" {
@@ -82,12 +148,13 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 	}
 	check := func(want string) {
 		t.Helper()
-		if err := target.CompleteValues(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+		err := target.CompleteValues(t.Context(), positionOf(t, target))
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}
-		_, err := target.Load(t.Context(), storagetest.Names, []string{"zoe"})
+		checkIncomplete(t, target)
 		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Internal {
-			t.Errorf("Load: %v", err)
+			t.Errorf("CompleteValues: %v", err)
 		} else if told, _ := txn.Redact(e); strings.Contains(told.Error(), "zoe") {
 			t.Errorf("the caller's error exposes row data: %v", told)
 		}
@@ -98,7 +165,7 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 	put("b", strings.Repeat("x", 5000))
 	check(`a row of table first has an invalid value in the unique field user: "b"`)
 	put("b", "bob")
-	if err := target.CompleteValues(t.Context()); err != nil {
+	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
 		t.Fatal(err)
 	}
 	if a, b := owner(t, target, "zoe"), owner(t, target, "bob"); a != "a" || b != "b" {
@@ -124,8 +191,10 @@ func TestReadersWaitForValues(t *testing.T) {
 	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("before: %v", err)
 	}
-	// A storage worker calls CompleteValues at startup.
-	if err := target.CompleteValues(t.Context()); err != nil {
+	if err := reader.CompleteValues(t.Context(), positionOf(t, reader)); txn.CodeOf(err) != errcode.Unauthenticated {
+		t.Errorf("a backfill by the reader: %v", err)
+	}
+	if err := target.CompleteValues(t.Context(), positionOf(t, target)); err != nil {
 		t.Fatal(err)
 	}
 	if got := owner(t, reader, "zoe"); got != "a" {

@@ -38,7 +38,9 @@ type statusBoard struct {
 	oldest map[string]time.Time
 	// outage and stopped are the current failures of the target and of the log, or "".
 	outage, stopped string
-	rejected        []storage.RejectedRow
+	// values is the current failure to backfill a unique index, or "".
+	values   string
+	rejected []storage.RejectedRow
 }
 
 // Status returns the writer's current status for a Concern. It is safe for concurrent use.
@@ -48,7 +50,7 @@ func (w *Writer) Status(concern string) Status {
 	defer b.mu.Unlock()
 	s := b.counts[concern]
 	s.Unavailable, s.Stopped, s.Oldest = b.outage != "", b.stopped, b.oldest[concern]
-	reasons := []string{b.outage, b.stopped}
+	reasons := []string{b.outage, b.stopped, b.values}
 	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r storage.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
 		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s", len(rows), concern, rows[0].Key, rows[0].Reason))
 	}

@@ -28,7 +28,7 @@ type Config struct {
 	Stream kafka.Config
 	// Published returns the current configuration of the platform.
 	Published func() *rkcyv1.PlatformConfig
-	// Target is the database to write to.
+	// Target is the database to write to. If it is an IndexedTarget, the writer also backfills it.
 	Target storage.Target
 	// TargetName is the name of the target in the platform file.
 	TargetName string
@@ -118,6 +118,10 @@ type Writer struct {
 	status    statusBoard
 	// active is true while the group has assigned the epoch topic to this writer.
 	active atomic.Bool
+	// caughtUp is the position at which the session has caught up with the log, or nil if it has not.
+	caughtUp atomic.Pointer[storage.Position]
+	// wakeValues tells watchValues that caughtUp has been set.
+	wakeValues chan struct{}
 
 	// The remaining fields belong to the goroutine that calls Run.
 
@@ -150,7 +154,7 @@ func New(cfg Config) (*Writer, error) {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
 	return &Writer{
-		cfg: cfg, names: names, epochs: record.TopicPartition{Topic: names.EpochTopic()}, telemetry: telemetry,
+		cfg: cfg, names: names, epochs: record.TopicPartition{Topic: names.EpochTopic()}, telemetry: telemetry, wakeValues: make(chan struct{}, 1),
 		status: statusBoard{counts: map[string]Status{}}, uncommitted: map[record.TopicPartition]kafka.Position{},
 	}, nil
 }
@@ -173,6 +177,9 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	background.Go(func() { w.watchRejected(ctx) })
+	if target, ok := w.cfg.Target.(IndexedTarget); ok {
+		background.Go(func() { w.watchValues(ctx, target) })
+	}
 	for ctx.Err() == nil {
 		if err := w.step(ctx); err != nil {
 			return errors.Join(fmt.Errorf("storage writer: %w", err), w.group.Close())
@@ -246,14 +253,14 @@ func (w *Writer) work(ctx context.Context) error {
 	if err := w.recheck(ctx); err != nil {
 		return err
 	}
+	w.noteCaughtUp()
 	if err := s.prepare(ctx); err != nil {
 		return err
 	}
 	if s.update == nil {
 		// Only an update shows that a failure is over, unless there is nothing to write. A new
 		// session needs some time to fetch the record at which the last one has failed.
-		idle := s.cut == nil && s.frontier.ReadEpoch() == s.position.ReadEpoch && s.frontier.Next() >= w.endOfReports
-		if idle && (w.blockage.ok() || time.Since(s.began) > w.cfg.RetryMax) {
+		if w.isIdle() && (w.blockage.ok() || time.Since(s.began) > w.cfg.RetryMax) {
 			w.recovered()
 		}
 		return nil
@@ -312,6 +319,7 @@ func (w *Writer) endSession() {
 		w.session.follower.Close()
 		w.session.checker.Close()
 		w.session = nil
+		w.caughtUp.Store(nil)
 	}
 }
 

@@ -22,7 +22,7 @@ type memory struct{ *storagetest.Memory }
 func (memory) CheckSchema(context.Context) error { return nil }
 
 // CompleteValues implements node.Target. No other program writes rows, so it does nothing.
-func (memory) CompleteValues(context.Context) error { return nil }
+func (memory) CompleteValues(context.Context, storage.Position) error { return nil }
 
 // List implements node.Target.
 func (memory) List(context.Context, pg.ListRequest) (*pg.Page, error) {
@@ -141,11 +141,11 @@ func (o outage) CheckSchema(ctx context.Context) error {
 }
 
 // CompleteValues implements node.Target.
-func (o outage) CompleteValues(ctx context.Context) error {
+func (o outage) CompleteValues(ctx context.Context, at storage.Position) error {
 	if err := o.check(); err != nil {
 		return err
 	}
-	return o.Target.CompleteValues(ctx)
+	return o.Target.CompleteValues(ctx, at)
 }
 
 // StopStorage makes the database unreachable, for all nodes, until StartStorage

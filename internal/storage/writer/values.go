@@ -1,0 +1,112 @@
+package writer
+
+import (
+	"context"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// IndexedTarget is a target that has index tables for unique fields.
+type IndexedTarget interface {
+	storage.Target
+	// CompleteValues backfills the index tables that are not complete from the rows. The target must
+	// have caught up with the log at the given position. The call may take a long time. Its error has
+	// errcode.Unavailable if the database is unreachable, is no longer at or past the position, or has
+	// rejected some of the rows.
+	CompleteValues(ctx context.Context, at storage.Position) error
+}
+
+// CompleteValues backfills the index tables of a target that has applied all reports in the log, as
+// at the first start of a platform. It leaves any other target to its storage worker. Even a database
+// that has never been written may be behind, and the offsets of the consumer group prove nothing,
+// because they follow a restored database back.
+func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target IndexedTarget) error {
+	at, current, err := isCurrent(ctx, log, config, target)
+	if err != nil {
+		return txn.Errorf(errcode.Unavailable, "compare the database with the log: %w", err)
+	}
+	if !current {
+		return nil
+	}
+	return target.CompleteValues(ctx, storage.Position{Log: topology.LogOf(config), ReadEpoch: at.ReadEpoch})
+}
+
+// isCurrent returns the position of a target, and reports whether it is at the end of the log.
+func isCurrent(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target storage.Target) (at storage.Position, current bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	if at, err = target.Position(ctx); err != nil || checkBinding(config, at) != nil {
+		return at, false, err
+	}
+	f, err := frontier.Decode(at.Frontier)
+	if err != nil {
+		return at, false, err
+	}
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		return at, false, err
+	}
+	defer admin.Close()
+	epochs := record.TopicPartition{Topic: topology.NewNames(config).EpochTopic()}
+	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{epochs})
+	return at, err == nil && ends[epochs] == f.Next(), err
+}
+
+// isIdle reports whether the target has every cut that the session has seen, including those that were
+// complete when the session began.
+func (w *Writer) isIdle() bool {
+	s := w.session
+	return s.update == nil && s.cut == nil && s.frontier.ReadEpoch() == s.position.ReadEpoch && s.frontier.Next() >= w.endOfReports
+}
+
+// noteCaughtUp lets watchValues proceed once the session has caught up.
+func (w *Writer) noteCaughtUp() {
+	if w.caughtUp.Load() != nil || !w.isIdle() {
+		return
+	}
+	w.caughtUp.Store(&storage.Position{Log: w.session.position.Log, ReadEpoch: w.session.position.ReadEpoch})
+	select {
+	case w.wakeValues <- struct{}{}:
+	default:
+	}
+}
+
+// watchValues keeps the index tables complete while the session has caught up. It repeats the check,
+// because a database can lose the result of a backfill and keep its position. It runs on its own
+// goroutine until ctx ends, so that neither a slow nor a failing backfill stops the writer.
+func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
+	var failure backoff
+	tick := time.NewTicker(positionInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.wakeValues:
+		case <-tick.C:
+		}
+		if at := w.caughtUp.Load(); at == nil {
+			failure = backoff{}
+		} else if failure.due() {
+			switch err := target.CompleteValues(ctx, *at); {
+			case err == nil:
+				failure = backoff{}
+			case ctx.Err() != nil, txn.CodeOf(err) == errcode.Unavailable: // the status already has the cause
+				w.cfg.Logger.Debug("cannot check or backfill the unique indexes", "error", err)
+			case failure.fail(maxRetryInterval, err):
+				w.cfg.Logger.Error("cannot index the unique values of existing rows; retrying", "error", err)
+			}
+		}
+		w.status.mu.Lock()
+		w.status.values = failure.reason
+		w.status.mu.Unlock()
+	}
+}

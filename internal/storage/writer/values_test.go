@@ -1,0 +1,54 @@
+package writer_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// indexed is a target whose backfill is a function.
+type indexed struct {
+	storage.Target
+	complete func(storage.Position) error
+}
+
+func (x indexed) CompleteValues(_ context.Context, at storage.Position) error { return x.complete(at) }
+
+// A database that is behind is backfilled only when it has caught up. A failing backfill is reported
+// and retried, and does not stop the writer.
+func TestBackfillWaitsForCatchUp(t *testing.T) {
+	r := newRig(t, 2)
+	r.random(1000)
+	r.closeEpoch()
+	end, rows := r.readEpoch, memory(r)
+	errDuplicate := errors.New("two rows have the same value")
+	var fixed atomic.Bool
+	target := indexed{rows, func(at storage.Position) error {
+		if at.ReadEpoch < end {
+			t.Errorf("a backfill at read epoch %d, but the log had reached %d", at.ReadEpoch, end)
+		}
+		if !fixed.Load() {
+			return errDuplicate
+		}
+		return nil
+	}}
+	if err := writer.CompleteValues(t.Context(), r.cfg, r.published, target); err != nil {
+		t.Errorf("a start with a database that is behind: %v", err)
+	}
+	w, _ := r.start(target, func(c *writer.Config) { c.BatchMax = 50 })
+	r.await("the failure", func() bool { return strings.Contains(w.Status(storagetest.First).Failing, errDuplicate.Error()) })
+	r.random(100)
+	r.awaitOffsets()
+	r.check(rows)
+	if err := writer.CompleteValues(t.Context(), r.cfg, r.published, target); !errors.Is(err, errDuplicate) {
+		t.Errorf("a start with a database that has caught up: %v", err)
+	}
+	fixed.Store(true)
+	r.awaitHealthy(w)
+}
