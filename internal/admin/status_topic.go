@@ -73,15 +73,31 @@ func unchecked(what string, err error) []string {
 	return []string{Problem(what+" could not be checked: "+txn.AsError(err).Message, "check that all brokers are running")}
 }
 
-// checkSettings returns a problem for each topic whose deletion settings were changed manually.
+// checkSettings returns a problem for each topic whose deletion settings were changed manually, and
+// one for all topics whose message limit is too low.
 func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
 	drift, err := rollout.Drift(ctx, l.admin, l.service.Router.Config())
+	var low []string
 	for _, topic := range slices.Sorted(maps.Keys(drift)) {
+		if drift[topic][kafka.SettingMessageBytes] != "" {
+			low = append(low, topic)
+		}
+		if delete(drift[topic], kafka.SettingMessageBytes); len(drift[topic]) == 0 {
+			continue
+		}
 		settings := strings.Join(slices.Sorted(maps.Keys(drift[topic])), " and ")
 		problems = append(problems, Problem(fmt.Sprintf("topic %s does not have the published %s, so the brokers may delete needed records or keep obsolete ones", topic, settings),
 			l.service.command("platform update")+" restores the settings"))
+	}
+	if len(low) > 0 {
+		which := "topic " + low[0]
+		if len(low) > 1 {
+			which += fmt.Sprintf(" and %d more", len(low)-1)
+		}
+		problems = append(problems, Problem(fmt.Sprintf("the %s of %s is below the published limit, so the brokers may reject records", kafka.SettingMessageBytes, which),
+			l.service.command("platform update")+" raises it, or set kafka.max_message_bytes to the brokers' limit if they do not allow that"))
 	}
 	return problems, unchecked("the topic settings", err)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -328,6 +329,9 @@ func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.Pla
 		for _, name := range []string{"cleanup.policy", "retention.ms", "retention.bytes", "max.message.bytes", "min.insync.replicas"} {
 			want, asked := spec.Config[name]
 			have, known := configs[spec.Name][name]
+			if n, err := strconv.Atoi(have); name == kafka.SettingMessageBytes && err == nil && n > topology.MessageBytes(p) {
+				continue // a higher limit is harmless
+			}
 			if asked && known && have != want {
 				wrong = true
 				remedy := fmt.Sprintf("restore %s=%s with kafka-configs", name, want)

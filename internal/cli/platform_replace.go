@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -69,6 +70,9 @@ prompt. If you use --json, you must also pass --yes.`,
 				if err := confirm(cmd, cfg.GetName()); err != nil {
 					return err
 				}
+			}
+			if err := checkReplacement(ctx, brokers, cfg); err != nil {
+				return err
 			}
 			for _, t := range cfg.GetStorage().GetTargets() {
 				if err := emptyTarget(ctx, app, t); err != nil {
@@ -128,6 +132,20 @@ func replaceResultOf(cfg platformfile.Config, removal *rollout.Removal, version 
 		r.Targets = append(r.Targets, t.GetName())
 	}
 	return r
+}
+
+// checkReplacement returns an error if the brokers cannot host the new platform.
+func checkReplacement(ctx context.Context, brokers kafka.Config, cfg platformfile.Config) error {
+	admin, err := kafka.NewAdmin(brokers)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	config, err := rollout.FirstConfig(ctx, admin, cfg)
+	if err != nil {
+		return err
+	}
+	return rollout.CheckMessageLimit(ctx, brokers, config)
 }
 
 // emptyTarget deletes the rows of a storage target.

@@ -5,11 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
@@ -79,6 +82,32 @@ func TestReplace(t *testing.T) {
 		t.Errorf("as JSON: %+v", replaced)
 	}
 	s.want(t, 3, []string{"does not exist"}, "instance", "show", "player", "p1")
+}
+
+func TestReplaceChecksMessageLimitFirst(t *testing.T) {
+	t.Parallel()
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cluster.Close()
+	cluster.ControlKey(kmsg.CreateTopics.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		for _, topic := range r.(*kmsg.CreateTopicsRequest).Topics {
+			for i, c := range topic.Configs {
+				if c.Name == kafka.SettingMessageBytes {
+					topic.Configs[i].Value = new("1048576")
+				}
+			}
+		}
+		return nil, nil, false
+	})
+	s := newServers(t)
+	s = s.rewrite(t, s.kafka, cluster.ListenAddrs()[0]).rewrite(t, "kafka: {", "development: true\nkafka: {max_message_bytes: 1MiB, ")
+	s.want(t, 0, nil, "platform", "update")
+	s.want(t, 0, nil, "db", "migrate")
+	s = s.rewrite(t, "1MiB", "2MiB")
+	s.want(t, 3, []string{"lower message limit"}, "platform", "replace", "--yes")
+	s.want(t, 0, []string{"version 1"}, "platform", "show")
 }
 
 // player returns a client of a node's edge.

@@ -41,17 +41,15 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names,
 	if faults := d.check(instances, numbered); len(faults) > 0 {
 		return nil, faults
 	}
-	r := &Replacement{log: log.WithDefaults(), names: names, version: 1, wanted: &rkcyv1.ConfigVersion{Concern: d.Name}}
+	wanted, err := d.encode(instances)
+	if err != nil {
+		return nil, err
+	}
+	r := &Replacement{log: log.WithDefaults(), names: names, version: 1, wanted: wanted}
 	after := map[string]proto.Message{}
 	for _, m := range instances {
-		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-		if err != nil {
-			return nil, txn.Errorf(errcode.InvalidArgument, "instance %q of %s: %w", d.KeyOf(m), d.Name, err)
-		}
 		after[d.KeyOf(m)] = m
-		r.wanted.Instances = append(r.wanted.Instances, &rkcyv1.ConfigInstance{Key: d.KeyOf(m), Value: value})
 	}
-	slices.SortFunc(r.wanted.Instances, func(a, b *rkcyv1.ConfigInstance) int { return strings.Compare(a.GetKey(), b.GetKey()) })
 	if err := Read(ctx, log, names, func(v *rkcyv1.ConfigVersion) {
 		r.version = v.GetVersion() + 1
 		if v.GetConcern() == d.Name {
@@ -60,7 +58,11 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names,
 	}); err != nil {
 		return nil, err
 	}
-	if err := r.checkSize(ctx); err != nil {
+	state, err := registry.Read(ctx, r.log, names)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkSize(wanted, topology.MessageBytes(state.Current.GetConfig())); err != nil {
 		return nil, err
 	}
 	before, err := d.Decode(r.Current)
@@ -71,14 +73,31 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names,
 	return r, nil
 }
 
-// checkSize returns an error if the set is too large for the published message limit.
-func (r *Replacement) checkSize(ctx context.Context) error {
-	state, err := registry.Read(ctx, r.log, r.names)
+// encode returns an unnumbered version with the given instances.
+func (d Definition) encode(instances []proto.Message) (*rkcyv1.ConfigVersion, error) {
+	v := &rkcyv1.ConfigVersion{Concern: d.Name}
+	for _, m := range instances {
+		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+		if err != nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "instance %q of %s: %w", d.KeyOf(m), d.Name, err)
+		}
+		v.Instances = append(v.Instances, &rkcyv1.ConfigInstance{Key: d.KeyOf(m), Value: value})
+	}
+	slices.SortFunc(v.Instances, func(a, b *rkcyv1.ConfigInstance) int { return strings.Compare(a.GetKey(), b.GetKey()) })
+	return v, nil
+}
+
+// CheckSize returns an error if a set is too large to be published under the given message limit.
+func CheckSize(d Definition, instances []proto.Message, messageBytes int) error {
+	v, err := d.encode(instances)
 	if err != nil {
 		return err
 	}
-	messageBytes := topology.MessageBytes(state.Current.GetConfig())
-	if size, limit := proto.Size(r.wanted), txnplan.RecordBytes(messageBytes); size > limit {
+	return checkSize(v, messageBytes)
+}
+
+func checkSize(v *rkcyv1.ConfigVersion, messageBytes int) error {
+	if size, limit := proto.Size(v), txnplan.RecordBytes(messageBytes); size > limit {
 		return protofile.Faults{{Message: fmt.Sprintf("the set has %d bytes; at most %d are allowed while kafka.max_message_bytes is %d", size, limit, messageBytes)}}
 	}
 	return nil

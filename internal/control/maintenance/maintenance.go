@@ -224,6 +224,13 @@ func (w *Worker) fenceLateMembers(ctx context.Context) error {
 // records any correction in the audit log.
 func (w *Worker) RestoreSettings(ctx context.Context) error {
 	drift, err := rollout.Drift(ctx, w.admin, w.cfg.Router.Config())
+	// Leave the message limit to "platform update". Brokers that refuse it would refuse the other settings
+	// of the same request, in every round.
+	for topic, config := range drift {
+		if delete(config, kafka.SettingMessageBytes); len(config) == 0 {
+			delete(drift, topic)
+		}
+	}
 	if err != nil || len(drift) == 0 {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,7 +33,7 @@ func CheckMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 	}
 	defer admin.Close()
 	limit := topology.MessageBytes(p)
-	topic := topology.NewNames(p).Of(topology.ReservedConcern, topology.Kind("probe-"+strings.ToLower(rand.Text()[:8])), topology.FirstGeneration)
+	topic := topology.NewNames(p).Of(topology.ReservedConcern, topology.KindProbe+topology.Kind(strings.ToLower(rand.Text()[:8])), topology.FirstGeneration)
 	switch err := admin.ProbeMessageLimit(ctx, topic, int(p.GetReplicationFactor()), limit); {
 	case errors.Is(err, kafka.ErrLowerLimit):
 		return txn.Errorf(errcode.FailedPrecondition,
@@ -42,35 +44,38 @@ func CheckMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 	return nil
 }
 
-// prepareMessageLimit does the work that must precede the publication of a new message limit.
-func (u *Update) prepareMessageLimit(ctx context.Context, admin *kafka.Admin) error {
-	have, want := topology.MessageBytes(u.Current.GetConfig()), topology.MessageBytes(u.Wanted)
-	if u.Current != nil && have == want {
-		return nil
-	}
-	if err := CheckMessageLimit(ctx, u.log, u.Wanted); err != nil || u.Current == nil {
+// RaiseMessageLimit raises the message limit of p's existing topics to that of p. It leaves a higher limit
+// unchanged, because a concurrent update may be about to publish it.
+func RaiseMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.PlatformConfig) error {
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
 		return err
 	}
-	topics, err := admin.Topics(ctx)
+	defer admin.Close()
+	existing, err := admin.Topics(ctx)
 	if err != nil {
 		return registry.Unavailable(err)
 	}
-	if want < have {
-		return u.checkLowerLimit(ctx, admin, topics)
+	var topics []string
+	for _, spec := range topology.Topics(p) {
+		topics = append(topics, spec.Name)
 	}
-	// Processes use a higher limit as soon as it is published, so the topics need it first.
-	settings, names := map[string]map[string]string{}, topology.NewNames(u.Wanted)
-	raise := func(topic string) {
-		if _, exists := topics[topic]; exists {
-			settings[topic] = map[string]string{kafka.SettingMessageBytes: strconv.Itoa(want)}
+	for _, c := range p.GetConcerns() {
+		for _, r := range c.GetRetired() { // a worker that has only retired partitions commits to one of their journals
+			topics = append(topics, topology.NewNames(p).Of(c.GetName(), topology.KindJournal, r.GetGeneration()))
 		}
 	}
-	for _, spec := range topology.Topics(u.Wanted) {
-		raise(spec.Name)
+	configs, err := admin.TopicConfigs(ctx, slices.DeleteFunc(topics, func(topic string) bool {
+		_, exists := existing[topic]
+		return !exists
+	}))
+	if err != nil {
+		return registry.Unavailable(err)
 	}
-	for _, c := range u.Wanted.GetConcerns() {
-		for _, r := range c.GetRetired() { // a worker that has only retired partitions commits to one of their journals
-			raise(names.Of(c.GetName(), topology.KindJournal, r.GetGeneration()))
+	settings, want := map[string]map[string]string{}, topology.MessageBytes(p)
+	for topic, config := range configs {
+		if have, err := strconv.Atoi(config[kafka.SettingMessageBytes]); err != nil || have < want {
+			settings[topic] = map[string]string{kafka.SettingMessageBytes: strconv.Itoa(want)}
 		}
 	}
 	if err := admin.AlterTopics(ctx, settings); err != nil {
@@ -79,19 +84,71 @@ func (u *Update) prepareMessageLimit(ctx context.Context, admin *kafka.Admin) er
 	return nil
 }
 
-// checkLowerLimit returns a FailedPrecondition error unless all processes are stopped, and they can finish
-// all work in the log under the wanted message limit. A committed record that can no longer be written
-// would stop its partition forever.
-func (u *Update) checkLowerLimit(ctx context.Context, admin *kafka.Admin, topics map[string]int) error {
+// prepareMessageLimit does the work that must precede the publication of the wanted message limit. It
+// removes the changes that it has made from settings. The caller must call recheck just before it publishes.
+func (u *Update) prepareMessageLimit(ctx context.Context, admin *kafka.Admin, settings map[string]map[string]string) (recheck func() error, err error) {
+	have, want := topology.MessageBytes(u.Current.GetConfig()), topology.MessageBytes(u.Wanted)
+	recheck = func() error { return nil }
+	repair := slices.ContainsFunc(u.Actions, func(a Action) bool {
+		return a.Kind == ActionAlterTopic && a.Topic.Config[kafka.SettingMessageBytes] != ""
+	})
+	if u.Current != nil && have == want && !repair {
+		return recheck, nil
+	}
+	if err := CheckMessageLimit(ctx, u.log, u.Wanted); err != nil || u.Current == nil {
+		return recheck, err
+	}
+	if want < have {
+		if recheck, err = checkStopped(ctx, admin, topology.NewNames(u.Wanted)); err != nil {
+			return nil, err
+		}
+		return recheck, u.checkLowerLimit(ctx, admin)
+	}
+	for topic, config := range settings {
+		if delete(config, kafka.SettingMessageBytes); len(config) == 0 {
+			delete(settings, topic)
+		}
+	}
+	// Processes use a higher limit as soon as it is published, so the topics need it first.
+	return recheck, RaiseMessageLimit(ctx, u.log, u.Wanted)
+}
+
+// checkStopped returns a FailedPrecondition error if a process is running. recheck does the same, and
+// returns an Aborted error if a process may have run in between.
+func checkStopped(ctx context.Context, admin *kafka.Admin, names topology.Names) (recheck func() error, err error) {
+	platform := record.TopicPartition{Topic: names.PlatformTopic()}
+	check := func() (end int64, err error) {
+		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{platform})
+		if err != nil {
+			return 0, registry.Unavailable(err)
+		}
+		alive, err := registry.Alive(ctx, admin, names)
+		if len(alive) > 0 {
+			err = txn.Errorf(errcode.FailedPrecondition,
+				"kafka.max_message_bytes cannot be lowered while processes are still running; stop all %d of them first; nothing was changed", len(alive))
+		}
+		return ends[platform], err
+	}
+	before, err := check()
+	return func() error {
+		after, err := check()
+		if err == nil && after != before { // every process announces itself in the platform topic
+			err = txn.Errorf(errcode.Aborted,
+				"kafka.max_message_bytes was not lowered, because a process or another command used the platform meanwhile; nothing was changed, so try again")
+		}
+		return err
+	}, err
+}
+
+// checkLowerLimit returns a FailedPrecondition error unless the stopped processes can finish all work in the
+// log under the wanted message limit. A committed record that can no longer be written would stop its
+// partition forever.
+func (u *Update) checkLowerLimit(ctx context.Context, admin *kafka.Admin) error {
 	current := u.Current.GetConfig()
 	names := topology.NewNames(current)
-	alive, err := registry.Alive(ctx, admin, names)
+	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return err
-	}
-	if len(alive) > 0 {
-		return txn.Errorf(errcode.FailedPrecondition,
-			"kafka.max_message_bytes cannot be lowered while processes are still running; stop all %d of them first; nothing was changed", len(alive))
+		return registry.Unavailable(err)
 	}
 	s := &sizeScan{log: u.log, names: names, messageBytes: topology.MessageBytes(u.Wanted), tails: map[engine.JournalPosition]*engine.Tail{}}
 	if s.reader, err = kafka.NewReader(u.log); err != nil {
@@ -177,7 +234,13 @@ func (s *sizeScan) partition(ctx context.Context, c *rkcyv1.ConcernConfig, retir
 		}
 	}
 	for _, key := range live.Keys() {
-		if err := s.check(state, len(key)+proto.Size(live.Get(key))); err != nil {
+		m := live.Get(key)
+		if v := m.GetSuspendedVisit(); v != nil {
+			if err := s.checkVisit(state, v.GetVisit(), v.GetCall() != nil); err != nil {
+				return err
+			}
+		}
+		if err := s.checkRecord(state, len(key)+proto.Size(m)); err != nil {
 			return err
 		}
 	}
@@ -186,11 +249,14 @@ func (s *sizeScan) partition(ctx context.Context, c *rkcyv1.ConcernConfig, retir
 		next = max(next, ends[partition])
 	}
 	_, err = s.reader.ReadTo(ctx, process, next, func(r record.Record) error {
-		// A processor rejects an oversized request, but a retired partition would have to forward it.
-		if err := s.check(process, len(r.Key)+len(r.Value)); err != nil && (retired != nil || !isRequest(r.Value)) {
-			return err
+		if v := visitOf(r); v != nil && !isRequest(v) {
+			if err := s.checkVisit(process, v, false); err != nil {
+				return err
+			}
+		} else if v != nil && retired == nil {
+			return nil // a processor rejects an oversized request, but a retired partition would have to forward it
 		}
-		return nil
+		return s.checkRecord(process, len(r.Key)+len(r.Value))
 	})
 	return err
 }
@@ -207,9 +273,21 @@ func (s *sizeScan) tail(ctx context.Context, at engine.JournalPosition) (*engine
 			return nil, err
 		}
 	}
+	for _, m := range t.Messages {
+		if _, _, _, kind, _, _ := topology.ParseTopic(m.Topic); kind != topology.KindProcess {
+			continue
+		}
+		for _, r := range m.Split() {
+			if v := visitOf(r); v != nil {
+				if err := s.checkVisit(at.Journal, v, false); err != nil {
+					return nil, err
+				}
+			}
+		}
+	}
 	for _, list := range [][]record.Record{t.State, t.Changes, t.Messages, t.Responses} {
 		for _, r := range list {
-			if err := s.check(at.Journal, len(r.Key)+len(r.Value)); err != nil {
+			if err := s.checkRecord(at.Journal, len(r.Key)+len(r.Value)); err != nil {
 				return nil, err
 			}
 		}
@@ -218,9 +296,25 @@ func (s *sizeScan) tail(ctx context.Context, at engine.JournalPosition) (*engine
 	return t, nil
 }
 
-// check returns an error if a record in tp is too large.
-func (s *sizeScan) check(tp record.TopicPartition, size int) error {
-	limit := txnplan.InputBytes(s.messageBytes)
+// checkVisit returns an error if a visit in tp is too large to continue, or belongs to a running saga.
+// called is true if the visit may have made an external call.
+func (s *sizeScan) checkVisit(tp record.TopicPartition, v *rkcyv1.Visit, called bool) error {
+	// Even a small saga may have written an instance that its compensation could no longer write.
+	if txnplan.IsSaga(v.GetTxn()) && (called || v.GetVisit() > 0 || len(v.GetResults()) > 0) {
+		id, _ := protocol.IDFromBytes(v.GetTxn().GetId()) // only for the message
+		return txn.Errorf(errcode.FailedPrecondition,
+			"kafka.max_message_bytes cannot be lowered while sagas are running: %s[%d] has saga %s, which could then be impossible to undo; "+
+				"start the processes, let the sagas end (see \"txn list\"), and stop them again; nothing was changed", tp.Topic, tp.Partition, id)
+	}
+	return s.check(tp, proto.Size(v), txnplan.RecordBytes(s.messageBytes))
+}
+
+// checkRecord returns an error if a record in tp is too large to be written again.
+func (s *sizeScan) checkRecord(tp record.TopicPartition, size int) error {
+	return s.check(tp, size, txnplan.InputBytes(s.messageBytes))
+}
+
+func (s *sizeScan) check(tp record.TopicPartition, size, limit int) error {
 	if size <= limit {
 		return nil
 	}
@@ -230,12 +324,16 @@ func (s *sizeScan) check(tp record.TopicPartition, size int) error {
 		s.messageBytes, tp.Topic, tp.Partition, size, limit)
 }
 
-// isRequest reports whether a process record is a visit of a transaction that has had no effect yet.
-func isRequest(value []byte) bool {
-	r := &rkcyv1.ProcessRecord{}
-	if proto.Unmarshal(value, r) != nil {
-		return false
+// visitOf returns the visit in a process record, or nil if it has none.
+func visitOf(r record.Record) *rkcyv1.Visit {
+	m := &rkcyv1.ProcessRecord{}
+	if proto.Unmarshal(r.Value, m) != nil {
+		return nil
 	}
-	v := r.GetVisit()
-	return v != nil && len(v.GetResults())+len(v.GetParticipants()) == 0
+	return m.GetVisit()
+}
+
+// isRequest reports whether a visit's transaction has had no effect yet, and is not accepted work.
+func isRequest(v *rkcyv1.Visit) bool {
+	return len(v.GetResults())+len(v.GetParticipants()) == 0 && !v.GetTxn().GetAccepted() && v.GetTxn().GetNotBeforeMs() == 0
 }

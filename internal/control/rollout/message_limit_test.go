@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -142,6 +143,52 @@ func TestUpdateRaisesMessageLimit(t *testing.T) {
 	wantLimit(t, log, 10<<20)
 }
 
+func TestUpdateRepairsOnlyLowerTopicLimits(t *testing.T) {
+	log, file := registrytest.Broker(t, 1), strings.Replace(limited, "1MiB", "2MiB", 1)
+	registrytest.Update(t, log, limited)
+	admin := must[*kafka.Admin](t)(kafka.NewAdmin(log))
+	defer admin.Close()
+	topic := registrytest.Parse(t, limited).Names().ConfigTopic()
+	// The first update raises the limit, and the second has the same file.
+	for _, c := range []struct{ before, after string }{{"4194304", "4194304"}, {"1048576", "2097152"}} {
+		if err := admin.AlterTopics(t.Context(), map[string]map[string]string{topic: {kafka.SettingMessageBytes: c.before}}); err != nil {
+			t.Fatal(err)
+		}
+		registrytest.Update(t, log, file)
+		if got := must[map[string]map[string]string](t)(admin.TopicConfigs(t.Context(), []string{topic}))[topic][kafka.SettingMessageBytes]; got != c.after {
+			t.Errorf("the limit %s became %s, want %s", c.before, got, c.after)
+		}
+	}
+	wantLimit(t, log, 2<<20)
+}
+
+func TestLoweringMessageLimitNoticesProcessDuringScan(t *testing.T) {
+	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
+	defer cluster.Close()
+	log := kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}
+	_, v := registrytest.Update(t, log, registrytest.Small)
+	u := must[*rollout.Update](t)(rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, limited)))
+	var ran atomic.Bool
+	cluster.ControlKey(kmsg.DescribeGroups.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+		if !ran.Swap(true) {
+			cluster.SleepControl(func() { // a process starts and stops before the first check gets its response
+				m := registry.NewMembership(log, topology.NewNames(v.GetConfig()), &rkcyv1.Member{Id: "one"}, 6*time.Second)
+				ctx, cancel := context.WithCancel(t.Context())
+				var wg sync.WaitGroup
+				wg.Go(func() { _ = m.Run(ctx) })
+				<-m.Joined()
+				cancel()
+				wg.Wait()
+			})
+		}
+		return nil, nil, false
+	})
+	if _, err := u.Apply(t.Context(), "tester"); txn.CodeOf(err) != errcode.Aborted {
+		t.Fatalf("got %v, want ABORTED", err)
+	}
+	wantLimit(t, log, 10<<20)
+}
+
 func TestLoweringMessageLimitRequiresStoppedProcesses(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	_, v := registrytest.Update(t, log, registrytest.Small)
@@ -164,17 +211,28 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 	names, large := registrytest.Parse(t, limited).Names(), make([]byte, 900_000)
 	encode := func(m proto.Message) []byte { return must[[]byte](t)(proto.Marshal(m)) }
 	visit := func(v *rkcyv1.Visit) record.Record {
-		v.Txn = &rkcyv1.Transaction{Steps: []*rkcyv1.Step{{Payload: large}}}
+		if v.Txn == nil {
+			v.Txn = &rkcyv1.Transaction{Steps: []*rkcyv1.Step{{Payload: large}}}
+		}
 		return record.Record{Topic: names.ProcessTopic("player"), Partition: 1, Value: encode(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
 	}
 	request, continued := visit(&rkcyv1.Visit{}), visit(&rkcyv1.Visit{Visit: 1, Results: []*rkcyv1.StepResult{{Version: 1}}})
 	state := record.Record{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("q"), Sequence: 1, Value: encode(
 		&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{Value: large}}})}
 	tombstone := record.Record{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 2}
+	suspended := func(v *rkcyv1.SuspendedVisit) []record.Record {
+		value := encode(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: v}})
+		return []record.Record{{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 1, Value: value}}
+	}
+	delayed := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{NotBeforeMs: 1, Steps: []*rkcyv1.Step{{Payload: large[:500_000]}}}}
+	newSaga := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Mode: rkcyv1.Mode_MODE_SAGA}}
+	saga := &rkcyv1.Visit{Txn: newSaga.GetTxn(), Visit: 1, Results: []*rkcyv1.StepResult{{Version: 1}}}
+	const running = "sagas are running"
 	for name, c := range map[string]struct {
 		records []record.Record
 		next    int64           // the checkpoint's offset in the process topic
 		changes []record.Record // the effects of a commit after the checkpoint
+		unsent  []record.Record // the messages of that commit
 		blocker string
 	}{
 		"request":         {records: []record.Record{request}},
@@ -182,6 +240,12 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 		"processed visit": {records: []record.Record{continued}, next: 1},
 		"live state":      {records: []record.Record{state}, blocker: state.Topic + "[1]"},
 		"deleted state":   {records: []record.Record{tombstone, state}},
+		"timer":           {records: suspended(&rkcyv1.SuspendedVisit{Visit: delayed, DueMs: 1}), blocker: "at most 419430"},
+		"accepted work":   {records: []record.Record{visit(delayed)}, blocker: "at most 419430"},
+		"delayed saga":    {records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, DueMs: 1})},
+		"calling saga":    {records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, Call: &rkcyv1.CallState{SinceMs: 1}}), blocker: running},
+		"running saga":    {records: []record.Record{visit(saga)}, blocker: running},
+		"unsent saga":     {unsent: []record.Record{visit(saga)}, blocker: running},
 		"unsent change":   {changes: []record.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic("player") + "[0]"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -191,7 +255,7 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 			defer p.Close()
 			j := must[*journal.Journal](t)(journal.Acquire(t.Context(), log, p, record.TopicPartition{Topic: names.JournalTopic("player")}))
 			checkpoint := engine.Checkpoint{Epoch: 1, Next: c.next, Writer: j.Writer(), Journal: j.Partition(), From: j.Next()}
-			batch := &engine.Batch{Effects: engine.Effects{Changes: c.changes}, Offset: j.Next()}
+			batch := &engine.Batch{Effects: engine.Effects{Changes: c.changes, Messages: c.unsent}, Offset: j.Next()}
 			must[int64](t)(j.Append(t.Context(), batch.Marshal(nil)))
 			written := p.Deliver(t.Context(), c.records, []record.Record{checkpoint.Record(record.TopicPartition{Topic: state.Topic, Partition: 1})})
 			must[map[record.TopicPartition]int64](t)(written.Wait(t.Context()))

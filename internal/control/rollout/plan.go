@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -342,7 +343,8 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 var deletionSettings = []string{"cleanup.policy", "retention.ms", "retention.bytes"}
 
 // Drift finds topics whose deletion settings differ from the configuration, typically because they
-// were changed manually. It returns the correct values, by topic and setting.
+// were changed manually, and topics whose message limit is too low. It returns the correct values, by
+// topic and setting.
 func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (map[string]map[string]string, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
@@ -361,14 +363,17 @@ func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (m
 	}
 	out := map[string]map[string]string{}
 	for _, spec := range specs {
+		wrong := map[string]string{}
 		for _, name := range deletionSettings {
-			have, known := configs[spec.Name][name]
-			if want := spec.Config[name]; known && have != want {
-				if out[spec.Name] == nil {
-					out[spec.Name] = map[string]string{}
-				}
-				out[spec.Name][name] = want
+			if have, known := configs[spec.Name][name]; known && have != spec.Config[name] {
+				wrong[name] = spec.Config[name]
 			}
+		}
+		if have, err := strconv.Atoi(configs[spec.Name][kafka.SettingMessageBytes]); err == nil && have < topology.MessageBytes(p) {
+			wrong[kafka.SettingMessageBytes] = spec.Config[kafka.SettingMessageBytes]
+		}
+		if len(wrong) > 0 {
+			out[spec.Name] = wrong
 		}
 	}
 	return out, nil

@@ -186,8 +186,8 @@ func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, cur
 // driftTimeout limits the time that an update waits for the settings of the topics.
 const driftTimeout = 5 * time.Second
 
-// restoreSettings adds the actions that revert manual changes to the deletion settings of a published
-// platform. It adds none if the settings cannot be read, because maintenance restores them too.
+// restoreSettings adds the actions that correct the Drift of a published platform. It adds none if the
+// settings cannot be read; status then reports any drift later.
 func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error {
 	if u.Current == nil {
 		return nil
@@ -226,7 +226,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 		case ActionCreateTopic:
 			specs = append(specs, a.Topic)
 		case ActionAlterTopic:
-			settings[a.Topic.Name] = a.Topic.Config
+			settings[a.Topic.Name] = maps.Clone(a.Topic.Config)
 		case ActionPublish:
 			publish = true
 		}
@@ -236,7 +236,8 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 		return nil, err
 	}
 	defer admin.Close()
-	if err := u.prepareMessageLimit(ctx, admin); err != nil {
+	recheck, err := u.prepareMessageLimit(ctx, admin, settings)
+	if err != nil {
 		return nil, err
 	}
 	if _, err := admin.EnsureTopics(ctx, specs); err != nil {
@@ -247,6 +248,9 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 		version = &rkcyv1.PlatformVersion{
 			Version: u.Current.GetVersion() + 1, Config: u.Wanted, TimeMs: u.Time.UnixMilli(), Author: author,
 			Reason: u.Reason, RollbackTo: u.rollbackTo,
+		}
+		if err := recheck(); err != nil {
+			return nil, err
 		}
 		if err := registry.Publish(ctx, u.log, version); err != nil {
 			return nil, err

@@ -40,6 +40,8 @@ const (
 	KindEpoch Kind = "epoch"
 	// KindConfig is the topic of the instances of config Concerns.
 	KindConfig Kind = "config"
+	// KindProbe is the prefix of the kinds of the temporary topics that test the brokers' message limit.
+	KindProbe Kind = "probe-"
 )
 
 // Names derives the names of topics and consumer groups. It is immutable.

@@ -28,6 +28,7 @@ events:
 		t.Fatal(err)
 	}
 	existing := []string{"foreign", "rkcy.shop.staging.order.storage.0001", "rkcy.shop.dev.order.storage.0002", "rkcy.shop.dev.order.unknown.0001"}
+	existing = append(existing, "rkcy.shop.dev.platform.probe-abcd2345.0001")
 	for _, spec := range topology.Topics(cfg.Proto()) {
 		existing = append(existing, spec.Name)
 	}

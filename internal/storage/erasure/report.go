@@ -197,6 +197,9 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string
 			}
 			continue
 		}
+		if strings.HasPrefix(string(kind), string(topology.KindProbe)) {
+			continue // it has only random bytes
+		}
 		c, _ := topology.ConcernOf(config, concern) // nil for the platform's own topics
 		switch kind {
 		case topology.KindEpoch, topology.KindConfig: // they have no data of instances

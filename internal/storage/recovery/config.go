@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,8 +39,12 @@ func (p *Plan) planConfigs(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			// The rules of this program may differ from those of the program that took the backup.
-			if instances, err := configset.Parse(d, data, file); err != nil {
+			// The rules of this program and the message limit may differ from those at the time of the backup.
+			instances, err := configset.Parse(d, data, file)
+			if err == nil {
+				err = configset.CheckSize(d, instances, topology.MessageBytes(p.config))
+			}
+			if err != nil {
 				p.Warnings = append(p.Warnings, fmt.Sprintf("config Concern %s is not published; correct a copy of its file, and run \"config replace\" before you start the processes: %v", d.Name, err))
 			} else if len(instances) > 0 {
 				p.configs[d.Name] = instances

@@ -1,5 +1,5 @@
-// Package recovery starts a new log from the primary database; see docs/guide/recovery.md. Its tests
-// need whole programs, and are the drills in test/integration.
+// Package recovery starts a new log from the primary database; see docs/guide/recovery.md. Most of its
+// tests need whole programs, and are the drills in test/integration.
 //
 // A recovery first restores a backup and replays the old log, if it is asked to. These steps only leave
 // the primary behind its log. It then marks the databases as diverged, and binds the primary to the
@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -295,6 +296,10 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := rollout.CheckMessageLimit(ctx, p.cfg.Log, p.config); err != nil {
 		return err
 	}
+	// The config topic and the topics of events outlast the log.
+	if err := rollout.RaiseMessageLimit(ctx, p.cfg.Log, p.config); err != nil && !kafka.IsDenied(err) {
+		return err
+	}
 	if err := p.preparePrimary(ctx); err != nil {
 		return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", p.primary(), err)
 	}
@@ -397,6 +402,9 @@ func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.
 	if !p.discards() {
 		r.Pending = pending
 	}
+	if err := checkSizes(r.Pending, topology.MessageBytes(p.config)); err != nil {
+		return nil, err
+	}
 	names := topology.NewNames(p.config)
 	for _, c := range p.config.GetConcerns() {
 		r.Concerns[c.GetName()] = &engine.Concern{
@@ -408,6 +416,24 @@ func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%w; use the program and the platform file that wrote the database, or pass --discard-pending", err)
 	}
 	return records, nil
+}
+
+// checkSizes returns an error if pending transactions are too large for a message limit.
+func checkSizes(pending []*rkcyv1.SuspendedVisit, messageBytes int) error {
+	limit := txnplan.RecordBytes(messageBytes)
+	large := slices.DeleteFunc(slices.Clone(pending), func(s *rkcyv1.SuspendedVisit) bool {
+		// The rest of a visit, such as the error of an undo visit, may exceed even an unchanged limit.
+		size := proto.Size(s.GetVisit().GetTxn())
+		for _, r := range s.GetVisit().GetResults() {
+			size += proto.Size(r)
+		}
+		return size <= limit
+	})
+	if len(large) == 0 {
+		return nil
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "pending transactions may have at most %d bytes while kafka.max_message_bytes is %d, but these have more: %s; "+
+		"raise that setting, delete their rows from rkcy_pending, or pass --discard-pending to drop all pending transactions", limit, messageBytes, strings.Join(idsOf(large), ", "))
 }
 
 // write appends records to the new log.

@@ -1,0 +1,38 @@
+package recovery
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/google/uuid"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func TestPendingTransactionsMustFitMessageLimit(t *testing.T) {
+	limit := txnplan.RecordBytes(kafka.MinMessageBytes)
+	pending := func(id uuid.UUID, payload, result int) *rkcyv1.SuspendedVisit {
+		return &rkcyv1.SuspendedVisit{Visit: &rkcyv1.Visit{
+			Txn:     &rkcyv1.Transaction{Id: id[:], Steps: []*rkcyv1.Step{{Payload: make([]byte, payload)}}},
+			Results: []*rkcyv1.StepResult{{Value: make([]byte, result)}},
+			Undo:    &rkcyv1.Error{Message: strings.Repeat("x", 1000)},
+		}}
+	}
+	fits, large := uuid.Must(uuid.NewV7()), uuid.Must(uuid.NewV7())
+	p := &Plan{config: &rkcyv1.PlatformConfig{
+		MaxMessageBytes: kafka.MinMessageBytes, IdempotencyCoordinator: "order", Concerns: []*rkcyv1.ConcernConfig{{Name: "order", Partitions: 1}},
+	}}
+	all := []*rkcyv1.SuspendedVisit{pending(fits, limit-100, 0), pending(large, limit/2, limit/2)}
+	_, err := p.initialState(&rkcyv1.IdempotencyBounds{}, all)
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "have more: "+large.String()+";") {
+		t.Errorf("got %v, want FAILED_PRECONDITION with only the ID %s", err, large)
+	}
+	p.cfg.DiscardPending = true
+	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, all); err != nil {
+		t.Errorf("with DiscardPending: %v", err)
+	}
+}
