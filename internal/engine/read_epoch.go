@@ -184,12 +184,15 @@ func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.EpochReport 
 }
 
 // replyPosition responds to a position request with the sequence number of the partition's last change,
-// and with the requested instances as they are cached after that change.
+// and with the requested instances as they are cached after that change. An oversized one counts as uncached.
 func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 	response := &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.changes}
 	size := 0
 	for _, key := range r.GetKeys() {
 		cached := p.instances.Peek(key)
+		if len(cached.GetValue()) > o.env.cfg.limits.instance() { // loaded from a row, and may not fit in any record
+			cached = nil
+		}
 		if size += len(cached.GetValue()) + 2*fieldOverhead; size > o.env.cfg.limits.instance() && len(response.Results) > 0 {
 			break
 		}

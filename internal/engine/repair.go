@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -70,10 +71,13 @@ func (s *CommandSet) repair(out *runResult, ctx concern.Context, base *rkcyv1.In
 	if out.addedSteps, failure = s.constrain(key, before, after); failure != nil {
 		return failure
 	}
-	var err error
-	if out.parentUpdates, err = s.relate(key, before, after); err != nil {
+	// Send the copies even if they seem unchanged, because the previous state may not be known.
+	changed, changedErr := s.relate(key, before, after)
+	copies, copiesErr := s.relate(key, nil, after)
+	if err := cmp.Or(changedErr, copiesErr); err != nil {
 		return txn.Errorf(errcode.Internal, "relations of %s %q: %w", s.Definition.Name, key, err)
 	}
+	out.parentUpdates = append(slices.DeleteFunc(changed, func(r *rkcyv1.Related) bool { return !r.GetRemoved() }), copies...)
 	out.wrote, out.repair = true, in
 	return nil
 }

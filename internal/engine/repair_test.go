@@ -72,6 +72,10 @@ func TestRepairOfDeletedRowKeepsVersionAndChildren(t *testing.T) {
 		k.database["child/c1"] = personAt(1, "c1", "tim", "p1")
 		k.repair(0, "child", "c1", 1, personAt(1, "c1", "tom", "p1"), personAt(1, "c1", "tim", "p1"))
 		k.knows("p1", "c1:tim")
+
+		k.database["child/c1"] = personAt(2, "c1", "ted", "p1")
+		k.repair(0, "child", "c1", 2, nil, personAt(2, "c1", "ted", "p1")) // the previous state is unknown
+		k.knows("p1", "c1:ted")
 	})
 }
 

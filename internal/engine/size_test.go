@@ -114,6 +114,26 @@ func TestLargeBeforeImageIsRejected(t *testing.T) {
 	}
 }
 
+func TestOversizedRowReachesNoRecord(t *testing.T) {
+	x := newSmallTable(t, 0)
+	x.fatten("k0", 3*x.sizes.limits.record)
+	for _, steps := range [][]string{{"alpha/k0 Look"}, {"alpha/k0 Look", "beta/k0 Look"}, {"alpha/k0 Append"}} {
+		s := x.send(0, steps...)
+		x.rest()
+		wantTooLarge(t, s)
+	}
+	p, out := x.part("alpha"), &output{env: x.engines["alpha"].engine.out.env}
+	p.instances.Put("k0", x.database.rows["alpha/k0"])
+	out.replyPosition(p, &rkcyv1.PositionRequest{Keys: []string{"k0", "k0"}})
+	response := &rkcyv1.Response{}
+	if err := proto.Unmarshal(out.effects.Responses[0].Value, response); err != nil {
+		t.Fatal(err)
+	}
+	if results := response.GetResults(); len(results) != 2 || !results[0].GetSkipped() || len(results[0].GetValue()) > 0 {
+		t.Errorf("the position has %d results in %d bytes, want 2 skipped ones", len(results), proto.Size(response))
+	}
+}
+
 func TestAggregatedMarkersSpanBatches(t *testing.T) {
 	x := newSmallTable(t, 8000)
 	var all []*simTxn
