@@ -7,6 +7,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -128,6 +129,9 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	if _, err := topology.ConcernOf(p.published, r.Concern); err != nil {
 		return nil, err
 	}
+	if err := r.checkMismatches(p.state.Mismatches); err != nil {
+		return nil, err
+	}
 	// Refuse an unlimited retention before waiting for anything.
 	if _, err := p.report(ctx, p.Now(), nil); err != nil {
 		return nil, err
@@ -136,9 +140,10 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 		return nil, err
 	}
 	var mention *rkcyv1.Operation
+	earlier := lastAwaited(p.state.Operations) // the deadline covers the earlier erasures, as Check does
 	for _, op := range p.state.Operations {
 		// The subject and outcome of an erasure have no keys, but their counts can look like one.
-		if text := op.GetSubject() + " " + op.GetOutcome(); r.appearsIn(op.GetReason()) || op.GetAction() != action && r.appearsIn(text) {
+		if text := op.GetSubject() + " " + op.GetOutcome(); op == earlier || r.appearsIn(op.GetReason()) || op.GetAction() != action && r.appearsIn(text) {
 			mention = op
 		}
 	}
@@ -184,10 +189,24 @@ func (r Request) check() error {
 	return nil
 }
 
-// appearsIn reports whether text contains one of the keys other than as part of a longer word.
+// checkMismatches returns an error if a recorded difference names one of the instances. It would never expire.
+func (r Request) checkMismatches(mismatches []*rkcyv1.Mismatch) error {
+	for _, m := range mismatches {
+		for _, key := range m.GetKeys() {
+			if m.GetConcern() == r.Concern && slices.Contains(r.Keys, key) {
+				return txn.Errorf(errcode.FailedPrecondition, `%[1]s %[2]q is recorded as different in storage target %[3]s, which keeps its key in the platform topic; `+
+					`delete it and run "verify %[1]s", and if this error remains, run "instance repair %[1]s KEY --from database"`, r.Concern, key, m.GetTarget())
+			}
+		}
+	}
+	return nil
+}
+
+// appearsIn reports whether text contains one of the keys, either quoted or other than as part of a longer word.
 func (r Request) appearsIn(text string) bool {
 	return slices.ContainsFunc(r.Keys, func(key string) bool {
-		return strings.Contains(text, key) && regexp.MustCompile(`(^|[^\pL\pN])`+regexp.QuoteMeta(key)+`($|[^\pL\pN])`).MatchString(text)
+		return strings.Contains(text, strconv.Quote(key)) ||
+			strings.Contains(text, key) && regexp.MustCompile(`(^|[^\pL\pN])`+regexp.QuoteMeta(key)+`($|[^\pL\pN])`).MatchString(text)
 	})
 }
 

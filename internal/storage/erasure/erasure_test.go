@@ -1,6 +1,7 @@
 package erasure
 
 import (
+	"fmt"
 	"maps"
 	"testing"
 	"time"
@@ -81,6 +82,34 @@ func TestLiveStateBlocksErasure(t *testing.T) {
 			if err := r.checkState("character", s); (err != nil) != c.blocks {
 				t.Errorf("%s on %s: error %v, want one: %v", name, c.key, err, c.blocks)
 			}
+		}
+	}
+}
+
+func TestQuotedKeyIsFound(t *testing.T) {
+	if key := `corp\ann`; !(Request{Keys: []string{key}}).appearsIn(fmt.Sprintf("player %q from the log", key)) {
+		t.Error("the quoted key was not found")
+	}
+}
+
+func TestCheckWaitsForMentionsOfEarlierErasures(t *testing.T) {
+	erasure := func(id string, mention *rkcyv1.Operation) *rkcyv1.Operation {
+		return &rkcyv1.Operation{Id: id, Action: action, Outcome: outcomeOf(time.Time{}, mention)}
+	}
+	a, b := &rkcyv1.Operation{Id: "a"}, &rkcyv1.Operation{Id: "b"}
+	ops := []*rkcyv1.Operation{a, b, erasure("1", nil), erasure("2", b), erasure("3", a), erasure("4", nil)}
+	for n, want := range map[int]*rkcyv1.Operation{0: nil, 3: nil, 4: b, 5: b, 6: b} {
+		if got := lastAwaited(ops[:n]); got != want {
+			t.Errorf("the first %d entries wait for %v, want %v", n, got, want)
+		}
+	}
+}
+
+func TestRecordedDifferenceBlocksErasure(t *testing.T) {
+	mismatches := []*rkcyv1.Mismatch{{Concern: "player", Keys: []string{"carl"}}, {Concern: "character", Keys: []string{"ann", "bob"}}}
+	for key, blocks := range map[string]bool{"bob": true, "carl": false} {
+		if err := (Request{Concern: "character", Keys: []string{key}}).checkMismatches(mismatches); (err != nil) != blocks {
+			t.Errorf("%s: error %v, want one: %v", key, err, blocks)
 		}
 	}
 }

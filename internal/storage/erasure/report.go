@@ -86,13 +86,11 @@ func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 		return Report{}, err
 	}
 	defer p.admin.Close()
-	entry := func(id string) *rkcyv1.Operation {
-		if i := slices.IndexFunc(p.state.Operations, func(op *rkcyv1.Operation) bool { return op.GetId() == id }); i >= 0 {
-			return p.state.Operations[i]
-		}
-		return nil
+	var op *rkcyv1.Operation
+	i := slices.IndexFunc(p.state.Operations, func(op *rkcyv1.Operation) bool { return op.GetId() == parsed.String() })
+	if i >= 0 {
+		op = p.state.Operations[i]
 	}
-	op := entry(parsed.String())
 	at := time.UnixMilli(op.GetTimeMs())
 	switch created := txn.ID(parsed).Time(); {
 	case op == nil && p.Now().Sub(created) > registry.AuditRetention: // a retention period can outlast the entry
@@ -102,13 +100,23 @@ func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 	case !strings.HasPrefix(op.GetOutcome(), outcomeDone):
 		return Report{}, txn.Errorf(errcode.FailedPrecondition, `erasure %s did not finish; run "erase" again`, id)
 	}
-	var mention *rkcyv1.Operation
-	if _, other, ok := strings.Cut(op.GetOutcome(), outcomeMention); ok {
-		mention = entry(other)
-	}
-	r, err := p.report(ctx, at, mention)
+	r, err := p.report(ctx, at, lastAwaited(p.state.Operations[:i+1]))
 	r.ID = id
 	return r, err
+}
+
+// lastAwaited returns the last of the audit entries for which any erasure among them waits, or nil.
+func lastAwaited(ops []*rkcyv1.Operation) *rkcyv1.Operation {
+	awaited := map[string]bool{}
+	for _, op := range slices.Backward(ops) {
+		if awaited[op.GetId()] {
+			return op
+		}
+		if _, id, ok := strings.Cut(op.GetOutcome(), outcomeMention); ok && op.GetAction() == action {
+			awaited[id] = true
+		}
+	}
+	return nil
 }
 
 // report finds the stores that have data from before the given time. mention is the last audit entry that
