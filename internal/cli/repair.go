@@ -115,6 +115,9 @@ func (f *repairFlags) run(ctx context.Context, out io.Writer, types admin.Types,
 		default:
 			p("write: %s", jsonText(result.State))
 		}
+		if plan.Unlogged {
+			p("note: the log does not have the previous state; if the edit has removed the instance from a parent, that parent may keep its copy")
+		}
 		switch {
 		case f.dryRun:
 			p("dry run: nothing was done")

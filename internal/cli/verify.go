@@ -48,6 +48,8 @@ type verifiedTable struct {
 	Cached int64 `json:"cached"`
 	// Different is the number of instances that differ.
 	Different int64 `json:"different"`
+	// Carried is the number of further instances that differed in an earlier run, and cannot be checked.
+	Carried int64 `json:"carried"`
 }
 
 // difference is a row or a cached instance that is wrong.
@@ -65,6 +67,7 @@ func newVerify(app node.Application) *cobra.Command {
 	var f opsFlags
 	var targets []string
 	var limit int
+	var acknowledge string
 	cmd := &cobra.Command{
 		Use:   "verify [CONCERN...]",
 		Short: "Compare the log, the caches and the database rows",
@@ -84,12 +87,15 @@ repaired with "instance repair", or a later run finds no difference.`, edgecmd.E
 			if limit < 0 {
 				return usagef("--limit: %d is negative", limit)
 			}
+			if cmd.Flags().Changed("acknowledge") && strings.TrimSpace(acknowledge) == "" || len(acknowledge) > admin.MaxReason {
+				return usagef("--acknowledge: a reason of at most %d bytes is required for the audit log", admin.MaxReason)
+			}
 			concerns, err := choose("Concern", args, storedConcerns(app))
 			if err != nil {
 				return err
 			}
 			return f.withVerifier(cmd, app, targets, func(ctx context.Context, v *verify.Verifier, targets []string) error {
-				return f.verify(ctx, cmd, app, v, verify.Request{Concerns: concerns, Targets: targets}, limit)
+				return f.verify(ctx, cmd, app, v, verify.Request{Concerns: concerns, Targets: targets, Acknowledge: acknowledge}, limit)
 			})
 		},
 	}
@@ -97,6 +103,7 @@ repaired with "instance repair", or a later run finds no difference.`, edgecmd.E
 	f.addDatabases(cmd)
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false, revealUsage)
 	cmd.Flags().StringSliceVar(&targets, "target", nil, "check only this storage target; may be repeated (default: all). The caches are checked with the primary")
+	cmd.Flags().StringVar(&acknowledge, "acknowledge", "", "clear the differences that an earlier run has counted but not named, and record this reason in the audit log")
 	cmd.Flags().IntVar(&limit, "limit", 100, "maximum number of differences to list; all are counted")
 	return cmd
 }
@@ -116,9 +123,16 @@ func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Appl
 	r.Progress = bar.set
 	summaries, failure := v.Verify(ctx, r)
 	bar.clear()
-	var unchecked int64
+	var unchecked, carried int64
 	for _, s := range summaries {
-		result.Tables, unchecked = append(result.Tables, verifiedTable(s)), unchecked+s.Unchecked
+		result.Tables, unchecked, carried = append(result.Tables, verifiedTable(s)), unchecked+s.Unchecked, carried+s.Carried
+	}
+	if carried > 0 {
+		failure = errors.Join(&edgecmd.ExitError{
+			Code: edgecmd.ExitOther,
+			Err: fmt.Errorf("an earlier run found %s without recording the keys, and the log may have lost the changes since; "+
+				"once you have repaired all the instances, run \"%s verify %s --acknowledge REASON\"", plural(int(carried), "more difference"), app.Name, strings.Join(r.Concerns, " ")),
+		}, failure)
 	}
 	if len(summaries)+found == 0 {
 		return failure

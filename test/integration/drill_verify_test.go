@@ -2,6 +2,7 @@ package integration
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -255,6 +256,28 @@ func (s *system) verifyInPasses() verify.Summary {
 	return summaries[0]
 }
 
+// expireChanges deletes the changes of a Concern that the database has applied.
+func (d *drill) expireChanges(concern string) {
+	t := d.t
+	t.Helper()
+	admin, err := kafka.NewAdmin(d.stream())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	applied := map[record.TopicPartition]int64{}
+	for i := range int32(partitions) {
+		next, err := value[int64](d.system, "SELECT coalesce(max(next_offset), 0) FROM rkcy_applied_offset WHERE concern = $1 AND partition = $2", concern, i)
+		if err != nil {
+			t.Fatal(err)
+		}
+		applied[record.TopicPartition{Topic: d.names().StorageTopic(concern), Partition: i}] = next
+	}
+	if err := admin.DeleteRecordsBefore(t.Context(), applied); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // Rows whose last change has expired are counted as unchecked. The cache can still expose and undo an
 // edit, and the expiry does not clear a difference that was found before.
 func TestDrillVerifyAfterRetention(t *testing.T) {
@@ -263,22 +286,7 @@ func TestDrillVerifyAfterRetention(t *testing.T) {
 	a, n := d.ledger.pairs[0], 2*len(d.ledger.pairs)
 	d.editByHand(giveGold(a.payer))
 	d.wantDifferences("edited " + a.payer)
-	admin, err := kafka.NewAdmin(d.stream())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer admin.Close()
-	applied := map[record.TopicPartition]int64{}
-	for i := range int32(partitions) {
-		next, err := value[int64](d.system, "SELECT next_offset FROM rkcy_applied_offset WHERE concern = 'character' AND partition = $1", i)
-		if err != nil {
-			t.Fatal(err)
-		}
-		applied[record.TopicPartition{Topic: d.names().StorageTopic("character"), Partition: i}] = next
-	}
-	if err := admin.DeleteRecordsBefore(t.Context(), applied); err != nil {
-		t.Fatal(err)
-	}
+	d.expireChanges("character")
 	if got := d.wantDifferences("uncertain " + a.payer).characterCounts(); got != [3]int{0, n, n} {
 		t.Errorf("%v characters are checked, unchecked and cached, want 0, %d and %[2]d", got, n)
 	}
@@ -296,6 +304,87 @@ func TestDrillVerifyAfterRetention(t *testing.T) {
 	d.wantDifferences("uncertain " + a.payee)
 	d.repair("character", a.payee, "cache").want(t, 0, "done, transaction")
 	d.checkAcrossRestart(p)
+}
+
+// The expiry of the changes neither clears the differences beyond the recorded keys, nor lets a repair
+// bypass a unique index. The remedies for both, and for an erasure of a recorded key, work.
+func TestDrillManyEditsExpire(t *testing.T) {
+	longDrill(t)
+	d, p := newDrill(t, "")
+	create := func(id, username string) error {
+		_, err := audit.Call(t.Context(), p.client().CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: username}})
+		return err
+	}
+	for i := range 23 {
+		if id := fmt.Sprint("many", i); create(id, id) != nil {
+			t.Fatalf("%s was not created", id)
+		}
+	}
+	for _, id := range []string{personal, "ghost"} {
+		if create(id, id) != nil {
+			t.Fatalf("%s was not created", id)
+		}
+		if _, err := audit.Call(t.Context(), p.client().DeletePlayer, &rpgv1.DeletePlayerRequest{Id: id}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	d.command("erase", "player", personal, "--dry-run").want(t, 0) // waits for the database
+
+	// A verification does not copy the key of a deleted instance to the process topics.
+	admin, err := kafka.NewAdmin(d.stream())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	var tps []record.TopicPartition
+	for i := range int32(partitions) {
+		tps = append(tps, record.TopicPartition{Topic: d.names().ProcessTopic("player"), Partition: i})
+	}
+	from, fromErr := admin.EndOffsets(t.Context(), tps)
+	d.wantDifferences()
+	until, untilErr := admin.EndOffsets(t.Context(), tps)
+	if err := errors.Join(fromErr, untilErr, d.stream().Live(t.Context(), from, until, func(records []record.Record) error {
+		if slices.ContainsFunc(records, func(r record.Record) bool { return hasPersonal(r.Value) }) {
+			t.Error("verify has sent the key of a deleted instance")
+		}
+		return nil
+	})); err != nil {
+		t.Fatal(err)
+	}
+
+	d.editByHand(`CREATE TABLE saved AS SELECT * FROM player WHERE id = 'owner0'; UPDATE saved SET id = 'ghost';
+INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
+	d.wantDifferences("inserted ghost")
+	d.editByHand(`DELETE FROM player WHERE id = 'ghost'`)
+	d.command("erase", "player", "ghost", "--dry-run").want(t, exitRefused, "recorded as different", "verify player")
+	d.command("verify", "player").want(t, 0)
+	d.command("erase", "player", "ghost", "--dry-run").want(t, 0)
+
+	d.editByHand(`UPDATE player SET username = 'x' || username WHERE id LIKE 'many%'`)
+	d.command("verify", "player").want(t, exitDifferent, "23 differences")
+	d.expireChanges("player")
+	p.stop()
+	p = d.start()
+	if _, err := audit.Call(t.Context(), p.client().ReadPlayer, &rpgv1.ReadPlayerRequest{Id: "many0"}); err != nil { // caches the edit
+		t.Fatal(err)
+	}
+	for _, source := range []string{"database", "cache"} {
+		d.repair("player", "many0", source).want(t, exitRefused, "player_username", "undo the edit")
+	}
+	d.command("verify", "player").want(t, exitDifferent, "20 differences", "3 more differences", "--acknowledge")
+	d.editByHand(`UPDATE player SET username = id WHERE id LIKE 'many%'`)
+	for i := range 23 {
+		d.repair("player", fmt.Sprint("many", i), "database").want(t, 0, "done, transaction")
+	}
+	if err := create("second", "many0"); status.Code(err) != codes.AlreadyExists {
+		t.Errorf("a new player with a repaired username: error %v, want ALREADY_EXISTS", err)
+	}
+	d.command("verify", "player").want(t, exitDifferent, "3 more differences")
+	d.wantRed("verify player")
+	d.command("verify", "player", "--acknowledge", "all are repaired").want(t, 0, "no differences")
+	d.command("status").want(t, 0)
+	d.command("audit").want(t, 0, "all are repaired")
+	p.stop()
 }
 
 // restoreInPlace replaces the database with a copy of a backup, and disconnects its clients.

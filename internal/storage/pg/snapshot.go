@@ -74,6 +74,17 @@ func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error
 	return err
 }
 
+// Reserved returns the values that an instance owns. The snapshot must be of a unique index, and the
+// whole index is scanned.
+func (s *Snapshot) Reserved(ctx context.Context, owner string) ([]string, error) {
+	var values []string
+	err := s.tx.QueryRow(ctx, "SELECT array_agg(value) FROM "+nameOf(s.table.mapping)+" WHERE owner = $1", owner).Scan(&values)
+	if err != nil {
+		return nil, loadError(s.table.mapping.Concern, err)
+	}
+	return values, nil
+}
+
 // Load is like Target.Load, but returns the errors of unreadable rows by key.
 func (s *Snapshot) Load(ctx context.Context, keys []string) (instances map[string]*rkcyv1.Instance, unreadable map[string]error, err error) {
 	tbl := s.table

@@ -121,6 +121,11 @@ func (c *logCut) lookup(key string) (instance *rkcyv1.Instance, known bool) {
 	return nil, c.complete
 }
 
+// hasGaps reports whether lookup may not know the state of some instance.
+func (c *logCut) hasGaps() bool {
+	return !c.complete || slices.ContainsFunc(slices.Concat(c.generations...), func(p *partitionCut) bool { return p != nil && p.floor > 1 })
+}
+
 // keys yields the keys that have changes. It may repeat a key.
 func (c *logCut) keys(yield func(string) bool) {
 	for _, p := range slices.Concat(c.generations...) {

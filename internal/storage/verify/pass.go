@@ -176,7 +176,8 @@ func (p *pass) load(ctx context.Context, s *pg.Snapshot, keys []string) error {
 		o := &observation{key: key, row: rows[key], unreadable: unreadable[key]}
 		o.logged, o.known = p.cut.lookup(key)
 		partition := record.PartitionFor([]byte(key), p.concern.GetPartitions())
-		if p.state == nil || p.state.Paused(p.concern.GetName(), partition) != nil { // the partition has no cache
+		hasCache := p.state != nil && p.state.Paused(p.concern.GetName(), partition) == nil
+		if !hasCache || p.isDeleted(o) { // the request would copy a key that may have been erased to the process topic
 			p.observe(o)
 			continue
 		}
@@ -187,6 +188,11 @@ func (p *pass) load(ctx context.Context, s *pg.Snapshot, keys []string) error {
 		}
 	}
 	return nil
+}
+
+// isDeleted reports whether neither the log nor the table has an instance, and nobody has asked for it by key.
+func (p *pass) isDeleted(o *observation) bool {
+	return o.logged.GetVersion() == 0 && o.row.GetVersion() == 0 && o.unreadable == nil && p.of.key == "" && !slices.Contains(p.also, o.key)
 }
 
 // readCache asks the owner of a partition for the cached states of the queued instances.

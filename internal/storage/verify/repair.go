@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -39,6 +40,9 @@ type Repair struct {
 	Writes bool
 	// State is the state to write. It has version 0 if the instance is to be deleted.
 	State *rkcyv1.Instance
+	// Unlogged is true if the log does not have the previous state. If an edit has removed the instance
+	// from a parent, that parent may then keep its copy.
+	Unlogged bool
 
 	verifier           *Verifier
 	table              table
@@ -90,8 +94,51 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 	r.Writes, r.State, r.version, r.before = true, proto.CloneOf(cmp.Or(source, absent)), served.GetVersion(), served
 	if o.known {
 		r.before = cmp.Or(o.logged, absent)
+		return r, nil
+	}
+	r.Unlogged = true
+	for _, index := range v.cfg.Mappings {
+		if index.Unique == nil || index.Unique.Of.Concern != concern {
+			continue
+		}
+		if err := r.checkIndex(ctx, index); err != nil {
+			return nil, err
+		}
 	}
 	return r, nil
+}
+
+// checkIndex returns an error unless a unique index agrees with r.State. Without the previous state, a
+// repair cannot update the index.
+func (r *Repair) checkIndex(ctx context.Context, index storage.Mapping) error {
+	var reserved []string
+	if err := pg.ReadSnapshot(ctx, r.verifier.cfg.Targets[r.verifier.cfg.Primary], index.Concern, func(s *pg.Snapshot) (err error) {
+		reserved, err = s.Reserved(ctx, r.key)
+		return err
+	}); err != nil {
+		return err
+	}
+	agrees := func(i *rkcyv1.Instance) bool {
+		if i.GetVersion() == 0 {
+			return len(reserved) == 0
+		}
+		m := r.table.New()
+		if proto.Unmarshal(i.GetValue(), m) != nil {
+			return false
+		}
+		value := index.Unique.Value(m)
+		return value == "" && len(reserved) == 0 || slices.Equal(reserved, []string{value})
+	}
+	if !agrees(r.State) {
+		return txn.Errorf(errcode.FailedPrecondition,
+			"the %s of %s %q in the %s differs from the value that it owns in table %s, and the log does not have its last change; "+
+				"undo the edit with SQL, repair the instance from the database, and then make the change with a transaction",
+			index.Unique.Field, r.concern, r.key, r.from, index.Table)
+	}
+	if !agrees(r.before) { // it comes from an edited row
+		r.before = r.State
+	}
+	return nil
 }
 
 // inspect observes the instance in one target, and sets r.Differences.

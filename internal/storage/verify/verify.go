@@ -114,12 +114,17 @@ type Summary struct {
 	Cached int64
 	// Different is the number of instances with at least one Difference.
 	Different int64
+	// Carried is the number of further instances that an earlier run has counted but not named. They may
+	// have been repaired, or their last changes may have expired.
+	Carried int64
 }
 
 // Request selects the instances to verify.
 type Request struct {
 	// Concerns and Targets must have mappings and be in Config.Targets, respectively.
 	Concerns, Targets []string
+	// Acknowledge, if not empty, is the reason for which to stop carrying differences; see Summary.Carried.
+	Acknowledge string
 	// Found receives each difference.
 	Found func(Difference)
 	// Progress receives the completed fraction of the work, very often.
@@ -149,10 +154,14 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 			err := v.verifyTable(ctx, t, func(done float64) {
 				r.Progress((float64(i*len(r.Concerns)+j) + done) / float64(len(r.Targets)*len(r.Concerns)))
 			})
+			if err != nil || t.gaps && r.Acknowledge == "" {
+				unnamed := earlier.GetCount() - int64(len(earlier.GetKeys()))
+				t.summary.Carried = max(int64(len(t.keys))+unnamed-t.summary.Different, 0)
+			}
 			// An incomplete comparison must not hide differences. A clean one is recorded only if it
 			// clears some, so that regular runs do not fill the audit log.
 			if t.summary.Different > earlier.GetCount() || err == nil && earlier != nil {
-				mismatches = append(mismatches, &rkcyv1.Mismatch{Concern: concern, Target: target, Count: t.summary.Different, Keys: t.keys})
+				mismatches = append(mismatches, &rkcyv1.Mismatch{Concern: concern, Target: target, Count: t.summary.Different + t.summary.Carried, Keys: t.keys})
 			}
 			if err != nil {
 				errs = append(errs, fmt.Errorf("%s in storage target %s: %w", concern, target, err))
@@ -166,7 +175,7 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 		for _, m := range mismatches {
 			counts = append(counts, fmt.Sprintf("%d of %s in %s", m.GetCount(), m.GetConcern(), m.GetTarget()))
 		}
-		op := v.operation("verify", strings.Join(r.Concerns, ", "), "")
+		op := v.operation("verify", strings.Join(r.Concerns, ", "), r.Acknowledge)
 		op.Mismatches, op.Outcome = mismatches, "instances that differ: "+strings.Join(counts, ", ")
 		errs = append(errs, v.record(ctx, op))
 	}
@@ -180,7 +189,9 @@ type tally struct {
 	keys []string
 	// earlier lists the keys that the previous run has recorded.
 	earlier []string
-	found   func(Difference)
+	// gaps is true if the log may lack the last change of some instance.
+	gaps  bool
+	found func(Difference)
 }
 
 func (t *tally) add(o *observation, differences []Difference) {
@@ -232,6 +243,7 @@ func (v *Verifier) verifyTable(ctx context.Context, t *tally, progress func(floa
 		if err := p.run(ctx); err != nil {
 			return err
 		}
+		t.gaps = t.gaps || p.cut.hasGaps()
 	}
 	return nil
 }
