@@ -253,8 +253,11 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 				if err := b.Restore(cmd.Context(), target); err != nil {
 					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
 				}
-				if err := target.CheckSchema(cmd.Context()); err != nil {
+				if err := pg.CheckMigrated(cmd.Context(), target, app.Migrations); err != nil {
 					result.Warnings = append(result.Warnings, "run \"db migrate\" next: "+oneLine(err.Error()))
+					if errors.Is(err, pg.ErrNotMigrated) {
+						result.Warnings = append(result.Warnings, backup.MigrationWarning)
+					}
 				}
 				return printBackup(cmd.OutOrStdout(), asJSON, result, fmt.Sprintf("done: storage target %s at %s is restored to %s; a storage worker applies the later changes",
 					t.GetName(), pg.Redact(t.GetDsn()), writer.Moment(b.Position())))

@@ -73,7 +73,7 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error)
 	}
 	c := recovery.Config{
 		ConfigConcerns: configDefinitions(app), Targets: map[string]*pg.Target{}, Clone: f.clone, Replay: cmd.Flags().Changed("until"),
-		DiscardPending: f.discardPending, Progress: progressOf(cmd), Author: author(), Reason: f.reason,
+		DiscardPending: f.discardPending, Migrations: app.Migrations, Progress: progressOf(cmd), Author: author(), Reason: f.reason,
 	}
 	if c.Replay && f.until != "now" {
 		if c.Until, err = time.Parse(time.RFC3339, f.until); err != nil || c.Until.IsZero() {

@@ -519,6 +519,32 @@ func TestDrillBackupOlderThanRetention(t *testing.T) {
 	d.checkRecovered(d.ledger)
 }
 
+// A backup may lack a migration that leaves no trace in the schema, or belong to an earlier log than a
+// secondary does.
+func TestDrillOutdatedBackup(t *testing.T) {
+	longDrill(t)
+	d, p := newDrill(t, "")
+	earlier := d.backup()
+	p.stop()
+	d.runRecover("--yes")
+	d.checkRecovered(d.ledger)
+	current := d.dsn
+	d.execute("DELETE FROM rkcy_application_migrations WHERE version_id = (SELECT max(version_id) FROM rkcy_application_migrations)")
+	unmigrated := d.backup("--wait", "0")
+
+	d.loseDatabase()
+	d.command("db", "restore", unmigrated).want(t, 0, "lacks migrations", "db migrate", "unmigrated values")
+	d.loseDatabase()
+	for range 2 { // the second run finds the backup restored
+		d.tryRecover("--backup", unmigrated, "--until", "now", "--yes").want(t, exitRefused, "lacks migrations", "db migrate", "unmigrated values")
+	}
+
+	d.loseDatabase()
+	d.setTargets(current)
+	d.tryRecover("--backup", earlier, "--yes").want(t, exitRefused, "storage target copy", "make it the primary")
+	d.wantEmpty()
+}
+
 // A damaged or unfinished backup changes neither the database nor the log.
 func TestDrillCorruptBackup(t *testing.T) {
 	longDrill(t)

@@ -58,31 +58,35 @@ func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 	}
 }
 
-// CheckTopics returns a FailedPrecondition error if an irreplaceable topic has been deleted and
-// created again since a version was published. Offsets cannot show that reliably, because the new
-// topic grows. CheckTopics skips the topics that are missing or that the client may not see.
+// CheckTopics returns a FailedPrecondition error if RecreatedTopics finds a topic.
 func CheckTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) error {
+	topics, err := RecreatedTopics(ctx, admin, version)
+	if err != nil || len(topics) == 0 {
+		return err
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "topic %s was deleted and created again, so it lacks records that the other topics depend on; %s", topics[0], storage.RecoverRemedy)
+}
+
+// RecreatedTopics returns the irreplaceable topics that have been deleted and created again since a
+// version was published, in order. Offsets cannot show that reliably, because the new topic grows.
+// RecreatedTopics skips the topics that are missing or that the client may not see.
+func RecreatedTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) ([]string, error) {
 	published := version.GetTopicIds()
 	if len(published) == 0 {
-		return nil
+		return nil, nil
 	}
 	topics, err := admin.VisibleTopics(ctx, slices.Sorted(maps.Keys(published)))
 	if err != nil {
-		return Unavailable(err)
+		return nil, Unavailable(err)
 	}
 	ids, err := admin.TopicIDs(ctx, topics)
 	if err != nil {
-		return Unavailable(err)
+		return nil, Unavailable(err)
 	}
 	// If the version itself is in another topic now, the whole log was copied to another cluster.
 	// Without the ID of that topic, such a copy cannot be ruled out.
 	if own := topology.NewNames(version.GetConfig()).PlatformTopic(); ids[own] == "" || ids[own] != published[own] {
-		return nil
+		return nil, nil
 	}
-	for _, topic := range topics {
-		if id := ids[topic]; id != "" && id != published[topic] {
-			return txn.Errorf(errcode.FailedPrecondition, "topic %s was deleted and created again, so it lacks records that the other topics depend on; %s", topic, storage.RecoverRemedy)
-		}
-	}
-	return nil
+	return slices.DeleteFunc(topics, func(topic string) bool { return ids[topic] == "" || ids[topic] == published[topic] }), nil
 }

@@ -15,6 +15,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// ErrInvalidChange is wrapped by the error for a storage record that cannot be decoded.
+var ErrInvalidChange = errors.New("not a valid change")
+
 // Collector picks the changes of successive cuts from the records of the storage partitions.
 //
 // Pass it records with Add at any time. Begin starts a cut; once Missing yields nothing, Finish
@@ -168,7 +171,7 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 		err = errors.New("it lacks a key or a sequence number")
 	}
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
-		return false, fmt.Errorf("storage record at %s[%d]@%d is not a valid change: %w", r.Topic, r.Partition, r.Offset, err)
+		return false, fmt.Errorf("storage record at %s[%d]@%d is %w: %w", r.Topic, r.Partition, r.Offset, ErrInvalidChange, err)
 	}
 	e := &entry{change: change, feed: f, number: r.Sequence, before: f.read, bytes: len(r.Value)}
 	f.order, f.read, f.gap = order, storage.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false

@@ -185,3 +185,7 @@ func (b *Backup) CheckRestore(ctx context.Context, target *pg.Target) error {
 func (b *Backup) Restore(ctx context.Context, target *pg.Target) error {
 	return pg.Restore(ctx, target, b.path(dumpFile), b.manifest.DumpVersion)
 }
+
+// MigrationWarning applies to a restored database that lacks migrations and will be written from the log.
+const MigrationWarning = "if a missing migration updates rows, prefer a backup from after it, " +
+	"because the log overwrites the rows that changed between the backup and the original migration with unmigrated values"

@@ -139,6 +139,22 @@ func Pending(ctx context.Context, dsn string, migrations fs.FS) (pending []strin
 	return pending, err
 }
 
+// ErrNotMigrated is wrapped by the error for a database that has pending migrations.
+var ErrNotMigrated = errors.New("the database lacks migrations")
+
+// CheckMigrated is like Target.CheckSchema, but first requires that no migration is pending. The
+// schema does not reveal a migration that only updates rows or adds a constraint.
+func CheckMigrated(ctx context.Context, t *Target, migrations fs.FS) error {
+	pending, err := Pending(ctx, t.cfg.DSN, migrations)
+	if err != nil {
+		return err
+	}
+	if len(pending) > 0 {
+		return txn.Errorf(errcode.FailedPrecondition, "%w: %s", ErrNotMigrated, strings.Join(pending, ", "))
+	}
+	return t.CheckSchema(ctx)
+}
+
 func withProviders(
 	ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger, do func(*pgxpool.Pool, []*goose.Provider) error,
 ) error {

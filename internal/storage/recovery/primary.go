@@ -8,6 +8,7 @@ import (
 	"maps"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -27,7 +28,7 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 		if pg.CheckEmpty(ctx, target) == nil {
 			return errUnused
 		}
-		p.Start, err = positionOf(ctx, target)
+		p.Start, err = p.primaryPosition(ctx)
 		return err
 	}
 	refusal := b.CheckRestore(ctx, target)
@@ -43,7 +44,7 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 		return txn.Errorf(errcode.FailedPrecondition, "the database is at %s, so it is more recent than the backup at %s; "+
 			"omit --backup to recover from the database, or restore to an empty one to give up the difference", writer.Moment(at), writer.Moment(want))
 	}
-	p.Start, err = positionOf(ctx, target)
+	p.Start, err = p.primaryPosition(ctx)
 	return err
 }
 
@@ -51,16 +52,23 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 var errUnused = txn.Errorf(errcode.FailedPrecondition,
 	"no platform has written to the database, so there is nothing to recover from; correct its address, or use --backup with an empty database")
 
-// positionOf returns the position of a database whose schema matches the program.
-func positionOf(ctx context.Context, target *pg.Target) (storage.Position, error) {
-	if err := target.CheckSchema(ctx); err != nil {
+// primaryPosition returns the position of the primary database, which must have all migrations and
+// match the program.
+func (p *Plan) primaryPosition(ctx context.Context) (storage.Position, error) {
+	target := p.cfg.Targets[p.primary()]
+	switch err := pg.CheckMigrated(ctx, target, p.cfg.Migrations); {
+	case errors.Is(err, pg.ErrNotMigrated) && p.cfg.Replay:
+		return storage.Position{}, fmt.Errorf("%w; run \"db migrate\"; %s", err, backup.MigrationWarning)
+	case errors.Is(err, pg.ErrNotMigrated):
+		return storage.Position{}, fmt.Errorf("%w; run \"db migrate\"", err)
+	case err != nil:
 		return storage.Position{}, err
 	}
 	return target.Position(ctx)
 }
 
 // planReplay sets From, given the configuration of the log on the brokers.
-func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformConfig) (err error) {
+func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion) (err error) {
 	p.From = p.Start
 	switch until := p.cfg.Until; {
 	case !p.cfg.Replay:
@@ -116,7 +124,7 @@ func (p *Plan) preparePrimary(ctx context.Context) error {
 		if err := p.cfg.Backup.Restore(ctx, target); err != nil {
 			return err
 		}
-		at, err := positionOf(ctx, target)
+		at, err := p.primaryPosition(ctx)
 		if err != nil {
 			return err
 		}

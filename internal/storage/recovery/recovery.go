@@ -9,6 +9,7 @@ package recovery
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -49,6 +50,8 @@ type Config struct {
 	Definitions []concern.Definition
 	// ConfigConcerns lists its config Concerns.
 	ConfigConcerns []configset.Definition
+	// Migrations holds its migrations, which the primary database must have. It may be nil.
+	Migrations fs.FS
 	// Targets holds every storage target of the platform, by name.
 	Targets map[string]*pg.Target
 	// Clone accepts a primary database that is bound to another platform or environment.
@@ -131,7 +134,7 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err := p.checkStopped(ctx); err != nil { // a replay needs a log that no longer changes
 		return nil, err
 	}
-	if err := p.planReplay(ctx, state.Current.GetConfig()); err != nil {
+	if err := p.planReplay(ctx, state.Current); err != nil {
 		return nil, err
 	}
 	if err := p.chooseTargets(ctx); err != nil {
@@ -192,7 +195,10 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 		if name == primary || pg.CheckEmpty(ctx, target) == nil {
 			continue
 		}
-		if p.positions[name], err = positionOf(ctx, target); err != nil {
+		if err = target.CheckSchema(ctx); err == nil {
+			p.positions[name], err = target.Position(ctx)
+		}
+		if err != nil {
 			return fmt.Errorf("storage target %s: %w", name, err)
 		}
 	}
@@ -205,6 +211,9 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 		case at.Log == p.From.Log && at.ReadEpoch > p.From.ReadEpoch && p.cfg.Until.IsZero(): // with a time, the operator gives them up
 			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is at read epoch %d, so it has transactions that the primary, at %d, lacks; "+
 				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), at.ReadEpoch, p.From.ReadEpoch)
+		case p.old.ID != "" && at.Log == p.old && p.old != p.From.Log && at.ReadEpoch > 0:
+			return txn.Errorf(errcode.FailedPrecondition, "storage target %s has transactions of the log on the brokers, %s, but the primary would start from another log, %s; "+
+				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), p.old.ID, p.From.Log.ID)
 		case resumed, at.Log == p.From.Log && at.ReadEpoch == p.From.ReadEpoch:
 			p.Rebound = append(p.Rebound, t.GetName())
 		default:

@@ -86,17 +86,50 @@ func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
 	return at.Check(topology.LogOf(config))
 }
 
-// checkOffsets checks that the offsets at which a database resumes are in the log. It skips retired
-// generations, whose topics may have been deleted.
+// checkOffsets checks that the offsets at which a database resumes are in the log. It skips the
+// retired partitions that the database has finished, because their topics may have been deleted.
 func checkOffsets(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, at storage.Position, f *frontier.Frontier) error {
 	names := topology.NewNames(config)
 	tps := []record.TopicPartition{{Topic: names.EpochTopic()}}
 	next := []int64{f.Next()}
+	var retired []record.TopicPartition
+	from := map[record.TopicPartition]int64{}
 	for _, c := range config.GetConcerns() {
 		for i := range c.GetPartitions() {
 			tps = append(tps, record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: i})
 			next = append(next, at.Applied[storage.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}].Next)
 		}
+		for _, r := range c.GetRetired() {
+			for i, end := range r.GetStorageEnds() {
+				p := storage.Partition{Concern: c.GetName(), Generation: r.GetGeneration(), Partition: int32(i)} //nolint:gosec // the value is below the partition count
+				if applied := at.Applied[p].Next; applied < end {
+					tp := record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
+					retired, from[tp] = append(retired, tp), applied
+				}
+			}
+		}
+	}
+	if err := checkRange(ctx, admin, tps, next); err != nil {
+		return err
+	}
+	return checkRetired(ctx, admin, retired, from)
+}
+
+// checkRetired checks that partitions of retired generations can be read from the given offsets.
+func checkRetired(ctx context.Context, admin *kafka.Admin, tps []record.TopicPartition, from map[record.TopicPartition]int64) error {
+	if len(tps) == 0 {
+		return nil
+	}
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	next := make([]int64, len(tps))
+	for i, tp := range tps {
+		if _, exists := topics[tp.Topic]; !exists {
+			return txn.Errorf(errcode.FailedPrecondition, "%w: topic %s has been deleted; %s", ErrTrimmed, tp.Topic, restoreRemedy)
+		}
+		next[i] = from[tp]
 	}
 	return checkRange(ctx, admin, tps, next)
 }

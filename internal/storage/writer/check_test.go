@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -178,6 +179,36 @@ func TestRecoveredLogRefusesEmptyDatabase(t *testing.T) {
 	}
 	if err := writer.Check(t.Context(), r.cfg, config, storage.Position{Log: r.log()}); err != nil {
 		t.Errorf("the recovered database: %v", err)
+	}
+}
+
+func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
+	r := newRig(t, 1)
+	r.random(50)
+	end, c := r.ends[r.tp(0)], r.published.GetConcerns()[0]
+	c.Generation, c.Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 1, StorageEnds: []int64{end}}}
+	current := kafka.TopicSpec{Name: topology.NewNames(r.published).StorageTopic(c.GetName()), Partitions: 1, Replication: 1}
+	if _, err := r.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{current}); err != nil {
+		t.Fatal(err)
+	}
+	check := func(next int64, want error) {
+		t.Helper()
+		at := storage.Position{Log: r.log(), Applied: map[storage.Partition]storage.AppliedOffset{stored(0): {Next: next}}}
+		if err := writer.Check(t.Context(), r.cfg, r.published, at); !errors.Is(err, want) || err != nil && txn.CodeOf(err) != errcode.FailedPrecondition {
+			t.Errorf("at offset %d of %d: error %v, want %v", next, end, err, want)
+		}
+	}
+	check(0, nil)
+	trim(r)
+	check(9, writer.ErrTrimmed)
+	check(10, nil)
+	if err := r.admin.DeleteTopics(t.Context(), []string{r.topic}); err != nil {
+		t.Fatal(err)
+	}
+	check(end-1, writer.ErrTrimmed)
+	check(end, nil)
+	if plan, err := r.planReplay(boundMemory(r), time.Time{}); err != nil || !errors.Is(plan.Damage, writer.ErrTrimmed) {
+		t.Errorf("got the plan %+v and the error %v, want a replay up to the damage", plan, err)
 	}
 }
 

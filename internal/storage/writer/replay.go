@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -41,8 +41,8 @@ var (
 // ReplayConfig describes a replay.
 type ReplayConfig struct {
 	Stream kafka.Config
-	// Published is the current configuration of the platform.
-	Published *rkcyv1.PlatformConfig
+	// Published is the current version of the platform's configuration.
+	Published *rkcyv1.PlatformVersion
 	// From is the position of the database.
 	From storage.Position
 	// Until is the time after which reports are ignored, by the clocks of the processors. If it is
@@ -69,7 +69,7 @@ type Replay struct {
 // past cfg.Until, or if the log does not reach that time.
 func PlanReplay(ctx context.Context, cfg ReplayConfig) (*Replay, error) {
 	target := preview{pending: map[string]*rkcyv1.SuspendedVisit{}}
-	r, err := newReplayer(cfg, target)
+	r, err := newReplayer(ctx, cfg, target)
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (p *Replay) Apply(ctx context.Context, target storage.Target) error {
 	if err != nil {
 		return err
 	}
-	r, err := newReplayer(p.cfg, target)
+	r, err := newReplayer(ctx, p.cfg, target)
 	if err != nil {
 		return err
 	}
@@ -167,10 +167,12 @@ type replayer struct {
 	reader *kafka.Reader
 	// at is the target's position.
 	at storage.Position
+	// recreated lists the topics that were deleted and created again, which count as deleted.
+	recreated []string
 }
 
-func newReplayer(cfg ReplayConfig, target storage.Target) (*replayer, error) {
-	w, err := New(Config{Stream: cfg.Stream, Published: func() *rkcyv1.PlatformConfig { return cfg.Published }, Target: target, TargetName: "replay"})
+func newReplayer(ctx context.Context, cfg ReplayConfig, target storage.Target) (*replayer, error) {
+	w, err := New(Config{Stream: cfg.Stream, Published: cfg.Published.GetConfig, Target: target, TargetName: "replay"})
 	if err != nil {
 		return nil, err
 	}
@@ -184,6 +186,12 @@ func newReplayer(cfg ReplayConfig, target storage.Target) (*replayer, error) {
 		r.reader.Close()
 		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
+	defer cancel()
+	if r.recreated, err = registry.RecreatedTopics(ctx, w.admin, cfg.Published); err != nil {
+		r.close()
+		return nil, err
+	}
 	return r, nil
 }
 
@@ -192,7 +200,8 @@ func (r *replayer) close() {
 	r.reader.Close()
 }
 
-// check is like Check, but accepts a log that lacks storage topics, which only some cuts need.
+// check is like Check, but accepts a log that lacks storage topics or the changes of retired
+// generations, which only some cuts need.
 func (r *replayer) check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
 	defer cancel()
@@ -200,14 +209,20 @@ func (r *replayer) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	for _, topic := range r.recreated {
+		delete(topics, topic)
+	}
 	if _, exists := topics[r.w.epochs.Topic]; !exists {
 		return txn.Errorf(errcode.FailedPrecondition, "topic %s has been deleted, so no part of the log can be replayed; omit --until", r.w.epochs.Topic)
 	}
-	config := proto.CloneOf(r.cfg.Published)
+	config := proto.CloneOf(r.cfg.Published.GetConfig())
 	config.Concerns = slices.DeleteFunc(config.Concerns, func(c *rkcyv1.ConcernConfig) bool {
-		_, exists := topics[topology.NewNames(r.cfg.Published).StorageTopic(c.GetName())]
+		_, exists := topics[r.w.names.StorageTopic(c.GetName())]
 		return !exists
 	})
+	for _, c := range config.GetConcerns() {
+		c.Retired = nil
+	}
 	if err = Check(ctx, r.cfg.Stream, config, r.at); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return txn.Errorf(errcode.FailedPrecondition, "the log cannot be replayed into this state of the database, so use another backup or omit --until: %w", err)
 	}
@@ -273,7 +288,7 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 	if err != nil {
 		return err
 	}
-	r.w.session = s
+	r.w.session, s.unreadable = s, r.recreatedPartitions()
 	defer r.w.endSession()
 	searches := 0 // since the last update
 	for ctx.Err() == nil {
@@ -288,12 +303,15 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 		if err := s.prepare(ctx); err != nil {
 			return err
 		}
-		switch missing := s.collector.Missing(); {
+		missing := s.collector.Missing()
+		switch blocked := slices.IndexFunc(missing, func(p storage.Partition) bool { return s.unreadable[p] != nil }); {
 		case s.update != nil:
 			if err := r.apply(ctx, s); err != nil {
 				return err
 			}
 			searches = 0
+		case blocked >= 0:
+			return fmt.Errorf("%w: %w", errMissing, s.unreadable[missing[blocked]])
 		case len(missing) > 0 && time.Since(s.progress) > searchInterval:
 			tp := s.topicPartition(missing[0])
 			if err := r.search(ctx, tp, s.collector.Read(missing[0])); err != nil {
@@ -305,6 +323,20 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// recreatedPartitions returns the first value of session.unreadable. The records in a recreated topic
+// must not be read, because their offsets are unrelated to the applied ones.
+func (r *replayer) recreatedPartitions() map[storage.Partition]error {
+	all := map[storage.Partition]error{}
+	for _, c := range r.cfg.Published.GetConfig().GetConcerns() {
+		if topic := r.w.names.StorageTopic(c.GetName()); slices.Contains(r.recreated, topic) {
+			for i := range c.GetPartitions() {
+				all[storage.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf("topic %s was deleted and created again", topic)
+			}
+		}
+	}
+	return all
 }
 
 // apply writes the session's update.

@@ -6,11 +6,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // second returns the time that is n seconds after the rig's own reports.
@@ -33,7 +35,8 @@ func (r *rig) closeAt(at time.Time) {
 
 func (r *rig) planReplay(target storage.Target, until time.Time) (*writer.Replay, error) {
 	r.Helper()
-	return writer.PlanReplay(r.Context(), writer.ReplayConfig{Stream: r.cfg, Published: r.published, From: r.position(target), Until: until})
+	version := &rkcyv1.PlatformVersion{Config: r.published, TopicIds: r.topicIDs}
+	return writer.PlanReplay(r.Context(), writer.ReplayConfig{Stream: r.cfg, Published: version, From: r.position(target), Until: until})
 }
 
 // replay plans and applies a replay, and requires that it leads to the given read epoch.
@@ -128,4 +131,60 @@ func TestReplaySalvagesCutsBeforeMissingChange(t *testing.T) {
 			r.check(target)
 		})
 	}
+}
+
+func TestReplaySalvagesCutsBeforeInvalidChange(t *testing.T) {
+	r := newRig(t, 1)
+	r.random(500)
+	r.closeAt(second(10))
+	early := r.readEpoch
+	r.send(r.thing("last", 1))
+	r.closeAt(second(20))
+	want, readEpoch := maps.Clone(r.want), r.readEpoch
+	bad := r.numbers(r.commit(r.thing("bad", 1)), len(r.sent[0]))
+	bad[0].Value = []byte{0xff}
+	r.write(bad...)
+	r.send(r.thing("later", 1))
+	r.closeAt(second(30))
+	r.closeAt(second(40))
+
+	target := boundMemory(r)
+	r.wantRefusal(target, second(35), "is not a valid change")
+	r.replay(target, second(15), early)
+	if plan := r.replay(target, time.Time{}, readEpoch); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "is not a valid change") {
+		t.Errorf("the plan reports the damage %v", plan.Damage)
+	}
+	r.want = want
+	r.check(target)
+}
+
+func TestReplayTreatsRecreatedTopicAsDeleted(t *testing.T) {
+	r := newRig(t, 1)
+	var err error
+	if r.topicIDs, err = r.admin.TopicIDs(t.Context(), []string{r.topic, r.epochs.Topic}); err != nil {
+		t.Fatal(err)
+	}
+	recreate := func(topic string) {
+		t.Helper()
+		if err := r.admin.DeleteTopics(t.Context(), []string{topic}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := r.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 1, Replication: 1}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r.random(50)
+	target := boundMemory(r)
+	r.replay(target, time.Time{}, r.readEpoch)
+	r.closeAt(second(10)) // a cut that does not need the topic
+	readEpoch := r.readEpoch
+	r.send(r.thing("lost", 1))
+	r.closeAt(second(20))
+	recreate(r.topic)
+	r.replay(target, second(15), readEpoch)
+	if plan := r.replay(target, time.Time{}, readEpoch); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "deleted and created again") {
+		t.Errorf("the plan reports the damage %v", plan.Damage)
+	}
+	recreate(r.epochs.Topic)
+	r.wantRefusal(target, time.Time{}, "no part of the log can be replayed")
 }

@@ -36,6 +36,7 @@ type rig struct {
 	*testing.T
 	cfg        kafka.Config
 	published  *rkcyv1.PlatformConfig
+	topicIDs   map[string]string // as published
 	targetName string
 	topic      string
 	epochs     record.TopicPartition

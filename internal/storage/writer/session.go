@@ -57,6 +57,9 @@ type session struct {
 	polled []record.Record
 	// readErr is the error of readAhead. The session cannot collect another cut after it.
 	readErr error
+	// unreadable holds the reasons why partitions cannot be read any further. It is nil except in a
+	// replay, where such damage matters only to the cuts that need the rest of the partition.
+	unreadable map[storage.Partition]error
 
 	// cut is the position that the cut being collected leads to, or nil if there is none. The
 	// frontier stands at this cut.
@@ -195,7 +198,7 @@ func (s *session) unapplied() (n uint64) {
 }
 
 // follow starts to read the partitions that have become relevant, and stops reading those that are
-// far ahead or whose generation has been applied completely.
+// far ahead or unreadable, or whose generation has been applied completely.
 func (s *session) follow(ctx context.Context) error {
 	current, missing := topology.NewNames(s.w.cfg.Published()), s.collector.Missing()
 	from := map[record.TopicPartition]int64{}
@@ -204,7 +207,7 @@ func (s *session) follow(ctx context.Context) error {
 		tp, read := s.topicPartition(p), s.collector.Read(p)
 		done := p.Generation < current.Generation(p.Concern) && read.Number >= reported
 		ahead := s.collector.Bytes() > maxReadAhead && !slices.Contains(missing, p)
-		if done || ahead {
+		if done || ahead || s.unreadable[p] != nil {
 			if err := s.follower.Stop(tp); err != nil {
 				return err
 			}
@@ -219,31 +222,12 @@ func (s *session) follow(ctx context.Context) error {
 	if len(from) == 0 {
 		return nil
 	}
-	if err := s.checkRetired(ctx, unchecked, from); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, s.w.cfg.ApplyTimeout)
+	defer cancel()
+	if err := checkRetired(ctx, s.w.admin, unchecked, from); err != nil {
 		return err
 	}
 	return s.follower.Start(from)
-}
-
-// checkRetired checks that partitions of retired generations can be read from the given offsets.
-func (s *session) checkRetired(ctx context.Context, tps []record.TopicPartition, from map[record.TopicPartition]int64) error {
-	if len(tps) == 0 {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.w.cfg.ApplyTimeout)
-	defer cancel()
-	topics, err := s.w.admin.Topics(ctx)
-	if err != nil {
-		return err
-	}
-	next := make([]int64, len(tps))
-	for i, tp := range tps {
-		if _, exists := topics[tp.Topic]; !exists {
-			return fmt.Errorf("%w: topic %s has been deleted; %s", ErrTrimmed, tp.Topic, restoreRemedy)
-		}
-		next[i] = from[tp]
-	}
-	return checkRange(ctx, s.w.admin, tps, next)
 }
 
 // read passes the available records to the collector. It waits only for changes of the current cut,
@@ -295,6 +279,10 @@ func (s *session) collect() error {
 	needed := slices.Contains(s.collector.Missing(), p)
 	for i := range s.polled {
 		added, err := s.collector.Add(p, &s.polled[i])
+		if s.unreadable != nil && errors.Is(err, frontier.ErrInvalidChange) {
+			s.unreadable[p] = err
+			return s.follower.Stop(s.topicPartition(p))
+		}
 		if err != nil {
 			return err
 		}
