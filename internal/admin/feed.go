@@ -21,7 +21,8 @@ type changeFeed struct {
 	catalog catalog
 }
 
-// recentOffsets is the number of offsets in a storage partition that count as recent.
+// recentOffsets is the number of offsets at the end of each storage partition that the feed returned by
+// recent searches.
 const recentOffsets = 50_000
 
 // recent returns a feed that searches only the recent part of each partition.
@@ -159,7 +160,8 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 			}
 			end = least
 		}
-		// If part of this generation was not searched, a change in an older one may be outdated.
+		// Search an older generation only if this one was searched completely. Otherwise the unsearched
+		// part could contain a later change of the instance.
 		if out.offset >= 0 || from != kafka.OffsetBeginning || !whole || p.low > 0 {
 			break
 		}

@@ -109,7 +109,8 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	}
 	change, err := s.feed.lastChange(ctx, concern, key, from)
 	if err == nil && change.offset < 0 && from != kafka.OffsetBeginning {
-		// The database has applied the last change, but another program may have written the row since.
+		// There is no change after the applied offset, so the database has applied the last one. Search
+		// the recent changes for it anyway, because another program may have edited the row since.
 		change, err = s.feed.recent().lastChange(ctx, concern, key, kafka.OffsetBeginning)
 	}
 	if err != nil {
@@ -119,7 +120,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	committed := primary
 	switch {
 	case change.offset >= 0 && known && s.Matches(concern, key, change.instance, primary):
-		out.Source = "feed" // the row also has the current values of the columns that other programs own
+		out.Source = "feed" // keep the row as the committed state, because its read-only columns are current
 	case change.offset >= 0:
 		committed, out.Source = change.instance, "feed"
 	case committed != nil:

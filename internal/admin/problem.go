@@ -100,8 +100,8 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 // maxMismatchKeys limits the number of keys that a problem names.
 const maxMismatchKeys = 3
 
-// mismatchProblems describes the differences that "verify" has found, except in storage targets that
-// have been removed since.
+// mismatchProblems returns a problem for each Mismatch that "verify" has recorded. It skips storage
+// targets that are no longer published.
 func (l *statusCollector) mismatchProblems() (problems []string) {
 	for _, m := range l.state.Mismatches {
 		if !slices.Contains(l.service.Router.Config().GetStorageTargets(), m.GetTarget()) {

@@ -42,7 +42,8 @@ type resolution struct {
 	// submitted. Like change, it is looked up only if needed.
 	retained bool
 	evidence []string
-	// forced is true if the decision is the operator's, so no processor has ended the transaction.
+	// forced is true if an operator has decided the outcome. No processor has then written the
+	// transaction's Pending tombstone, so the resolution must send an End record.
 	forced bool
 }
 
@@ -309,7 +310,7 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 		return nil, err
 	}
 	defer producer.Close()
-	if r.forced { // send this first, because an interrupted resolution is repeated only while waits remain
+	if r.forced { // send End before the markers: once r.waits are released, an interrupted resolution cannot be repeated
 		tp := r.service.catalog.processPartition(r.waits[0])
 		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_End{End: &rkcyv1.End{TxnId: r.id[:]}}})
 		if err == nil {

@@ -31,8 +31,9 @@ type Config struct {
 	Types Types
 	// Databases lists the storage targets.
 	Databases []Database
-	// Matches reports whether a row stores the committed state of an instance, as far as its table can.
-	// Either is nil if it does not exist. The default requires equal messages.
+	// Matches reports whether row equals the committed state of an instance, ignoring the fields that
+	// the table does not store. committed is nil if the instance does not exist, and row is nil if
+	// there is no row. The default is proto.Equal.
 	Matches func(concern, key string, committed, row *rkcyv1.Instance) bool
 	// Read parses a platform file and checks it against the application. It is required for
 	// UpdatePlatform and for comparing a file in DiffVersions.

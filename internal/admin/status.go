@@ -116,7 +116,7 @@ func (l *statusCollector) workers(s *adminv1.PlatformStatus) map[record.TopicPar
 		worker := &adminv1.Worker{Client: m.ClientID, Host: m.Host}
 		for _, tp := range m.Partitions {
 			owners[tp] = m.ClientID
-			if tp.Partition < current[tp.Topic] { // skip retired generations and added partitions
+			if tp.Partition < current[tp.Topic] { // skip retired generations and manually added partitions
 				worker.Partitions++
 			}
 		}

@@ -49,11 +49,11 @@ func addedPartitions(topic, count, update string) string {
 	const ignored = ", and the others are ignored"
 	switch _, _, concern, kind, _, own := topology.ParseTopic(topic); {
 	case !own:
-		return Problem(count+", so the later events of an instance can be in another partition than the earlier ones", "set the new number in the platform file, and run "+update)
+		return Problem(count+", so the events of one instance may be split across partitions", "set the new number in the platform file, and run "+update)
 	case concern != topology.ReservedConcern && kind != topology.KindDeadLetter:
 		return Problem(count+ignored, fmt.Sprintf("to use more, change the partitions of Concern %s in the platform file and run %s, which creates new topics", concern, update))
 	}
-	return Problem(count+ignored, "none is needed")
+	return Problem(count+ignored, "no action is needed")
 }
 
 // usable reports whether a topic has at least the given number of partitions, all with a leader.

@@ -33,8 +33,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// serverFlags select the brokers and databases of a command that also works while an embedded run is
-// stopped.
+// serverFlags holds the flags that select a command's brokers and databases. Such a command can start
+// the embedded servers itself if they are not running.
 type serverFlags struct {
 	file     fileFlags
 	logs     logFlags
@@ -49,9 +49,10 @@ func (f *serverFlags) add(cmd *cobra.Command, app node.Application) {
 	cmd.Flags().StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded, the directory in which the broker and the database keep their data")
 }
 
-// with passes the configuration to the callback. With --embedded, or if no servers are specified and
-// the working directory has the data of a stopped embedded run, it starts that run's servers for the
-// duration of the call. It creates their data directory only if create is true.
+// with loads the platform file and calls do with the platform and Kafka configurations. With
+// --embedded, or if no servers are specified and the working directory has the data of a stopped
+// embedded run, it starts that run's servers for the duration of the call. It creates their data
+// directory only if create is true.
 func (f *serverFlags) with(cmd *cobra.Command, app node.Application, create bool, do func(platformfile.Config, kafka.Config) error) (err error) {
 	logger, err := f.logs.logger(cmd.ErrOrStderr())
 	if err != nil {
@@ -141,8 +142,8 @@ func newBackup(app node.Application) *cobra.Command {
 The backup has the primary database, including idempotency records, timers and running sagas,
 the instances of config Concerns, and the published configuration as a platform file. It
 contains every transaction that was acknowledged before the command began. If the database is
-held back or the brokers are down, the command fails; use --wait 0 to back up the database as
-it is.
+lagging or the brokers are down, the command fails; use --wait 0 to back up the database
+without waiting for it to catch up.
 
 The command runs pg_dump, whose major version must be at least the server's. To use a backup,
 see "db restore" and "recover".`,
@@ -173,7 +174,7 @@ see "db restore" and "recover".`,
 		},
 	}
 	servers.add(cmd, app)
-	cmd.Flags().DurationVar(&wait, "wait", 30*time.Second, "how long to wait for the database to apply the acknowledged transactions; 0 backs it up as it is")
+	cmd.Flags().DurationVar(&wait, "wait", 30*time.Second, "how long to wait for the database to apply the acknowledged transactions; 0 skips the wait")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return cmd
 }
@@ -217,10 +218,10 @@ func newDatabaseRestore(app node.Application) *cobra.Command {
 
 Use this command to replace a lost database, or to fill a new storage target. A storage worker
 then applies the changes since the backup, so the platform loses nothing and can keep running.
-The command refuses a backup that is corrupt, or that cannot catch up with the log. If the log
+The command rejects a backup that is corrupt, or that cannot catch up with the log. If the log
 is lost too, use "recover --backup" instead.
 
-Do not run "db migrate" before the restore. Connect as the role that is to own the tables.
+Do not run "db migrate" before the restore. Connect as the role that should own the tables.
 Privileges are not restored; if you use several roles, run "db grants --apply" afterwards.`,
 		Example: fmt.Sprintf("  %[1]s db restore backups/monday\n  %[1]s db restore backups/monday --target reports", app.Name),
 		Args:    oneDirectory,
@@ -236,7 +237,7 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 				}
 				defer target.Close()
 				result := backupResultOf(b, t.GetName())
-				result.Warnings = []string{} // the later transactions come from the log
+				result.Warnings = []string{} // the backup's warnings do not apply, because the log supplies any missing transactions
 				if err := b.CheckRestore(cmd.Context(), target); err != nil {
 					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
 				}
@@ -294,7 +295,7 @@ func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config
 		}
 		reason = refusal.Message
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To give up all later transactions instead, run \"recover --backup %s\"", reason, b.Dir)
+	return txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To discard all later transactions instead, run \"recover --backup %s\"", reason, b.Dir)
 }
 
 // backupResult is the output of "backup --json" and "db restore --json".
@@ -329,7 +330,8 @@ func backupResultOf(b *backup.Backup, target string) backupResult {
 	return r
 }
 
-// printBackup prints r as JSON, or else its warnings and the given line.
+// printBackup prints r as JSON if asJSON is true. Otherwise it prints r's warnings, followed by the
+// line last.
 func printBackup(out io.Writer, asJSON bool, r backupResult, last string) error {
 	return write(out, asJSON, r, func(w io.Writer) {
 		for _, text := range r.Warnings {

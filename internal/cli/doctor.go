@@ -180,7 +180,8 @@ func (d *doctor) brokers(ctx context.Context) {
 	d.checkProcesses(ctx, version)
 }
 
-// checkLogTopics reports whether all topics are intact that "platform update" cannot recreate.
+// checkLogTopics reports whether the irreplaceable topics, which "platform update" cannot recreate, are
+// intact.
 func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) bool {
 	const check = "topics"
 	topics, err := admin.Topics(ctx)
@@ -228,7 +229,7 @@ func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersi
 			d.add("topics", checkFailed, update, "topic %s does not exist", a.Topic.Name)
 		case rollout.ActionPublish:
 			d.add(check, checkWarning, update, "the file has changes that are not published: %s", strings.Join(a.Changes, "; "))
-		case rollout.ActionAlterTopic: // the ActionPublish case or the check of the settings reports this change
+		case rollout.ActionAlterTopic: // reported by the ActionPublish case or by doctor.settings
 		}
 	}
 	if same {
@@ -278,8 +279,8 @@ func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 	}
 }
 
-// durability checks that a record that only one broker has acknowledged is on its disk. Kafka does
-// not fsync by default.
+// durability warns if a power loss could lose acknowledged records, which is the case if
+// min.insync.replicas is 1 and a topic lacks flush.messages=1. Kafka does not fsync by default.
 func (d *doctor) durability(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) {
 	const check = "durability"
 	if p.GetMinInsyncReplicas() > 1 {

@@ -40,10 +40,10 @@ idempotency records and the inbox, and shows when it will have expired from the 
 edges. It records the erasure in the audit log, without the keys. This cannot be undone.
 
 The command changes nothing if an instance exists, an unfinished transaction names one, a
-retention is unlimited, or a storage target or change handler is not keeping up.
+retention is unlimited, or a storage target or change handler is lagging.
 
-With --check, it shows which stores still have data from before an erasure, and fails unless
-there is none. Backups, logs and the consumers of events are not covered.`,
+With --check, it shows which stores still have data from before an erasure, and fails if any
+does. Backups, logs and the consumers of events are not covered.`,
 		Example: fmt.Sprintf("  %[1]s erase %[2]s ID --dry-run\n  %[1]s erase %[2]s ID --reason \"ticket 4711\"\n  %[1]s erase --check %[3]s", app.Name, firstConcern(app), exampleID),
 		Args:    cobra.ArbitraryArgs,
 		ValidArgsFunction: func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
@@ -65,7 +65,7 @@ there is none. Backups, logs and the consumers of events are not covered.`,
 	cmd.Flags().BoolVar(&f.request.DryRun, "dry-run", false, "show what would be erased and when, and change nothing")
 	cmd.Flags().StringVar(&f.check, "check", "", "check whether the erasure with this audit `ID` is complete")
 	cmd.Flags().DurationVar(&f.wait, "wait", time.Minute, "how long to wait for storage targets, change handlers and transactions")
-	cmd.Flags().DurationVar(&f.storeAge, "store-age", time.Hour, "the largest --store-age of any edge")
+	cmd.Flags().DurationVar(&f.storeAge, "store-age", time.Hour, "how long edges keep results; use the largest --store-age of any edge")
 	return cmd
 }
 
@@ -156,7 +156,7 @@ func (f *eraseFlags) print(out io.Writer, program string, r *erasure.Result) err
 	case f.check == "":
 		line("the erasure will be complete by %s; confirm that with \"%s erase --check %s\"", deadlineText(r.Deadline), program, r.ID)
 	case r.Deadline.IsZero():
-		line("the erasure of %s is complete", deadlineText(r.Time))
+		line("the erasure started at %s is complete", deadlineText(r.Time))
 	}
 	return w.Flush()
 }

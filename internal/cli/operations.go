@@ -349,7 +349,7 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 	case s.GetSource() == "feed":
 		p("committed: version %d by %s, at offset %d of the change feed", s.GetVersion(), s.GetTxnId(), s.GetOffset())
 	default:
-		p("committed: version %d, from the primary database; the recent part of the change feed has no change, but \"verify\" reads all of it", s.GetVersion())
+		p("committed: version %d, from the primary database; the recent part of the change feed has no change for this instance; run \"verify\" to search the whole feed", s.GetVersion())
 	}
 	value := func(v *structpb.Value) {
 		if v != nil {

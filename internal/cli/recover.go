@@ -45,7 +45,7 @@ log. If it is interrupted, run it again.
 With --backup, it first restores the backup to the primary database, which must be empty, and
 publishes the config Concerns that the brokers lack. With --until, it replays the old log into
 the database up to that time, for example to just before a bad release. The database or backup
-must be older than that time. "--until now" replays as much as the log still has.
+must be older than that time. "--until now" replays all that remains of the log.
 
 With --clone, the database or backup may come from another platform or environment. The pending
 commands in its inbox are cancelled, and schedules, sources and change handlers start paused.`,
@@ -94,7 +94,7 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error)
 	})
 }
 
-// perform opens the targets of c, and plans and applies the recovery.
+// perform opens the storage targets into c.Targets, and then plans and applies the recovery.
 func (f *recoverFlags) perform(cmd *cobra.Command, app node.Application, c recovery.Config) error {
 	cfg := c.Platform
 	if err := cfg.CheckServers(); err != nil {
@@ -219,13 +219,13 @@ type recoverResult struct {
 	Groups []string `json:"groups"`
 	// Targets are the storage targets that are bound to the new log.
 	Targets []string `json:"targets"`
-	// Stale are the storage targets that need a backup of the recovered primary.
+	// Stale are the storage targets that must be restored from a backup of the recovered primary.
 	Stale []string `json:"stale"`
 	// Paused are the schedules, sources and change handlers that start paused.
 	Paused []string `json:"paused"`
 	// Republished are the config Concerns that are published from the backup.
 	Republished []string `json:"republished"`
-	// Warnings describe what you may not expect, such as a replay that stops early.
+	// Warnings lists conditions that need the operator's attention, such as a replay that stops early.
 	Warnings []string `json:"warnings"`
 }
 

@@ -18,7 +18,7 @@ import (
 type repairResult struct {
 	// Differences lists the differences before the repair.
 	Differences []difference `json:"differences"`
-	// Writes is false if nothing differs, so that no transaction is needed.
+	// Writes is true if the repair needs a transaction, and false if nothing differs.
 	Writes bool `json:"writes"`
 	// State is the state that is written, with its version before the repair. It is null if the instance
 	// is deleted, or if nothing is written.
@@ -43,7 +43,7 @@ func newRepair(app node.Application) *cobra.Command {
 		Short: "Give an instance the same state in the log, the cache and all databases",
 		Long: `Give an instance the same state in the log, the cache and all databases.
 
-Use this command for the instances that "verify" reports. --from log undoes a change of the
+Use this command for the instances that "verify" reports. --from log undoes an edit of the
 row, and --from database accepts the row of the primary database. If the last change is no
 longer in the log, --from cache restores the state that the processor has in memory.
 
@@ -64,7 +64,7 @@ the repair does nothing and fails. The command waits until all databases have th
 	f.add(cmd, app, 0)
 	f.addDatabases(cmd)
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false, revealUsage)
-	cmd.Flags().StringVar(&f.from, "from", "", "where the correct state is: log, database or cache (required)")
+	cmd.Flags().StringVar(&f.from, "from", "", "source of the correct state: log, database or cache (required)")
 	cmd.Flags().StringVar(&f.reason, "reason", "", "reason to record in the audit log (required, except with --dry-run)")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "show the state that would be written, and change nothing")
 	return cmd

@@ -102,7 +102,7 @@ repaired with "instance repair", or a later run finds no difference.`, edgecmd.E
 	f.add(cmd, app, 0)
 	f.addDatabases(cmd)
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false, revealUsage)
-	cmd.Flags().StringSliceVar(&targets, "target", nil, "check only this storage target; may be repeated (default: all). The caches are checked with the primary")
+	cmd.Flags().StringSliceVar(&targets, "target", nil, "check only this storage target; may be repeated (default: all). The caches are checked only if the primary is included")
 	cmd.Flags().StringVar(&acknowledge, "acknowledge", "", "clear the differences that an earlier run has counted but not named, and record this reason in the audit log")
 	cmd.Flags().IntVar(&limit, "limit", 100, "maximum number of differences to list; all are counted")
 	return cmd
@@ -216,7 +216,8 @@ func storedConcerns(app node.Application) (names []string) {
 	return names
 }
 
-// choose returns the known names that are wanted, or all if none is. An unknown name is a usage error.
+// choose returns the names in known that are also in wanted, or all of known if wanted is empty. An
+// unknown name is a usage error.
 func choose(noun string, wanted, known []string) ([]string, error) {
 	for _, name := range wanted {
 		if !slices.Contains(known, name) {
@@ -226,8 +227,8 @@ func choose(noun string, wanted, known []string) ([]string, error) {
 	return slices.DeleteFunc(slices.Clone(known), func(name string) bool { return len(wanted) > 0 && !slices.Contains(wanted, name) }), nil
 }
 
-// withVerifier runs the callback with a Verifier for the wanted storage targets, or for all if none is
-// wanted, and with their names.
+// withVerifier calls do with a Verifier and the names of its storage targets. These are the targets in
+// wanted, or all published targets if wanted is empty.
 func (f *opsFlags) withVerifier(cmd *cobra.Command, app node.Application, wanted []string, do func(context.Context, *verify.Verifier, []string) error) error {
 	return f.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {
 		published := l.version.GetConfig()
@@ -273,7 +274,7 @@ func (f *opsFlags) withVerifier(cmd *cobra.Command, app node.Application, wanted
 func (l *platformAccess) withClient(ctx context.Context, do func(*txnclient.Client) error) error {
 	session, err := submit.Open(submit.Config{
 		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(), ResponsePartitions: l.router.Config().GetEdgeSlots(), Logger: l.log.Logger,
-		Client: txnclient.Config{Router: l.router, EdgeID: rand.Uint64(), Logger: l.log.Logger}, //nolint:gosec // a name, not a secret
+		Client: txnclient.Config{Router: l.router, EdgeID: rand.Uint64(), Logger: l.log.Logger}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {
 		return err
@@ -297,7 +298,7 @@ func (l *platformAccess) withClient(ctx context.Context, do func(*txnclient.Clie
 // progressBar draws the progress of a command on one line of a terminal.
 type progressBar struct {
 	out io.Writer
-	// width is the width of the terminal, or 0 if out is not one.
+	// width is the width of the terminal in columns, or 0 if out is not a terminal.
 	width int
 	// percent is the progress that is shown, or -1 if none is.
 	percent int

@@ -171,8 +171,8 @@ type checkpointState struct {
 	// failed is true if the last checkpoint could not be written. It forces a new one even if the
 	// partition is idle.
 	failed bool
-	// postponed is true if the journal has grown since the last checkpoint, but idleCheckpointMs had
-	// not passed yet.
+	// postponed is true if a checkpoint of the idle partition was skipped because idleCheckpointMs had
+	// not elapsed, although the journal has grown since the last checkpoint.
 	postponed bool
 	// snapshotMs is the time of the last snapshot or, after a takeover, of the oldest record in the
 	// state partition, in Unix ms. It is 0 if neither is known yet.
@@ -234,8 +234,8 @@ func (e *Engine) CheckpointDue() bool {
 	})
 }
 
-// overdueSnapshot returns a partition that has had no snapshot for SnapshotInterval, or nil. Taking one
-// such snapshot per checkpoint spreads their cost.
+// overdueSnapshot returns a partition that has had no snapshot for SnapshotInterval, or nil. It returns
+// only one partition, so that the cost of the snapshots is spread over several checkpoints.
 func (e *Engine) overdueSnapshot() *partition {
 	for _, p := range e.env.sorted {
 		if last := p.checkpoints.snapshotMs; last != 0 && e.env.nowMs-last >= SnapshotInterval.Milliseconds() && p.concern.Retired == nil {

@@ -84,7 +84,7 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 		if next.reserved = next.bytes; next.reserved == 0 {
 			next.reserved = proto.Size(v)
 		}
-		if hasEffects(v) { // see saveProgress
+		if hasEffects(v) { // saveProgress may write a second copy of the visit, in a Pending record
 			next.reserved *= 2
 		}
 		x.out.reserved += next.reserved

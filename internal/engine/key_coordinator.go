@@ -311,8 +311,9 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		running.Replace(done) // keep the record mutable, because a retried saga reports a second outcome
 		return true
 	}
-	// An awaited record joins the read epoch of its transaction, so that a database gets both together.
-	// For any other record, a database may already have applied that read epoch.
+	// Write an awaited record in the read epoch of its transaction, so that a database applies the
+	// record and the transaction's changes atomically. Write any other record in the current read
+	// epoch, because a database may already have applied the transaction's read epoch.
 	readEpoch := k.out.readEpoch
 	if idempotency.IsAwaited(rec) && !k.env.cfg.outcomesOff {
 		readEpoch = response.GetReadEpoch()

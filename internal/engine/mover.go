@@ -100,7 +100,7 @@ func (m *Mover) Change(r record.Record) error {
 	if block := c.GetIdempotency(); block != nil {
 		return m.moveBlock(block, c.GetReadEpoch())
 	}
-	if c.GetPending() != nil { // only databases need it, and they read all generations
+	if c.GetPending() != nil { // do not move Pending records: only storage workers need them, and those read all generations
 		return nil
 	}
 	old, known := m.changes[c.GetKey()]

@@ -120,14 +120,14 @@ func (u *parentUpdater) writeOverdue() {
 				return
 			}
 			switch parent := p.instances.Peek(key); {
-			case !p.relations.PopOverdue(), parent == nil: // written since the sweep, or the database is unavailable
+			case !p.relations.PopOverdue(), parent == nil: // skip a parent that was written since the sweep, or could not be loaded
 			case parent.GetVersion() == 0: // another program has deleted the row
 				p.relations.Written(key)
 			case fits(parent, u.env.cfg.limits.after()):
 				u.out.write(p, &rkcyv1.Change{Key: key, After: parent, EffectiveTimeMs: u.env.nowMs}, u.out.readEpoch)
 			}
 		}
-		p.relations.Sweep(u.env.nowMs) // last, so that the next Step loads the parents before it writes them
+		p.relations.Sweep(u.env.nowMs) // sweep last, so that the selected parents are loaded before the next Step writes them
 	}
 }
 

@@ -26,8 +26,9 @@ func (o *output) suspend(p *partition, t *timers.Timer) {
 	p.timers.Add(t)
 }
 
-// saveProgress must be called for a visit that is about to wait for a lock or to be sent through the
-// log. An isolated transaction needs no record then, because a cut has all of its changes or none.
+// saveProgress writes a Pending record if v belongs to a saga that already has effects. It must be
+// called before a visit waits for a lock or is sent through the log. An isolated transaction needs no
+// such record, because a cut contains all of its changes or none.
 func (o *output) saveProgress(p *partition, v *rkcyv1.Visit) {
 	if hasEffects(v) && !o.env.cfg.progressOff {
 		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: v})
@@ -52,7 +53,8 @@ func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {
 	o.effects.Changes = append(o.effects.Changes, r)
 }
 
-// internalKey returns the key of the storage record with the given sequence number, if it is not a
-// change of an instance. The key starts with NUL, so it cannot collide with an instance key. It
-// includes the number because the keys within an aggregated record must be distinct.
+// internalKey returns the Kafka key for an internal storage record, which holds idempotency records or
+// a Pending record instead of a change. number is the record's sequence number. The key starts with
+// NUL, so it cannot collide with an instance key. It includes the number because the keys within an
+// aggregated record must be distinct.
 func internalKey(number uint64) []byte { return binary.AppendUvarint([]byte{0}, number) }

@@ -156,7 +156,8 @@ func TakeoverReport(bids []*Bid) *rkcyv1.EpochReport {
 	return r
 }
 
-// hasSavedLocks is isLocked for a partition that is being restored.
+// hasSavedLocks is like isLocked, but examines the state records, so it works while the partition is
+// being restored.
 func (p *partition) hasSavedLocks() bool {
 	for _, key := range p.state.Keys() {
 		if r := p.state.Get(key); r.GetLock() != nil || idempotency.IsAwaited(r.GetIdempotencyRecord()) {

@@ -27,8 +27,8 @@ type Recovery struct {
 	Coordinator string
 	// ResponsePartitions is the partition count of the response topic.
 	ResponsePartitions int32
-	// Bounds must cover all idempotency records in the database. Without them, a partition would take
-	// an old key for a new one.
+	// Bounds must cover all idempotency records in the database. Without the bounds, a partition would
+	// treat a key that has already been used as new.
 	Bounds *rkcyv1.IdempotencyBounds
 	// Pending lists the next visits of the pending transactions in the database.
 	Pending []*rkcyv1.SuspendedVisit
@@ -82,9 +82,9 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	return records, nil
 }
 
-// resumed returns a copy of a pending visit for the new log. It becomes accepted work, because its
-// caller no longer waits, and because its deadline must not undo a saga that may since have been
-// reported as successful.
+// resumed returns a copy of a pending visit for the new log. The copy is marked as accepted work,
+// because its caller is no longer waiting, and because an expired deadline must not trigger the
+// compensation of a saga that the old log may already have reported as successful.
 func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
 	if err := cmp.Or(checkWire(v.GetTxn()), protocol.CheckVisit(v)); err != nil {
 		return nil, err

@@ -21,7 +21,8 @@ func isRepair(v *rkcyv1.Visit) bool {
 	return len(steps) == 1 && steps[0].GetCommand() == protocol.CommandRepair && steps[0].GetPrecondition() != nil && !txnplan.IsSaga(v.GetTxn())
 }
 
-// misplacedRepair is the run function of the repair command. A valid repair never reaches it.
+// misplacedRepair is the handler registered for protocol.CommandRepair, and always fails. The runner
+// intercepts valid repairs (see isRepair), so only an invalid one reaches this handler.
 func misplacedRepair(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 	return nil, nil, txn.Errorf(errcode.InvalidArgument,
 		"%s must be the only step of an isolated transaction, and have a precondition; run \"instance repair\"", protocol.CommandRepair)
@@ -41,8 +42,8 @@ func (r *runner) repair(p *partition, v *rkcyv1.Visit, t *target, out *runResult
 }
 
 // repair replaces an instance without running a handler. The current state, base, may have been loaded
-// from a row that another program wrote, which no unique index or parent has seen. Their updates are
-// therefore derived from the previous state in the payload.
+// from a row that another program wrote, so the unique indexes and parents may not reflect it. Their
+// updates are therefore derived from RepairPayload.Before instead of base.
 func (s *CommandSet) repair(out *runResult, ctx concern.Context, base *rkcyv1.Instance, raw []byte, limit int) error {
 	in, key := &rkcyv1.RepairPayload{}, ctx.Key()
 	if err := (payload{value: raw}).decode("payload", protocol.CommandRepair, in); err != nil {

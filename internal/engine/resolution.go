@@ -11,9 +11,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// resolve ends an attempt of a transaction in p: it resolves its locks, and sends the response if there is one.
-// Markers for the partitions in viaLog go through the log even if the engine owns them, so that they
-// follow the messages that were just sent there.
+// resolve ends an attempt of a transaction whose current visit is in p. It resolves the attempt's
+// locks, and sends the response if there is one. Markers for the partitions in viaLog go through the
+// log even if the engine owns them, so that they follow the messages that were just sent there.
 func (x *executor) resolve(p *partition, v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
 	x.out.origin.Follow(v)
 	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack

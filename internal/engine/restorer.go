@@ -87,8 +87,8 @@ func (r *Restorer) StateOffset() int64 { return r.state.Next() }
 // Size returns the number of live state records and of instances.
 func (r *Restorer) Size() (state, instances int) { return r.p.state.Len(), r.p.instances.Len() }
 
-// StateRecords returns the live state records so far. A restorer that is used only for this purpose
-// needs no Concern.
+// StateRecords returns the live records among those passed to AddState. A Restorer that is used only to
+// read state records may be created with a nil Concern.
 func (r *Restorer) StateRecords() (records []*rkcyv1.StateRecord) {
 	for _, key := range r.p.state.Keys() {
 		records = append(records, r.p.state.Get(key))
@@ -181,7 +181,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		r.p.keys.completed.Restore(rec.Sequence, block)
 		return nil
 	}
-	if c.GetPending() != nil { // only databases need it
+	if c.GetPending() != nil { // only storage workers need Pending records
 		return nil
 	}
 	after := c.GetAfter()

@@ -28,7 +28,8 @@ import (
 //	the response with its transaction, and the outcome      3 R
 //	the rest of its aggregated input record, put aside      1 R
 //
-// Any other visit has no response, but up to four copies of the transaction; see savePending.
+// A visit other than the last writes no response, but up to four copies of the transaction, including
+// those in Pending records (see savePending).
 //
 // No record exceeds 2.25 R plus a few keys, and topics accept 2.5 R. The journal splits a larger batch.
 // R is at least 400,000, so records with fixed limits, such as aggregated records and blocks of idempotency

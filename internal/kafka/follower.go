@@ -24,8 +24,9 @@ func NewFollower(cfg Config) (*Follower, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A partition that is started waits for the fetch in progress, so keep fetches short. Fetch
-	// little from each partition, so that a few with a backlog do not fill the queue ahead of the others.
+	// A newly started partition must wait for the fetch in progress, so keep fetches short. Limit the
+	// bytes fetched per partition, so that a few partitions with a backlog cannot fill the queue and
+	// starve the others.
 	c, err := r.consumer(kafka.ConfigMap{"fetch.wait.max.ms": 100, "fetch.message.max.bytes": 512 << 10})
 	if err != nil {
 		return nil, err

@@ -33,9 +33,9 @@ type Listener interface {
 type GroupConfig struct {
 	Group  string
 	Topics []string
-	// Partitions holds the number of partitions that are in use, by topic. The member ignores any
-	// further ones, which an operator may have added. It uses all partitions of a topic whose number
-	// is missing or 0.
+	// Partitions maps a topic to the number of partitions in use. The member ignores partitions beyond
+	// that count, which an operator may have added manually. If a topic has no entry or its count is 0,
+	// the member uses all its partitions.
 	Partitions map[string]int32
 	// SessionTimeout is the time without a heartbeat after which the member's partitions are
 	// reassigned. The default is 6 s.

@@ -31,7 +31,8 @@ type Transition struct {
 	Resolve []*rkcyv1.Participant
 	// Commit selects commit markers; otherwise the markers are abort markers.
 	Commit bool
-	// Stuck is true if the transaction has a response but has not ended; see the function Stuck.
+	// Stuck is true for a saga whose compensation keeps failing. Its submitter gets a response, but the
+	// saga has not ended.
 	Stuck bool
 	// Response is the response to the submitter, or nil if the transaction continues.
 	Response *rkcyv1.Response

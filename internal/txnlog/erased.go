@@ -6,7 +6,7 @@ import (
 )
 
 // Erased returns a copy of a response without application data: it has no results, no transaction, and
-// nothing of an error's text. It has the same rank as r, and proves the same Decision.
+// no error text. The copy has the same Rank as r and yields the same Decision.
 func Erased(r *rkcyv1.Response) *rkcyv1.Response {
 	erased := &rkcyv1.Response{
 		TxnId: r.GetTxnId(), OriginalTxnId: r.GetOriginalTxnId(), Attempts: r.GetAttempts(), AbortedLocks: r.GetAbortedLocks(),

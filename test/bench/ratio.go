@@ -175,7 +175,7 @@ func (r *result) judgeBounds(broker string, add func(ratio)) {
 	for _, l := range r.Lags {
 		if l.Broker == broker {
 			add(ratio{
-				Broker: broker, Name: fmt.Sprintf("database: s behind at most, processors: %d", l.Processors), Value: l.Lag.Max.Seconds(),
+				Broker: broker, Name: fmt.Sprintf("database: maximum lag in s, processors: %d", l.Processors), Value: l.Lag.Max.Seconds(),
 				Target: 1, Less: true, Absolute: true,
 			})
 		}

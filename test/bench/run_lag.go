@@ -19,7 +19,8 @@ const (
 	lagProcessors = 3
 	// probeInterval is the time between the writes whose lag is measured.
 	probeInterval = 20 * time.Millisecond
-	// probePoll is the time between the queries that look for them, and so the error of a sample.
+	// probePoll is the interval at which the database is polled for those writes, and thus the
+	// resolution of a sample.
 	probePoll = 10 * time.Millisecond
 )
 
@@ -29,7 +30,7 @@ type lagCell struct {
 	Processors int    `json:"processors"`
 	// TradeRate is the load, in trades per second.
 	TradeRate float64 `json:"trades_per_second"`
-	// Lag summarizes the times from the response to a write until plain SQL sees it.
+	// Lag summarizes the delays between a write's response and its visibility to SQL queries.
 	Lag measured `json:"lag"`
 }
 
@@ -120,8 +121,8 @@ func (g *gameRun) measureLag(ctx context.Context, dsn string, processors int) er
 	return nil
 }
 
-// probeLag writes to one character at regular intervals, and returns the time that each write took
-// from its response to the character's row.
+// probeLag writes to one character at regular intervals, and returns, for each write, the delay between
+// its response and its appearance in the character's row.
 func (g *gameRun) probeLag(ctx context.Context, conn *pgx.Conn) (lags []time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, g.o.Duration+time.Minute)
 	defer cancel()

@@ -1,4 +1,4 @@
-// Package durable changes files so that the change survives a power loss.
+// Package durable writes and renames files with fsync, so that the result survives a power loss.
 package durable
 
 import (
@@ -19,7 +19,8 @@ func WriteFile(path string, data []byte) error {
 	return Rename(unfinished, path)
 }
 
-// Rename renames a file or a directory within its parent directory.
+// Rename renames a file or directory and syncs the parent directory. Both paths must have the same
+// parent.
 func Rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err

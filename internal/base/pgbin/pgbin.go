@@ -14,8 +14,8 @@ import (
 // Env is the environment variable that names the preferred directory of the programs.
 const Env = "RKCY_POSTGRES_BIN"
 
-// Dirs returns the directories in which a program may be installed: the one that PATH leads to, and
-// those of the usual packages.
+// Dirs returns the directories in which a program may be installed: its directory in PATH, followed by
+// the installation directories of the Debian, RPM and Homebrew packages.
 func Dirs(program string) (dirs []string) {
 	if path, err := exec.LookPath(program); err == nil {
 		dirs = append(dirs, filepath.Dir(path))
@@ -45,9 +45,9 @@ func Version(ctx context.Context, path string) (int, error) {
 	return strconv.Atoi(strings.TrimSuffix(rest, strings.TrimLeft(rest, "0123456789")))
 }
 
-// Find returns the path and major version of a client program whose version is at least the given
-// one. Unless Env names a directory with such a program, it returns the oldest, because the output of
-// a newer pg_dump or pg_restore may not suit an older server.
+// Find returns the path and major version of a client program whose major version is no lower than
+// least. It prefers the directory in Env. Otherwise it chooses the oldest suitable version, because the
+// output of a newer pg_dump or pg_restore may not suit an older server.
 func Find(ctx context.Context, program string, least int) (path string, version int, err error) {
 	if dir := os.Getenv(Env); dir != "" {
 		if v, err := Version(ctx, filepath.Join(dir, program)); err == nil && v >= least {
@@ -55,7 +55,7 @@ func Find(ctx context.Context, program string, least int) (path string, version 
 		}
 	}
 	problem := program + " is not installed"
-	// The embedded server runs the installation that has the program postgres.
+	// Also search next to the postgres binary, because the embedded server uses that installation.
 	for _, dir := range append(Dirs(program), Dirs("postgres")...) {
 		candidate := filepath.Join(dir, program)
 		switch v, err := Version(ctx, candidate); {

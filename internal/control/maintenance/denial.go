@@ -14,14 +14,16 @@ import (
 )
 
 const (
-	// denialInterval is the time between the checks of a process that may not delete records.
+	// denialInterval is the interval at which checkDeletion is repeated while the brokers deny
+	// DeleteRecords.
 	denialInterval = 15 * time.Second
 	// probeTimeout bounds checkDeletion, for which the other tasks of a round wait.
 	probeTimeout = 5 * time.Second
 )
 
 // awaitRound waits for the next tick, and returns false if ctx is done first. In the meantime it
-// rechecks a denial, so that an operator soon sees whether the remedy has worked.
+// repeats checkDeletion while the brokers deny DeleteRecords, so that an operator soon sees whether the
+// remedy has worked.
 func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
 	for {
 		select {

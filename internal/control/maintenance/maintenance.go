@@ -63,7 +63,7 @@ type Config struct {
 	RenewOffsets func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error
 	// Processor is true if this process owns partitions, and thus trims their state topics.
 	Processor bool
-	// Report publishes the stall of maintenance, or removes it if the argument is nil.
+	// Report publishes a maintenance stall in the member record. A nil argument clears the stall.
 	Report func(*rkcyv1.Stall)
 	Logger *slog.Logger
 }
@@ -137,7 +137,7 @@ func (w *Worker) Round(ctx context.Context, round int) {
 	})
 	w.try(ctx, "fence late members", w.fenceLateMembers)
 	w.try(ctx, "resolve overdue locks", w.resolveLocks)
-	if round > 1 { // a process often starts during an update, which changes the settings itself
+	if round > 1 { // skip the first round: a process often starts while "platform update" is changing the settings
 		w.try(ctx, "restore topic settings", w.RestoreSettings)
 	}
 }

@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	// reportMargin is the number of epoch reports kept before a database's offset. The last of them
-	// proves that the log matches the database. Reports contain no application data.
+	// reportMargin is the number of epoch reports that are kept before the slowest database's applied
+	// offset. The last report that a database has consumed is needed to check that the database matches
+	// the log. Reports contain no application data, so keeping them does not delay an erasure.
 	reportMargin = 10_000
 	// retiredGrace is the minimum time for which the topics of a retired generation are kept. Edges
 	// that have not yet seen the new version may still write to them.
@@ -136,10 +137,11 @@ func (w *Worker) journalPartitions(ctx context.Context) (journals, states []reco
 	return journals, states, nil
 }
 
-// DeleteRetired deletes the topics of the retired generations that are no longer needed: all
-// targets and change handlers have applied their changes, and the processors have forwarded their
-// requests. A storage topic is trimmed until its retention period has passed, because a restored backup
-// may need its changes. A generation that must be kept does not prevent the deletion of the others.
+// DeleteRetired deletes the topics of the retired generations that are no longer needed: all targets
+// and change handlers have applied their changes, and the processors have forwarded their requests. A
+// storage topic is only trimmed, not deleted, until its retention period has passed, because a restored
+// backup may need its changes. A generation that must be kept does not prevent the deletion of the
+// others.
 func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
 	progress, err := generation.NewProgress(ctx, w.admin, config, w.cfg.State())
 	if err != nil {

@@ -111,7 +111,7 @@ func (m *Member) PausesChanged() <-chan struct{} {
 // SetStalls sets the stalls in the member's record. The caller must not modify them afterwards.
 func (m *Member) SetStalls(stalls []*rkcyv1.Stall) { m.membership.SetStalls(stalls) }
 
-// SetMaintenanceStall sets the stall of maintenance in the member's record, or removes it if s is nil.
+// SetMaintenanceStall sets the maintenance stall in the member's record, or removes it if s is nil.
 func (m *Member) SetMaintenanceStall(s *rkcyv1.Stall) { m.membership.SetMaintenanceStall(s) }
 
 // KeepSession announces the member and keeps its session alive until ctx is done. If the brokers

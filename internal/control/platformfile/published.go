@@ -8,7 +8,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Export returns a platform file in JSON that publishes the given configuration. It is the inverse of
+// Export converts a published configuration to a platform file in JSON. It is the inverse of
 // Config.Proto, so the file has no addresses, credentials or per-process settings. The role of a target
 // is not published, so the caller names the primary.
 func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {

@@ -8,8 +8,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// applyMismatches updates s.Mismatches with the results of a verification or a repair. It replaces the
-// slice, which earlier states share.
+// applyMismatches updates s.Mismatches with the results of a verification or a repair. It builds a new
+// slice, because earlier states share the old one.
 func (s *State) applyMismatches(op *rkcyv1.Operation) {
 	repaired := op.GetRepaired()
 	if len(op.GetMismatches()) == 0 && repaired == nil {

@@ -17,7 +17,7 @@ import (
 const StallNoProgress = "no_progress"
 
 // StallDeleteDenied is the reason given if the brokers do not let a process delete old records. Such a
-// stall concerns no particular Concern, and does not affect transactions.
+// stall belongs to no Concern, and does not affect transactions.
 const StallDeleteDenied = "delete_denied"
 
 const (

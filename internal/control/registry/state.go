@@ -264,7 +264,7 @@ func (s *State) Skips(consumer, id string) bool {
 
 func (s *State) applyOperation(op *rkcyv1.Operation) {
 	s.applyMismatches(op)
-	op.Mismatches = nil // the audit log would repeat them in every snapshot
+	op.Mismatches = nil // s.Mismatches has them, so do not store a second copy in every snapshot
 	if i := slices.IndexFunc(s.Operations, func(o *rkcyv1.Operation) bool { return o.GetId() == op.GetId() }); i >= 0 {
 		ended := proto.CloneOf(s.Operations[i])
 		ended.Outcome = op.GetOutcome()

@@ -83,7 +83,8 @@ func RecreatedTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Pl
 	if err != nil {
 		return nil, Unavailable(err)
 	}
-	// If the version itself is in another topic now, the whole log was copied to another cluster.
+	// If the platform topic has a new ID too but still contains this version, the whole log was copied
+	// to another cluster, and all IDs are expected to differ.
 	// Without the ID of that topic, such a copy cannot be ruled out.
 	if own := topology.NewNames(version.GetConfig()).PlatformTopic(); ids[own] == "" || ids[own] != published[own] {
 		return nil, nil

@@ -113,7 +113,7 @@ func partitionsRemedy(want kafka.TopicSpec, n int, published bool) string {
 	case n < want.Partitions:
 		return "add the missing partitions with kafka-topics --alter"
 	}
-	return "use its number of partitions in the platform file, or delete it"
+	return "set the topic's actual partition count in the platform file, or delete the topic"
 }
 
 // changedSettings returns the wanted settings whose values differ from the current ones. It ignores

@@ -166,7 +166,8 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 	return nil, txn.Errorf(errcode.FailedPrecondition, "%w", errors.Join(resolveErr, planErr))
 }
 
-// checkLog returns a FailedPrecondition error if publishing a version would hide the loss of a topic.
+// checkLog returns a FailedPrecondition error if an irreplaceable topic was recreated, or if the
+// platform topic was lost after the platform had run. Publishing a new version would hide that loss.
 // current is nil if nothing is published.
 func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, current *rkcyv1.PlatformVersion, topics map[string]int) error {
 	epochs := record.TopicPartition{Topic: names.EpochTopic()}

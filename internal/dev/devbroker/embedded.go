@@ -154,8 +154,8 @@ func (e *Embedded) openDir(ctx context.Context) error {
 	return nil
 }
 
-// declareFlushing gives new topics the setting flush.messages=1, by which Apache Kafka shows that it
-// syncs every write.
+// declareFlushing adds flush.messages=1 to every new topic. In Apache Kafka that setting means an fsync
+// after every write, and "doctor" checks for it.
 func declareFlushing(cluster *kfake.Cluster) {
 	cluster.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		if r, ok := r.(*kmsg.CreateTopicsRequest); ok {

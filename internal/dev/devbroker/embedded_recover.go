@@ -18,9 +18,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// recoverEmbedded repairs the data directory of a killed broker before kfake loads it. kfake
-// ignores a torn tail in its group and producer logs, but appends after it, so later entries would
-// be lost on the next start. This function truncates such tails, and those of the partitions.
+// recoverEmbedded repairs the data directory of a killed broker before kfake loads it. kfake ignores a
+// torn tail in its group and producer logs, but appends after it, so later entries would be lost on the
+// next start. This function truncates the torn tails of those logs and of the partitions' segments.
 //
 // It depends on the file formats of the kfake version pinned in go.mod.
 func recoverEmbedded(dir string) error {
@@ -132,8 +132,8 @@ func recoverSequences(dir string) error {
 	return os.WriteFile(filepath.Join(dir, "seq_windows.json"), raw, 0o600)
 }
 
-// lengthEnd and crcEnd are the end offsets of a batch's length and CRC fields, which cover the bytes
-// after them.
+// lengthEnd and crcEnd are the byte offsets at which the length and CRC fields of a record batch end.
+// Each field is computed over the bytes that follow it.
 const lengthEnd, crcEnd = 12, 21
 
 // batches iterates over the record batches of a segment, stopping at the first torn one.

@@ -21,8 +21,8 @@ type segment struct {
 // segmentsKept is the number of segments in a full store.
 const segmentsKept = 8
 
-// segmentsPerAge limits the time for which a segment is written to a fraction of Config.MaxAge. An
-// expired value stays on the disk for up to that long, until its segment is dropped.
+// segmentsPerAge determines when a segment is rolled: after Config.MaxAge/segmentsPerAge. An expired
+// value stays on disk for at most that long before its segment is dropped.
 const segmentsPerAge = 4
 
 // entryOverhead approximates the bytes that an entry uses in addition to its key and value.

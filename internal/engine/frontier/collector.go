@@ -46,7 +46,7 @@ type Collector struct {
 	first uint64
 	// bytes is the size of the changes in all queues and lists of postponed changes.
 	bytes int
-	// cutBytes is the result of CutBytes.
+	// cutBytes is the size of the changes in the current cut, including overwritten ones.
 	cutBytes int
 	// maxPostponed is the size of the postponed changes above which the Collector overflows.
 	maxPostponed, postponedBytes int
@@ -90,9 +90,10 @@ func (e *entry) follows(other *entry) bool {
 	return cmp.Or(cmp.Compare(e.feed.partition.Generation, other.feed.partition.Generation), cmp.Compare(e.number, other.number)) > 0
 }
 
-// supersedes reports whether e is a later Pending record of a transaction than other. Records from
-// different partitions are ordered by the transaction's progress. The timers of one visit share a
-// partition, so the log orders them.
+// supersedes reports whether e is a later Pending record than other, which belongs to the same
+// transaction. The records may come from different partitions, so they are ordered by the transaction's
+// progress: by attempt, then by visit, then by whether the visit waits for a timer or is stuck. A
+// tombstone comes last. Records with equal progress share a partition, and are ordered by the log.
 func (e *entry) supersedes(other *entry) bool {
 	progress := func(e *entry) []uint32 {
 		switch next := e.change.GetPending().GetNext(); {
@@ -223,8 +224,9 @@ func (c *Collector) classify(e *entry) {
 	case e.change.GetIdempotency() != nil:
 		f.blocks = append(f.blocks, e.change)
 	case e.change.GetPending() != nil:
-		// Skip a record that the database has. Its successor may be in a partition that is not read
-		// again, so applying it again could revive a transaction that has ended.
+		// Skip a record that the database has already applied. The transaction's next Pending record
+		// may be in a partition that is not read again, so reapplying this record could revive a
+		// transaction that has ended.
 		id := string(e.change.GetPending().GetTxnId())
 		if last := c.pending[id]; e.change.GetReadEpoch() >= c.first && (last == nil || e.supersedes(last)) {
 			c.pending[id] = e

@@ -60,9 +60,10 @@ func appendBlock(blocks []byte, block *rkcyv1.IdempotencyBlock) ([]byte, error) 
 	return proto.MarshalOptions{}.MarshalAppend(blocks, stored)
 }
 
-// EditOutcomes returns the Blocks of a row in which each record has the outcome that edit returns for it,
-// or its old one if edit returns nil. It also returns the number of replaced outcomes. The keys do not
-// change, so the row's Terms and Hashes stay valid.
+// EditOutcomes calls edit for each record in blocks, the Blocks field of a row. If edit returns a
+// non-nil response, that response replaces the record's outcome. EditOutcomes returns the re-encoded
+// blocks and the number of replaced outcomes. The keys do not change, so the row's Terms and Hashes
+// stay valid.
 func EditOutcomes(blocks []byte, edit func(*rkcyv1.IdempotencyRecord) *rkcyv1.Response) (edited []byte, n int, err error) {
 	var records []*rkcyv1.IdempotencyRecord
 	if err := readRow(blocks, func(Digest) bool { return true }, func(en *rkcyv1.IdempotencyRecord) { records = append(records, en) }); err != nil {

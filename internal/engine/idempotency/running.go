@@ -48,9 +48,9 @@ func (r *Running) Keys() []string { return slices.Sorted(maps.Keys(r.byKey)) }
 // Bytes returns the estimated memory of all records.
 func (r *Running) Bytes() int64 { return r.bytes }
 
-// IsAwaited reports whether cuts wait for the outcome of a running record, as they do for the marker
-// of a lock. Accepted work and stuck sagas are exempt: they can take days, during which a pause of
-// the partition would hold back every database.
+// IsAwaited reports whether a cut must wait for the outcome of rec's transaction, just as it waits for
+// the marker that releases a lock. Accepted work and stuck sagas are not awaited: they can take days,
+// and pausing the coordinator partition during that time would stall every database.
 func IsAwaited(rec *rkcyv1.IdempotencyRecord) bool {
 	return rec != nil && !rec.GetAccepted() && rec.GetOutcome() == nil
 }

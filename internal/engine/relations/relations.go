@@ -6,7 +6,7 @@
 //   - An undelivered update could not be applied, because the parent could not be loaded.
 //   - An unwritten update is applied in memory. Writing the parent with all its copies for each
 //     update would cost quadratic time, so the engine writes it only now and then. A parent that
-//     has lost a child is written within seconds, so that the copy of a deleted child does not last.
+//     has lost a child is written within seconds, so that its row does not retain the child's data.
 //
 // Only the last update of each child counts. Both kinds are in the state log, under the same key. If a
 // child has both, the log has the undelivered one, which is newer.
@@ -164,11 +164,12 @@ func (t *Table) Written(parent string) {
 const (
 	// SweepMs is the interval at which the parents that have lost a child are written, in ms.
 	SweepMs = 10_000
-	// maxOverdue limits the parents that one step of the engine loads for that purpose.
+	// maxOverdue limits the number of overdue parents that the engine loads and writes in one Step.
 	maxOverdue = 256
 )
 
-// Sweep makes the parents with an unwritten removal overdue, at most once per SweepMs.
+// Sweep marks a parent as overdue if one of its unwritten updates removes a child. It runs at most once
+// per SweepMs, and only when no parent is still overdue.
 func (t *Table) Sweep(nowMs int64) {
 	if t.sweepMs == 0 || t.sweepMs > nowMs+SweepMs { // the clock may have been set back
 		t.sweepMs = nowMs + SweepMs

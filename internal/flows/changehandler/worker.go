@@ -32,7 +32,7 @@ type Config struct {
 	Group string
 	// Topic is the storage topic to read.
 	Topic string
-	// Partitions is its published number of partitions. The default is all that exist.
+	// Partitions is the published partition count of Topic. If it is 0, all partitions are read.
 	Partitions int32
 	// Concern is the name of the Concern. It appears in log and error messages.
 	Concern string

@@ -27,8 +27,8 @@ func (s *Set) Has(number uint64) bool {
 	return i < len(s.runs) && s.runs[i].first <= number
 }
 
-// RangeStart returns the lowest n for which the set has all numbers from n to last. If it lacks last,
-// the result is last+1.
+// RangeStart returns the first number of the consecutive run that contains last. If last is not in the
+// set, it returns last+1.
 func (s *Set) RangeStart(last uint64) uint64 {
 	if !s.Has(last) {
 		return last + 1

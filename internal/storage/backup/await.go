@@ -58,7 +58,7 @@ func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, a
 		select {
 		case <-ctx.Done():
 			return at, txn.Errorf(errcode.Unavailable, "the database has not applied %d acknowledged changes within %v: its storage workers are stopped, "+
-				"paused, behind or held back, as \"status\" shows", missing, cfg.Wait)
+				"paused, lagging or blocked; run \"status\" to find the cause", missing, cfg.Wait)
 		case <-time.After(pollInterval):
 		}
 		switch now, err := cfg.Target.Position(ctx); {
@@ -71,8 +71,9 @@ func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, a
 }
 
 // acknowledged returns, for each partition, a sequence number that covers the changes of all
-// acknowledged transactions. Like a read, it asks the owners. It takes the numbers of idle partitions
-// from the epoch topic, so that a paused or stopped platform can be backed up.
+// acknowledged transactions. It sends a position request to the owner of each partition, but takes the
+// numbers of idle partitions from the epoch topic, so that a paused or stopped platform can be backed
+// up.
 func (cfg Config) acknowledged(ctx context.Context, published *rkcyv1.PlatformConfig, at storage.Position) (map[storage.Partition]uint64, error) {
 	names := topology.NewNames(published)
 	f, err := frontier.Decode(at.Frontier)

@@ -40,8 +40,8 @@ const (
 
 func configFile(concern string) string { return "config-" + concern + ".json" }
 
-// manifest is the content of manifestFile. It repeats the position in the dump, so that a recovery can
-// be planned before anything is restored.
+// manifest is the content of manifestFile. It contains a copy of the dumped database's position, so
+// that a recovery can be planned before anything is restored.
 type manifest struct {
 	Format int `json:"format"`
 	// Began is the time at which the command began.
@@ -50,7 +50,7 @@ type manifest struct {
 	Environment string    `json:"environment"`
 	Log         string    `json:"log"`
 	ReadEpoch   uint64    `json:"read_epoch"`
-	// Time is storage.Position.Time.
+	// Time is when ReadEpoch began, by the clock of a processor; see storage.Position.Time.
 	Time     time.Time `json:"time,omitzero"`
 	Diverged string    `json:"diverged,omitempty"`
 	// Warnings describes what the backup may lack.
@@ -96,7 +96,7 @@ func Open(dir string) (*Backup, error) {
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, manifestFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has no %s, so it is not a backup, or an unfinished one; use another backup", dir, manifestFile)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has no %s, so it is either not a backup or an unfinished one; use another backup", dir, manifestFile)
 	}
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "backup: %w", err)
@@ -175,7 +175,7 @@ func (b *Backup) Pending(ctx context.Context) ([]*rkcyv1.SuspendedVisit, error) 
 	return pg.DumpedPending(ctx, b.path(dumpFile), b.manifest.DumpVersion)
 }
 
-// CheckRestore returns an error if Restore would refuse the target. If the reason is that the database
+// CheckRestore returns an error if Restore would reject the target. If the reason is that the database
 // has tables, the error wraps pg.ErrNotEmpty.
 func (b *Backup) CheckRestore(ctx context.Context, target *pg.Target) error {
 	return pg.CheckRestore(ctx, target, b.manifest.DumpVersion)

@@ -61,7 +61,8 @@ func Take(ctx context.Context, cfg Config) (*Backup, error) {
 	return b, nil
 }
 
-// reserve creates the directory and an empty dump, which keeps other backups out.
+// reserve creates the directory and an empty dump file, so that a concurrent backup to the same
+// directory fails.
 func (b *Backup) reserve() error {
 	if err := os.MkdirAll(b.Dir, 0o700); err != nil {
 		return err
@@ -141,8 +142,8 @@ func (cfg Config) position(ctx context.Context) (storage.Position, error) {
 	return at, err
 }
 
-// readLog returns the published configuration of the given log, and the files whose content only the
-// brokers have.
+// readLog returns the published configuration of the given log, and the contents of the platform file
+// and the config Concern files, by file name. The database contains neither.
 func (cfg Config) readLog(ctx context.Context, log storage.Log) (*rkcyv1.PlatformConfig, map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()

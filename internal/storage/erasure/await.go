@@ -25,11 +25,12 @@ import (
 const (
 	// pollInterval is the time between tests of a condition.
 	pollInterval = 250 * time.Millisecond
-	// deletionWait limits the wait for an acknowledged deletion that was not in the log yet.
+	// deletionWait limits the wait for the databases to apply a deletion that was acknowledged to the
+	// client before its change reached the storage topic.
 	deletionWait = 3 * time.Second
 )
 
-// An obstacle is a reason to refuse an erasure that may go away by itself.
+// An obstacle is a temporary condition that blocks an erasure. await retries while a check returns one.
 type obstacle string
 
 func (o obstacle) Error() string { return string(o) }
@@ -53,7 +54,7 @@ func await(ctx context.Context, until time.Time, check func() error) error {
 	}
 }
 
-// awaitLastCopy returns nil once the platform will make no further copy of the instances' data.
+// awaitLastCopy waits until the platform will make no further copy of the instances' data.
 func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 	for _, pause := range p.state.Pauses {
 		if scope := pause.GetScope(); scope.GetConcern() != "" && scope.GetTarget() == "" {
@@ -69,11 +70,14 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 	pending := func() error { return await(ctx, until, func() error { return p.checkPending(ctx, r) }) }
 	steps := []func() error{
 		readers, deleted,
-		// Once a database has a deletion, its messages to the parents are in the process topics.
+		// Once a database has applied a deletion, the updates for the instance's parents are in the
+		// process topics. Wait until they are processed, and then search the state topics.
 		readers, state,
-		// The state partitions are read one by one, so a saga may have moved past that search.
+		// awaitState reads the partitions one by one, so it misses a saga that moves to a partition
+		// that has already been read. Such a saga has a Pending record in the databases.
 		readers, pending,
-		// The transactions that were in the state topics have written more records, and may have created an instance.
+		// The transactions that were awaited above have written more records, and may have recreated an
+		// instance, so check the deletions again.
 		readers, deleted,
 	}
 	for _, step := range steps {
@@ -87,7 +91,8 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 // checkDeleted returns an obstacle if a database has, or may have, data of one of the instances in its tables.
 func (p *platform) checkDeleted(ctx context.Context, r Request) error {
 	return p.eachTarget(func(name string, t *pg.Target) error {
-		// A rejected row hides an older row, which can belong to an instance, its parent or its unique value.
+		// While a change is rejected, the table keeps the older row. That row may contain data of an
+		// erased instance: its own, a parent's copy of it, or one of its unique values.
 		if rejected, err := t.RejectedRows(ctx); err != nil {
 			return err
 		} else if len(rejected) > 0 {
@@ -121,8 +126,9 @@ func (p *platform) checkPending(ctx context.Context, r Request) error {
 	})
 }
 
-// awaitReaders waits until the processors have committed the records that are now in the process topics,
-// and then until the targets, the change handlers and the history have passed the resulting records.
+// awaitReaders waits until the processors have committed the records that are now in the process
+// topics, and then until the targets, the change handlers and the history have consumed the resulting
+// records.
 func (p *platform) awaitReaders(ctx context.Context, until time.Time) error {
 	if err := await(ctx, until, func() error { return p.checkRetired(ctx) }); err != nil {
 		return err
@@ -215,7 +221,8 @@ func (p *platform) checkRetired(ctx context.Context) error {
 	return nil
 }
 
-// awaitState waits until no live state record names one of the instances. Every snapshot would copy it.
+// awaitState waits until no live state record names one of the instances. Such a record would never
+// expire, because every snapshot copies it.
 func (p *platform) awaitState(ctx context.Context, r Request, until time.Time) error {
 	reader, err := kafka.NewReader(p.Log)
 	if err != nil {

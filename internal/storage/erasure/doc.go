@@ -1,10 +1,11 @@
 // Package erasure removes the data of deleted instances from the rest of the platform.
 //
-// Records cannot be removed from the middle of a topic, so erasure relies on every copy having a bounded
-// lifetime. Erase first establishes a time after which no new copy is made: the instances are deleted, no
-// unfinished transaction names them, and every reader has passed their records. It then removes the copies
-// that can be removed one by one, and records the time in the audit log. The erasure is complete when no
-// store has anything from before that time. Check tests that, and so needs no keys.
+// Records cannot be removed from the middle of a topic, so erasure relies on every copy having a
+// bounded lifetime. Erase first establishes a time after which no new copy is made: the instances are
+// deleted, no unfinished transaction names them, and every reader has consumed their records. It then
+// deletes the copies in the history, the idempotency records and the inbox, and records the time in the
+// audit log. The erasure is complete when no store has anything from before that time. Check tests only
+// this condition, so it does not need the erased keys.
 //
 // See docs/design/retention.md. The package must not depend on the processor, the edge or the admin
 // service.

@@ -59,20 +59,20 @@ type Request struct {
 	Keys    []string
 	// Reason is recorded in the audit log. It must not contain any of the keys.
 	Reason string
-	// DryRun makes all checks, and changes nothing.
+	// DryRun runs all checks but changes nothing.
 	DryRun bool
 }
 
 // Result describes an erasure.
 type Result struct {
 	Report
-	// Transactions counts the transactions that name the instances in the history.
+	// Transactions counts the transactions in the history that have a step on one of the instances.
 	Transactions int
 	// Responses counts the responses removed from idempotency records, in all targets.
 	Responses int
 	// Commands counts the commands removed from the inboxes of all targets.
 	Commands int
-	// Unseen lists the keys that the history does not know. They may be misspelled.
+	// Unseen lists the keys that appear in no transaction in the history. They may be misspelled.
 	Unseen []string
 }
 
@@ -112,10 +112,10 @@ func open(ctx context.Context, cfg Config) (*platform, error) {
 	return p, err
 }
 
-// Erase removes the data of deleted instances from the history, the idempotency records and the inbox, and
-// reports when the other stores will have lost it. It changes nothing, and returns an error with
-// errcode.FailedPrecondition, if an instance exists or if a store could keep the data indefinitely. If it
-// is interrupted, it can be repeated.
+// Erase removes the data of deleted instances from the history, the idempotency records and the inbox,
+// and reports when the data will have expired from the other stores. It changes nothing, and returns an
+// error with errcode.FailedPrecondition, if an instance exists or if a store could keep the data
+// indefinitely. If it is interrupted, it can be repeated.
 func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	r.Keys = slices.Compact(slices.Sorted(slices.Values(r.Keys)))
 	if err := r.check(); err != nil {
@@ -132,7 +132,7 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	if err := r.checkMismatches(p.state.Mismatches); err != nil {
 		return nil, err
 	}
-	// Refuse an unlimited retention before waiting for anything.
+	// Reject an unlimited retention before waiting for anything.
 	if _, err := p.report(ctx, p.Now(), nil); err != nil {
 		return nil, err
 	}
@@ -142,7 +142,8 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	var mention *rkcyv1.Operation
 	earlier := lastAwaited(p.state.Operations) // the deadline covers the earlier erasures, as Check does
 	for _, op := range p.state.Operations {
-		// The subject and outcome of an erasure have no keys, but their counts can look like one.
+		// Find the last audit entry that mentions a key. Skip the subject and outcome of earlier
+		// erasures: they never contain keys, but a count in them could match a numeric key.
 		if text := op.GetSubject() + " " + op.GetOutcome(); op == earlier || r.appearsIn(op.GetReason()) || op.GetAction() != action && r.appearsIn(text) {
 			mention = op
 		}
@@ -160,7 +161,7 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	result.ID = op.GetId()
 	switch {
 	case r.DryRun:
-	case err != nil: // the error's text could contain a key
+	case err != nil: // keep the error text out of the audit log, because it could contain a key
 		err = errors.Join(fmt.Errorf("%w; run the command again", err), p.Auditor.End(ctx, op, "failed"))
 	default:
 		err = p.Auditor.End(ctx, op, outcomeOf(result.Deadline, mention))
@@ -267,8 +268,8 @@ func (p *platform) remove(ctx context.Context, r Request, result *Result) error 
 	})
 }
 
-// erasedOutcome returns the response that a retry gets after an erasure. A success becomes an error, because
-// the caller would take missing results for empty ones.
+// erasedOutcome returns the response that a retry gets after an erasure. A success becomes an error,
+// because the caller would mistake the erased results for empty ones.
 func erasedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
 	erased := txnlog.Erased(r)
 	if erased.GetError() == nil {

@@ -25,7 +25,8 @@ func Expire(ctx context.Context, target storage.Target, published func() *rkcyv1
 	defer tick.Stop()
 	for {
 		if !paused() {
-			// The storage worker reports an unavailable or foreign database, and Check reports overdue rows.
+			// Log only at debug level: the storage worker already reports a database that is
+			// unavailable or bound to another log, and Check reports overdue rows.
 			if err := expire(ctx, t, published()); err != nil && ctx.Err() == nil {
 				logger.Debug("cannot delete expired rows; retrying later", "error", err)
 			}
@@ -45,7 +46,7 @@ func expire(ctx context.Context, t *pg.Target, config *rkcyv1.PlatformConfig) er
 	if err != nil {
 		return err
 	}
-	if err := at.Check(topology.LogOf(config)); err != nil { // another platform may have a longer window
+	if err := at.Check(topology.LogOf(config)); err != nil { // the database may belong to another platform, with a longer idempotency window
 		return err
 	}
 	return pg.Eraser{Target: t}.DeleteExpired(ctx, topology.IdempotencyWindow(config))

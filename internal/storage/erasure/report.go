@@ -35,9 +35,9 @@ type State string
 const (
 	// Gone means that the store has nothing from before the erasure.
 	Gone State = "gone"
-	// Pending means that it has, and that its deadline has not passed.
+	// Pending means that the store still has such data, and its deadline has not passed.
 	Pending State = "pending"
-	// Overdue means that it has, although its deadline has passed.
+	// Overdue means that the store still has such data, although its deadline has passed.
 	Overdue State = "overdue"
 )
 
@@ -53,7 +53,7 @@ type Store struct {
 type Report struct {
 	// ID identifies the erasure's entry in the audit log. It is empty after a dry run.
 	ID string
-	// Time is the time after which no copy was made.
+	// Time is the time of the erasure. No copy of the instances' data was made after it.
 	Time   time.Time
 	Stores []Store
 	// Deadline is the latest deadline of any store. It is zero if the erasure is complete.
@@ -93,7 +93,7 @@ func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 	}
 	at := time.UnixMilli(op.GetTimeMs())
 	switch created := txn.ID(parsed).Time(); {
-	case op == nil && p.Now().Sub(created) > registry.AuditRetention: // a retention period can outlast the entry
+	case op == nil && p.Now().Sub(created) > registry.AuditRetention: // the audit entry has expired, so take the time from its UUIDv7
 		at = created
 	case op.GetAction() != action:
 		return Report{}, txn.Errorf(errcode.NotFound, `the audit log has no erasure with the ID %s; see "audit", or run "erase" again`, id)
@@ -173,7 +173,8 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 		return err
 	})
 	add("audit log", mention != nil, time.UnixMilli(mention.GetTimeMs()).Add(registry.AuditRetention+registry.SnapshotInterval))
-	// The edges cannot be inspected. An edge drops an expired result from its disk within a quarter of its age.
+	// The edges cannot be inspected. An edge removes a result from its disk at most EdgeAge/4 after the
+	// result expires.
 	edges := at.Add(p.EdgeAge + p.EdgeAge/4)
 	add("results in the edges", !now.After(edges.Add(slack)), edges)
 	return r, err
@@ -223,7 +224,7 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string
 			lifetimes[topic] = topology.ResponseRetention
 		case topology.KindPlatform:
 			lifetimes[topic] = registry.SnapshotInterval
-		case topology.KindSource: // it outlasts the last source
+		case topology.KindSource: // the topic remains after the last source is removed, but is then missing from expiring
 			lifetimes[topic] = cmp.Or(expiring[topic], 2*period(topology.RetentionMs(config, topic)))
 		default:
 			lifetimes[topic] = cmp.Or(expiring[topic], unlimited)

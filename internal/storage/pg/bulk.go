@@ -10,21 +10,23 @@ import (
 )
 
 const (
-	// minBulkRows is the number of rows of one table from which an extra round trip pays off.
+	// minBulkRows is the minimum number of rows in one table for which the extra round trip of a bulk
+	// write is worthwhile.
 	minBulkRows = 250
 	// chunkRows is the number of instances that are encoded while the server writes the previous ones.
 	chunkRows = 1000
 )
 
-// bulkWriter writes the rows of an update as fast as one connection allows. It copies new rows, upserts
-// the others, and encodes each chunk while the server writes the previous one.
+// bulkWriter writes the rows of an update as fast as one connection allows. It inserts new rows with
+// COPY, upserts the others, and encodes each chunk while the server writes the previous one.
 //
-// It can fail with errRejected although all rows are valid: another program may insert a row that was
-// taken to be new, or a row may refer to a later chunk of the same table. The caller must then sift.
+// It can fail with errRejected although all rows are valid: another program may insert a row that the
+// probe found missing, or a row may refer to a later chunk of the same table. The caller must then
+// repeat the update with Target.sift, which isolates the rejected rows.
 type bulkWriter struct {
 	conn   *pgx.Conn
 	tables map[string]*table
-	// work holds the statements that have not been passed to requests yet.
+	// work holds the statements that have not yet been sent on the requests channel.
 	work *pgx.Batch
 	// requests carries encoded requests to the goroutine that uses conn.
 	requests chan func(context.Context) error
@@ -66,7 +68,7 @@ func (b *bulkWriter) write(ctx context.Context, changes []batchChange) error {
 func (b *bulkWriter) encode(ctx context.Context, runs [][]batchChange, probes []*probe) error {
 	for i, run := range runs {
 		t := b.tables[run[0].partition.Concern]
-		if probes[i] == nil || probes[i].rejected { // only the holder of the position's lock adds rejected rows
+		if probes[i] == nil || probes[i].rejected { // the probe stays valid: adding a rejected row requires the lock on the position, which this transaction holds
 			queueDeleteRejected(b.work, run)
 		}
 		others, added := probes[i].split(run)
@@ -91,7 +93,7 @@ func (b *bulkWriter) encode(ctx context.Context, runs [][]batchChange, probes []
 	return b.flush(ctx)
 }
 
-// copyRows produces the requests that copy instances which have no row yet.
+// copyRows submits the COPY requests for instances that have no row yet.
 func (b *bulkWriter) copyRows(ctx context.Context, t *table, added []batchChange) error {
 	if len(added) == 0 {
 		return nil

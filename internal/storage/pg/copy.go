@@ -23,8 +23,8 @@ const (
 FROM unnest($1::text[]) AS name`
 
 	// beginProbe disables sequential scans for the rest of the transaction. The planner prefers them
-	// for long lists of keys, and would repeat them for every chunk. It also keeps the probe from
-	// using a plan that was cached while the table was empty, when any index was as good as the key's.
+	// for long lists of keys, and would repeat them for every chunk. It also forces a custom plan,
+	// because a plan that was cached while the table was empty may use the wrong index.
 	beginProbe = `SELECT set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true), set_config('plan_cache_mode', 'force_custom_plan', true)`
 	endProbe   = `SET LOCAL plan_cache_mode TO DEFAULT`
 )
@@ -102,8 +102,8 @@ func copyStatement(table, columns string) string {
 	return fmt.Sprintf("COPY %s (%s) FROM STDIN", table, columns)
 }
 
-// sendCopies runs the statements that have data. Their data is complete beforehand, because no
-// timeout ends a COPY whose client has frozen halfway.
+// sendCopies runs the statements that have data. The data is encoded in advance, because no server
+// timeout ends a COPY whose client stalls midway.
 func sendCopies(ctx context.Context, conn *pgx.Conn, copies []copyIn) error {
 	for _, c := range copies {
 		if len(c.data) == 0 {
@@ -170,7 +170,8 @@ func (t *table) appendRow(b []byte, r row) ([]byte, error) {
 // copyNull represents NULL in COPY's text format.
 const copyNull = `\N`
 
-// appendFields appends values, separated by tabs. It accepts the same Go types as arrays does.
+// appendFields appends values, separated by tabs. It accepts the same Go types as the upserts do; see
+// the arrays map.
 func appendFields(b []byte, columns []storage.Column, values []any) ([]byte, error) {
 	for i, value := range values {
 		if i > 0 {

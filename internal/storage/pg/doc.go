@@ -13,10 +13,10 @@
 //
 // A small update takes two round trips. The first is a pipeline that begins the transaction, advances
 // the position by compare-and-set, and upserts and deletes each table's rows, in the order of the
-// foreign keys. The second is the commit. The position comes first, so that if two writers compete,
-// the later one blocks there before locking any row, and is then rejected. A large update also asks
-// which rows exist, writes the others with COPY, and is sent in chunks. If the database rejects a row,
-// the update is repeated with savepoints to find that row and set it aside.
+// foreign keys. The second is the commit. The position comes first, so that if two writers compete, the
+// later one blocks there before locking any row, and is then rejected. A large update also queries
+// which rows exist, inserts the new rows with COPY, and is sent in chunks. If the database rejects a
+// row, the update is repeated with savepoints to find that row and set it aside.
 //
 // Every read checks the position in the same round trip, so it never returns rows of another log, or
 // of a database that has gone back in time.

@@ -30,7 +30,7 @@ WHERE n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND c.relkind IN
 AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') ORDER BY 1 LIMIT 1`
 )
 
-// ErrNotEmpty is wrapped by the error for a database that cannot take a dump because it has tables.
+// ErrNotEmpty means that a dump cannot be restored because the database already has tables.
 var ErrNotEmpty = errors.New("the database is not empty")
 
 // Dump writes the whole database to a file in pg_dump's custom format, and blocks no writer. It returns
@@ -56,7 +56,7 @@ func Dump(ctx context.Context, t *Target, file string) (at storage.Position, ver
 	if err != nil {
 		return at, 0, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
-	// A subscription contains the password of another server.
+	// Omit logical replication subscriptions, because their connection strings can contain passwords.
 	return at, version, runClient(ctx, t.cfg.DSN, path, "--format=custom", "--no-subscriptions", "--snapshot="+snapshot, "--file="+file)
 }
 
@@ -73,7 +73,8 @@ func DumpedPending(ctx context.Context, file string, version int) (pending []*rk
 		return nil, fmt.Errorf("%s: %w: %s", path, err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	for line := range bytes.Lines(script.Bytes()) {
-		// A row has the text format of COPY: the ID, a tab, and the visit with an escaped prefix.
+		// Each row is in COPY text format: the ID, a tab, and the visit as a hex bytea with the prefix
+		// \\x.
 		if _, digits, isRow := bytes.Cut(bytes.TrimSpace(line), []byte("\t"+`\\x`)); isRow {
 			next := &rkcyv1.SuspendedVisit{}
 			raw, err := hex.AppendDecode(nil, digits)
@@ -98,7 +99,7 @@ func CheckEmpty(ctx context.Context, t *Target) error {
 	return txn.Errorf(errcode.FailedPrecondition, "%w: it has the relation %s; create a new database, and do not run \"db migrate\" before the restore", ErrNotEmpty, name)
 }
 
-// CheckRestore returns an error if Restore would refuse a dump that the given major version of pg_dump
+// CheckRestore returns an error if Restore would reject a dump that the given major version of pg_dump
 // has written.
 func CheckRestore(ctx context.Context, t *Target, version int) error {
 	_, err := prepareRestore(ctx, t, version)
@@ -151,13 +152,13 @@ func checkOwnSessions(ctx context.Context, t *Target) error {
 	}
 	var backends [2]string
 	for round := range 30 {
-		i := round % 3 / 2 // an uneven pattern, which a pooler that rotates its sessions cannot follow
+		i := round % 3 / 2 // use the connections in the order 0, 0, 1, because strict alternation would hide a round-robin pooler
 		results, err := conns[i].Exec(ctx, "SELECT pg_backend_pid()").ReadAll()
 		if err != nil {
 			return unavailable(fmt.Errorf("postgres: %w", Describe(err)))
 		}
 		switch pid := string(results[0].Rows[0][0]); {
-		case pid == strconv.FormatUint(uint64(conns[i].PID()), 10): // a pooler announces a process ID of its own
+		case pid == strconv.FormatUint(uint64(conns[i].PID()), 10): // a direct connection: a pooler would have announced a different process ID
 			return nil
 		case pid == backends[1-i], backends[i] != "" && pid != backends[i]:
 			return txn.Errorf(errcode.FailedPrecondition, "%s leads to a connection pooler in transaction mode, where pg_dump and pg_restore would change the sessions of other clients; "+

@@ -21,7 +21,8 @@ const (
 	lockKeyRow   = `SELECT blocks FROM ` + idempotencyTable + ` WHERE id = $1 FOR UPDATE`
 	updateKeyRow = `UPDATE ` + idempotencyTable + ` SET blocks = $2 WHERE id = $1`
 
-	// namingInbox selects the commands of the transactions that have a command for one of the instances.
+	// namingInbox selects all inbox commands of each transaction that has a command on one of the
+	// instances.
 	namingInbox  = ` FROM ` + inboxTable + ` WHERE transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE concern = $1 AND key = ANY($2::text[]))`
 	countInbox   = `SELECT count(*), count(*) FILTER (WHERE answered IS NULL)` + namingInbox
 	eraseInbox   = `DELETE` + namingInbox + ` AND (answered IS NOT NULL OR $3::boolean)`
@@ -32,8 +33,9 @@ const (
 // concurrent use.
 type Eraser struct{ Target *Target }
 
-// DeleteExpired deletes the idempotency records that are older than the window, and the answered commands
-// that are older than InboxRetention. Writes to these tables do the same, but may never come.
+// DeleteExpired deletes the idempotency records that are older than the window, and the inbox commands
+// whose response is older than InboxRetention. Writes to these tables also delete expired rows, but an
+// idle platform makes no writes.
 func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration) error {
 	for deleted := int64(eraseBatch); deleted == eraseBatch; {
 		tag, err := e.Target.pool.Exec(ctx, deleteKeys, window+expiryMargin, eraseBatch)
@@ -49,7 +51,7 @@ func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration) error {
 }
 
 // Before reports whether the database has idempotency records that were written before the given time,
-// and whether it has commands that were answered before it.
+// and whether it has inbox commands that received their response before that time.
 func (e Eraser) Before(ctx context.Context, at time.Time) (records, commands bool, err error) {
 	if err := e.Target.pool.QueryRow(ctx, selectBefore, at).Scan(&records, &commands); err != nil {
 		return false, false, fmt.Errorf("postgres: %w", Describe(err))

@@ -14,10 +14,11 @@ import (
 const (
 	// ownGuard names the function and the triggers that guard the tables that are not imported.
 	ownGuard = "rkcy_write_guard"
-	// migrationClient is the application_name of the sessions that run migrations, which ownGuard lets
-	// pass. Unlike guardSetting, a connection pooler keeps it across transactions, and it does not hide
-	// a migration's changes of read-only columns from the processors. A pooler also passes it on to
-	// clients that set no name, so it counts only while migrationLock is held.
+	// migrationClient is the application_name of migration sessions, whose writes ownGuard allows.
+	// Migrations do not use guardSetting, because a connection pooler does not preserve it across
+	// transactions, and because it would hide their changes to read-only columns from the processors. A
+	// pooler can leak the name to clients that set none, so ownGuard honors it only while migrationLock
+	// is held.
 	migrationClient = "rkcy migrate"
 	// passGuard lets the rest of a transaction write to guarded tables.
 	passGuard = "SELECT set_config('" + guardSetting + "', 'on', true)"
@@ -48,7 +49,8 @@ AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass(t.name) AND t
 JOIN pg_trigger ON tgrelid = to_regclass(t.name) AND tgname = '` + ownGuard + `' WHERE tgtype & 16 = 0 OR tgattr::text <> ''`
 )
 
-// guardedEvents returns the trigger events that other programs must not cause in the table of m.
+// guardedEvents returns the event list of the guard trigger on m's table: the operations that other
+// programs must not perform.
 func guardedEvents(m storage.Mapping, mappings []storage.Mapping) string {
 	shared, all := m.Shared()
 	if all {
@@ -108,8 +110,8 @@ func filterTables(ctx context.Context, db querier, query string, tables []string
 }
 
 // InstallGuards makes PostgreSQL reject writes by other programs to the tables that are not imported,
-// by the rules of Guards. Migrations may still write. The caller must own the tables. InstallGuards is
-// idempotent.
+// with the same exceptions as the Guards function. Migrations may still write. The caller must own the
+// tables. InstallGuards is idempotent.
 func InstallGuards(ctx context.Context, t *Target) error {
 	tables, create := ownGuards(t.cfg.Mappings)
 	missing, err := filterTables(ctx, t.pool, readUnguarded, tables)

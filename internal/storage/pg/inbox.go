@@ -26,7 +26,7 @@ WHERE answered IS NULL AND transaction IN (SELECT transaction FROM ` + inboxTabl
 FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[]) AS a(number, result, code, error) WHERE i.number = a.number`
 	trimInbox = `DELETE FROM ` + inboxTable + ` WHERE answered < now() - $1::interval`
 
-	// InboxRetention is the time for which an answered command stays in the inbox.
+	// InboxRetention is how long a command stays in the inbox after its response is recorded.
 	InboxRetention = 7 * 24 * time.Hour
 )
 

@@ -24,8 +24,8 @@ var (
 	escaped      = regexp.MustCompile(`(?s)\\(.)`)
 )
 
-// parametersOf returns the named parameters of a valid DSN. The driver does not expose those that it
-// has turned into a TLS configuration.
+// parametersOf returns the named parameters of a valid DSN. It parses the DSN itself, because pgx does
+// not expose the parameters that it converts to a TLS configuration.
 func parametersOf(dsn string) map[string]string {
 	found := map[string]string{}
 	if m := urlQuery.FindStringSubmatch(dsn); m != nil {
@@ -68,7 +68,7 @@ func libpqConnectionOf(dsn string) (libpqConnection, error) {
 		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "user": c.User, "dbname": c.Database,
 		"target_session_attrs": "primary", "connect_timeout": "30", "options": c.RuntimeParams["options"],
 	}
-	if role := c.RuntimeParams["role"]; role != "" { // it owns the restored tables
+	if role := c.RuntimeParams["role"]; role != "" { // this role must own the restored tables
 		params["options"] += " -c role=" + strings.NewReplacer(`\`, `\\`, " ", `\ `).Replace(role)
 	}
 	for _, key := range []string{
@@ -79,7 +79,7 @@ func libpqConnectionOf(dsn string) (libpqConnection, error) {
 			params[key] = given[key]
 		}
 	}
-	// Without a CA file, the driver trusts the authorities of the system, but libpq does not.
+	// Without a CA file, pgx trusts the system's root CAs, but libpq does not.
 	if strings.HasPrefix(cmp.Or(given["sslmode"], os.Getenv("PGSSLMODE")), "verify-") && c.TLSConfig != nil && c.TLSConfig.RootCAs == nil {
 		params["sslrootcert"] = systemRoots()
 	}
@@ -98,8 +98,8 @@ func libpqConnectionOf(dsn string) (libpqConnection, error) {
 	return out, nil
 }
 
-// systemRoots returns a value of sslrootcert that selects the authorities of the system. It prefers a
-// file, because libpq accepts "system" only since version 16.
+// systemRoots returns a value of sslrootcert that selects the system's root CAs. It prefers a file,
+// because libpq accepts "system" only since version 16.
 func systemRoots() string {
 	for _, file := range []string{os.Getenv("SSL_CERT_FILE"), "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"} {
 		if _, err := os.Stat(file); err == nil { //nolint:gosec // the operator has chosen the file

@@ -165,8 +165,8 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[s
 	return out, unreadable, nil
 }
 
-// assemble returns the instances that rows and rejected changes store, and an error for each unreadable
-// one. It modifies found.
+// assemble decodes instances from the rows in found and from the rejected changes, which take
+// precedence. It returns an error for each unreadable instance. It modifies found.
 func (t *table) assemble(found map[string]*loaded, rejected map[string]*rkcyv1.Instance) (out map[string]*rkcyv1.Instance, unreadable []error) {
 	out = make(map[string]*rkcyv1.Instance, len(found))
 	shared, _ := t.mapping.Shared()

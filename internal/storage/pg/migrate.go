@@ -30,13 +30,13 @@ const (
 	// migrationLock is the advisory lock held while migrations run. The value is arbitrary, but
 	// unlikely to be used by other programs.
 	migrationLock = "8244792916009641842"
-	// tryMigrationLock also exempts the lock's transaction from
-	// the server's time limits.
+	// tryMigrationLock tries to acquire migrationLock for the current transaction, and disables the
+	// server's idle and transaction timeouts for that transaction.
 	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(` + migrationLock + `), set_config('idle_in_transaction_session_timeout', '0', true),
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', '0', true) END`
 )
 
-// downSection matches the line that ends the statements that Migrate runs.
+// downSection matches the "+goose Down" annotation. Migrate runs only the statements before it.
 var downSection = regexp.MustCompile(`(?im)^--\s*\+goose\s+down\b`)
 
 // Migrate runs the platform's pending migrations and then the application's. migrations contains
@@ -204,11 +204,12 @@ func withProviders(
 	return nil
 }
 
-// withMigrationLock calls fn while a transaction on another connection holds migrationLock. It
-// cancels the context of fn if that connection fails. pooled reports whether it leads to a pooler.
+// withMigrationLock calls fn while a transaction on another connection holds migrationLock. It cancels
+// the context of fn if that connection fails. The pooled argument of fn is true if the connection goes
+// through a pooler.
 //
 // The transaction must never hold a snapshot while fn runs, because CREATE INDEX CONCURRENTLY would
-// wait for it. It therefore reads committed data, and runs only empty queries after it has the lock.
+// wait for it. It therefore uses READ COMMITTED, and runs only empty queries after it has the lock.
 func withMigrationLock(ctx context.Context, pool *pgxpool.Pool, fn func(ctx context.Context, pooled bool) error) error {
 	tx, err := lockMigrations(ctx, pool)
 	if err != nil {
@@ -256,7 +257,8 @@ func lockMigrations(ctx context.Context, pool *pgxpool.Pool) (pgx.Tx, error) {
 		if err != nil {
 			return nil, unavailable(fmt.Errorf("lock: %w", Describe(err)))
 		}
-		// With the extended protocol, the statement's portal would keep its snapshot.
+		// Use the simple protocol. With the extended protocol, the statement's portal would keep its
+		// snapshot.
 		locked, err := queryText(ctx, tx.Conn().PgConn(), tryMigrationLock)
 		if locked == "t" {
 			return tx, nil

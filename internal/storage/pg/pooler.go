@@ -24,7 +24,7 @@ import (
 const (
 	// pooledKey marks a connection to a pooler in pgconn.PgConn.CustomData.
 	pooledKey = "rkcy.pooled"
-	// statementCacheSize is the number of statements that each connection remembers.
+	// statementCacheSize is the number of statements whose descriptions each connection caches.
 	statementCacheSize = 512
 	// spareTimeout limits the wait for a second server connection of a pooler.
 	spareTimeout = 5 * time.Second
@@ -38,16 +38,19 @@ var errIgnoredParameter = errors.New("the connection pooler ignores a parameter 
 //
 // Prepared statements belong to a session, so only unnamed statements are safe behind a pooler. The
 // server plans these for every execution, which doubles its work for small reads and writes. A pool
-// therefore prepares statements until it meets a pooler. It discards that connection before its
-// first use, and prepares no more. Connections outside a pool never prepare statements.
+// therefore prepares statements until one of its connections turns out to go through a pooler. It
+// discards that connection before its first use, and opens all later connections with unnamed
+// statements. Connections outside a pool never prepare statements.
 func adaptToPooler(cfg *pgxpool.Config) {
 	c := cfg.ConnConfig
 	var unnamed atomic.Bool
-	// A DSN can turn prepared statements off, but not choose the alternative: describe_exec is unsafe
-	// behind a pooler, and the other modes do not know the types of the parameters.
+	// A DSN can disable prepared statements, but the replacement mode is always cache_describe:
+	// describe_exec is unsafe behind a pooler, and the other modes do not know the types of the
+	// parameters.
 	unnamed.Store(c.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement || c.StatementCacheCapacity <= 0)
 	c.DefaultQueryExecMode, c.DescriptionCacheCapacity = pgx.QueryExecModeCacheDescribe, statementCacheSize
-	// PgBouncer lets a client without a name inherit the name of the session's previous client.
+	// PgBouncer lets a client without an application_name inherit that of the session's previous
+	// client.
 	c.RuntimeParams["application_name"] = cmp.Or(c.RuntimeParams["application_name"], "rocketcycle")
 
 	validate, before, parameters := c.ValidateConnect, cfg.BeforeConnect, startupParameters(c.RuntimeParams)
@@ -168,7 +171,7 @@ func poolerRemedy(err error) (remedy string, rejected bool) {
 	switch {
 	case !ok || e.Code != "08P01":
 	case strings.Contains(e.Message, "unsupported startup parameter"):
-		return "the connection pooler cannot pass it on: " + parameterRemedy, true
+		return "the connection pooler cannot forward this parameter: " + parameterRemedy, true
 	case strings.Contains(e.Message, "authentication failed"):
 		return passwordRemedy + "; the connection pooler must know it too (auth_file or auth_query in PgBouncer)", true
 	case strings.Contains(e.Message, "statement pooling"):

@@ -22,8 +22,8 @@ const (
 
 	selectPosition = `SELECT platform, environment, log_id, read_epoch, time, frontier, diverged FROM ` + positionTable
 	selectBinding  = `SELECT platform, environment, log_id, read_epoch, diverged FROM ` + positionTable
-	// advancePosition is a compare-and-set. A missing row counts as read epoch 0, and it or an empty
-	// log matches any log, as in storage.Position.Check.
+	// advancePosition is a compare-and-set. A missing row counts as read epoch 0. As in
+	// storage.Position.Check, a missing row or an empty log identity matches any log.
 	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, read_epoch, time, frontier, diverged)
 SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + positionTable + `)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,

@@ -19,7 +19,7 @@ const (
 	countClients = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
 AND usesysid IS NOT NULL AND coalesce(backend_type, 'client backend') = 'client backend'`
 	// countActiveClients omits the sessions from this session's host that have been idle since $1. The
-	// state of other roles' sessions may be hidden, and these count as active.
+	// state of other roles' sessions may be hidden, in which case those sessions count as active.
 	countActiveClients = countClients + `
 AND (state = 'idle' AND state_change < $1 AND client_addr IS NOT DISTINCT FROM inet_client_addr()) IS NOT TRUE`
 	// quietPeriod is the time for which a pooler's sessions must stay idle to count as unused. Every

@@ -67,7 +67,7 @@ func (t *Target) sift(ctx context.Context, db querier, changes []batchChange) ([
 		return nil, err
 	}
 	isKnown := func(l batchChange) bool { return known[[2]string{l.partition.Concern, l.change.GetKey()}] }
-	// Keep the instances that were rejected before apart. They are likely to fail again, and
+	// Bisect the previously rejected instances as a separate group. They are likely to fail again, and
 	// bisecting all rows to find them would slow down every update.
 	again := slices.DeleteFunc(slices.Clone(changes), func(l batchChange) bool { return !isKnown(l) })
 	rejected, err := (&sieve{target: t, db: db}).sift(ctx, slices.DeleteFunc(slices.Clone(changes), isKnown), again)

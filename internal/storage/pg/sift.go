@@ -15,8 +15,8 @@ const (
 	// checkConstraints checks the deferred constraints. They are not deferred afterwards.
 	checkConstraints = "SET CONSTRAINTS ALL IMMEDIATE"
 
-	// maxJointAttempts limits how often a sieve writes the remaining rows together. Each attempt can
-	// eliminate as little as one row.
+	// maxJointAttempts limits how often a sieve writes the remaining rows together. A limit is needed
+	// because an attempt may eliminate only one row.
 	maxJointAttempts = 50
 )
 
@@ -28,11 +28,12 @@ const (
 //
 //  1. It bisects the changes in an order that satisfies the foreign keys between tables.
 //  2. It repeats that with the rows that have failed, for as long as any of them succeeds.
-//  3. It writes the remaining rows together, which succeeds for a cycle. If that fails, the rows that
-//     gave the same error alone are at fault, and it tries again without them.
+//  3. It writes the remaining rows together, which succeeds if they form a reference cycle. If that
+//     fails, it rejects the rows that caused the same error individually, and retries without them.
 //
-// It first takes these steps without checking the deferred constraints, so that rows which need only
-// those never fail. If the result violates one, it starts over and checks them with every attempt.
+// It first takes these steps without checking the deferred constraints, so that rows that depend on
+// each other only through deferred constraints succeed. If the result violates a deferred constraint,
+// the sieve starts over and checks the constraints after every attempt.
 type sieve struct {
 	target *Target
 	db     querier
@@ -62,7 +63,7 @@ func (s *sieve) sift(ctx context.Context, groups ...[]batchChange) ([]rejection,
 	return s.separate(ctx, groups)
 }
 
-// separate takes the three steps.
+// separate runs the three steps described at sieve, and returns the rejected changes.
 func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected []rejection, err error) {
 	s.failed = nil
 	for _, changes := range groups {
@@ -108,7 +109,8 @@ func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected 
 	return append(rejected, left...), nil
 }
 
-// bisect writes the changes that succeed in any part, and adds the others to s.failed.
+// bisect writes changes. If the database rejects them, it recurses into each half, and adds each change
+// that fails on its own to s.failed.
 func (s *sieve) bisect(ctx context.Context, changes []batchChange) error {
 	err := s.try(ctx, changes)
 	switch {
@@ -154,8 +156,8 @@ func (s *sieve) try(ctx context.Context, changes []batchChange) error {
 		return nil
 	}
 	if err = applyError(err); errors.Is(err, errRejected) {
-		// Exec sends a statement without arguments as it is. A batch would prepare it first, which a
-		// failed transaction does not allow.
+		// Use Exec, which sends a statement without arguments unprepared. A batch would prepare it
+		// first, which is not allowed in an aborted transaction.
 		if _, err := s.db.Exec(ctx, "ROLLBACK TO rows; RELEASE rows"); err != nil {
 			return err
 		}

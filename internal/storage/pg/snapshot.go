@@ -60,8 +60,8 @@ JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
 	return instances, bytes, nil
 }
 
-// Keys calls fn with the keys of all rows and rejected changes, some at a time. An instance that has
-// both is passed twice.
+// Keys calls fn with the keys of all rows and rejected changes, in batches. An instance that has both
+// is passed twice.
 func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error {
 	var failure error
 	err := s.table.scanKeys(ctx, s.tx, func(keys []string) error {

@@ -12,13 +12,13 @@ import (
 type statement struct {
 	// text is the statement without leading comments and without its semicolon.
 	text string
-	// outline has the tokens in upper case, each followed by a space. It omits comments, and has "?"
-	// for each string or quoted identifier.
+	// outline is the normalized text for pattern matching: the tokens in upper case, each followed by a
+	// space. Comments are omitted, and each string or quoted identifier is replaced by "?".
 	outline string
 }
 
 var (
-	// sqlToken matches the next token. Of a block comment or a dollar-quoted string, it matches only
+	// sqlToken matches the next token. For a block comment or a dollar-quoted string, it matches only
 	// the opening delimiter.
 	sqlToken = regexp.MustCompile(`(?s)^(?:\s+|--[^\r\n]*|/\*|[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|\$(?:[\pL_][\pL\d_]*)?\$|[\pL\d_][\pL\d_$]*|.)`)
 

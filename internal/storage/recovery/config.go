@@ -31,7 +31,7 @@ func (p *Plan) planConfigs(ctx context.Context) error {
 		switch v := latest[d.Name]; {
 		case v != nil:
 			if !p.cfg.Until.IsZero() && v.GetTimeMs() > p.cfg.Until.UnixMilli() {
-				p.Warnings = append(p.Warnings, fmt.Sprintf("version %d of config Concern %s was published after that time, and stays; undo it with \"config replace\"", v.GetVersion(), d.Name))
+				p.Warnings = append(p.Warnings, fmt.Sprintf("version %d of config Concern %s was published after the --until time, and remains in effect; undo it with \"config replace\"", v.GetVersion(), d.Name))
 			}
 		case p.cfg.Backup != nil && p.cfg.Backup.ConfigFile(d.Name) != "":
 			file := p.cfg.Backup.ConfigFile(d.Name)

@@ -35,7 +35,7 @@ type Losses struct {
 	Transactions []string
 }
 
-// discard adds pending transactions of the database that will not be resumed.
+// discard records the given pending transactions as lost, because they will not be resumed.
 func (l *Losses) discard(pending []*rkcyv1.SuspendedVisit) {
 	if len(pending) == 0 {
 		return
@@ -232,7 +232,8 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 	}
 }
 
-// stateTopic counts the unfinished transactions of a Concern that the database does not know.
+// stateTopic counts the unfinished transactions of a Concern that have no Pending record in the
+// database.
 func (f *lossFinder) stateTopic(ctx context.Context, c *rkcyv1.ConcernConfig) {
 	r, ok := f.rangeOf(ctx, f.names.Of(c.GetName(), topology.KindState, c.GetGeneration()), c.GetPartitions(), "timers, sagas and waiting transactions")
 	if !ok {

@@ -20,8 +20,9 @@ import (
 // progressInterval is the minimum time between the progress messages of a replay.
 const progressInterval = 5 * time.Second
 
-// readPrimary sets Start and Restores. With a backup, the database must be empty, or hold what an
-// earlier attempt or "db restore" has made of that backup.
+// readPrimary sets p.Start and p.Restores. If a backup is given, the database must be empty, or already
+// contain that backup from an earlier attempt or from "db restore". A database that is ahead of the
+// backup is accepted only if the log is to be replayed.
 func (p *Plan) readPrimary(ctx context.Context) (err error) {
 	target, b := p.cfg.Targets[p.primary()], p.cfg.Backup
 	if b == nil {
@@ -42,7 +43,7 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 		return refusal
 	case at.ReadEpoch > want.ReadEpoch && !p.cfg.Replay:
 		return txn.Errorf(errcode.FailedPrecondition, "the database is at %s, so it is more recent than the backup at %s; "+
-			"omit --backup to recover from the database, or restore to an empty one to give up the difference", writer.Moment(at), writer.Moment(want))
+			"omit --backup to recover from the database, or restore to an empty database to discard the later transactions", writer.Moment(at), writer.Moment(want))
 	}
 	p.Start, err = p.primaryPosition(ctx)
 	return err
@@ -67,7 +68,8 @@ func (p *Plan) primaryPosition(ctx context.Context) (storage.Position, error) {
 	return target.Position(ctx)
 }
 
-// planReplay sets From, given the configuration of the log on the brokers.
+// planReplay sets p.From, the position from which the new log starts, and p.Replay if the old log is to
+// be replayed. published is the configuration of the old log.
 func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion) (err error) {
 	p.From = p.Start
 	switch until := p.cfg.Until; {
@@ -116,7 +118,8 @@ func (p *Plan) plannedPending(ctx context.Context) (pending []*rkcyv1.SuspendedV
 	return p.Replay.Pending(pending), nil
 }
 
-// preparePrimary brings the primary database to From. It leaves the log unchanged.
+// preparePrimary restores the backup and replays the old log as planned, which brings the primary
+// database to p.From. It leaves the log unchanged.
 func (p *Plan) preparePrimary(ctx context.Context) error {
 	target := p.cfg.Targets[p.primary()]
 	if p.Restores {

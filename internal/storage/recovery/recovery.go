@@ -1,9 +1,10 @@
 // Package recovery starts a new log from the primary database; see docs/guide/recovery.md. Most of its
 // tests need whole programs, and are the drills in test/integration.
 //
-// A recovery first restores a backup and replays the old log, if it is asked to. These steps only leave
-// the primary behind its log. It then marks the databases as diverged, and binds the primary to the
-// new log last. No process starts in between, so an interrupted recovery can be repeated.
+// A recovery first restores a backup and replays the old log, if requested. After these steps the
+// primary is still a valid, if lagging, copy of the old log. The recovery then marks the databases as
+// diverged, and binds the primary to the new log last. No process starts in between, so an interrupted
+// recovery can be repeated.
 package recovery
 
 import (
@@ -59,11 +60,12 @@ type Config struct {
 	// DiscardPending drops the database's delayed transactions and running sagas instead of resuming
 	// them. Clone implies it.
 	DiscardPending bool
-	// Backup, if not nil, is restored to the primary database, unless that has been done.
+	// Backup, if not nil, is restored to the primary database, unless an earlier attempt has already
+	// restored it.
 	Backup *backup.Backup
-	// Replay applies the old log to the primary database before it is deleted.
+	// Replay applies the old log to the primary database before the log is deleted.
 	Replay bool
-	// Until is the time at which the replay ends. If it is zero, the replay takes all that the log has.
+	// Until is the time at which the replay ends. If it is zero, the whole log is replayed.
 	Until time.Time
 	// Progress is called with a description of each step that may take long.
 	Progress func(string)
@@ -97,7 +99,7 @@ type Plan struct {
 	Pauses []*rkcyv1.PauseScope
 	// Republished names the config Concerns whose instances are published from the backup.
 	Republished []string
-	// Warnings describes what the operator may not expect.
+	// Warnings lists conditions that need the operator's attention, such as a replay that stops early.
 	Warnings []string
 
 	cfg       Config
@@ -168,7 +170,8 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 // primary returns the name of the primary storage target.
 func (p *Plan) primary() string { return p.cfg.Platform.Primary().GetName() }
 
-// checkPrimary sets Start, and checks that it is a position to recover from.
+// checkPrimary sets p.Start, and checks that the database or backup is bound to a log of this platform.
+// A clone may be bound to the log of any platform.
 func (p *Plan) checkPrimary(ctx context.Context) error {
 	err := p.readPrimary(ctx)
 	if p.Start.Log == (storage.Log{}) && len(p.Start.Applied) > 0 { // the database has been written, but its position was deleted
@@ -187,7 +190,8 @@ func (p *Plan) checkPrimary(ctx context.Context) error {
 	return nil
 }
 
-// chooseTargets reads the positions of the other targets, and sorts all into Rebound and Stale.
+// chooseTargets reads the positions of the other targets, and assigns every target to p.Rebound or
+// p.Stale.
 func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 	primary := p.primary()
 	p.positions[primary] = p.From
@@ -208,7 +212,7 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old && at.ReadEpoch == 0 && at.Diverged == ""
 		switch {
 		case t.GetName() == primary:
-		case at.Log == p.From.Log && at.ReadEpoch > p.From.ReadEpoch && p.cfg.Until.IsZero(): // with a time, the operator gives them up
+		case at.Log == p.From.Log && at.ReadEpoch > p.From.ReadEpoch && p.cfg.Until.IsZero(): // with --until, the operator has chosen to discard later transactions
 			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is at read epoch %d, so it has transactions that the primary, at %d, lacks; "+
 				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), at.ReadEpoch, p.From.ReadEpoch)
 		case p.old.ID != "" && at.Log == p.old && p.old != p.From.Log && at.ReadEpoch > 0:
@@ -312,7 +316,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := p.preparePrimary(ctx); err != nil {
 		return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", p.primary(), err)
 	}
-	if err := p.checkStopped(ctx); err != nil { // that step may have taken hours
+	if err := p.checkStopped(ctx); err != nil { // check again, because the restore and the replay may have taken hours
 		return err
 	}
 	detached := storage.Position{Log: p.From.Log, ReadEpoch: p.From.ReadEpoch, Diverged: unfinished}

@@ -121,7 +121,8 @@ func (s *suite) emptyLog() {
 	s.wantPosition(bind.To)
 }
 
-// divergedWithoutLog checks that the mark stops an unbound target too.
+// divergedWithoutLog checks that a target that is marked as diverged rejects updates even if it is not
+// bound to a log.
 func (s *suite) divergedWithoutLog() {
 	mark := storage.Update{To: storage.Position{Diverged: "records were lost"}}
 	s.update(mark)

@@ -28,7 +28,7 @@ const (
 	pollPause = 50 * time.Millisecond
 )
 
-// selection is a part of the instances of a Concern: a single instance if key is set, and otherwise
+// selection is a subset of the instances of a Concern: a single instance if key is set, and otherwise
 // the instances that would be in partition index of a topic with count partitions.
 type selection struct {
 	key          string
@@ -54,7 +54,8 @@ func (s selection) overlaps(partition, partitions int32) bool {
 	return partition%divisor == s.index%divisor
 }
 
-// logCut holds the state of the selected instances that the log prescribes for a database's position.
+// logCut holds the state that the selected instances should have at a database's position, according to
+// the log.
 type logCut struct {
 	// generations lists the partitions of each generation, newest generation first. It ends before the
 	// first generation that was deleted. A partition without selected instances is nil.
@@ -68,12 +69,12 @@ type partitionCut struct {
 	// last holds the last change of each selected instance before the database's read epoch.
 	last map[string]loggedState
 	seen order.Set
-	// floor is the sequence number from which the log has all changes. A change below it is a late
-	// duplicate, whose successors may have been deleted.
+	// floor is the lowest sequence number from which the log has no gaps up to the applied offset. A
+	// change below floor is a late duplicate, and later changes of its instance may have been trimmed.
 	floor uint64
 }
 
-// loggedState is an instance after the change with a sequence number.
+// loggedState is the state of an instance after a change, with the sequence number of that change.
 type loggedState struct {
 	sequence uint64
 	instance *rkcyv1.Instance
@@ -192,7 +193,8 @@ func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at storage
 			return nil, err
 		}
 	}
-	// Retention does not know the snapshot, and may have deleted changes beyond its applied offsets.
+	// Read the log start offsets again. Retention follows the database's current position, not the
+	// snapshot's, so it may meanwhile have deleted changes beyond the snapshot's applied offsets.
 	limited, cancel = context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	if low, err = l.admin.LowWatermarks(limited, tps); err != nil {
@@ -224,8 +226,9 @@ func (l *logReader) read(ctx context.Context, tp record.TopicPartition, from, en
 	return err
 }
 
-// tail returns the last change of some instances after an applied offset. until maps their keys to the
-// highest sequence number to consider. tail waits until the log has all changes up to these numbers.
+// tail returns the last change after the applied offset from for each key in until, which maps the key
+// to the highest sequence number to consider. tail waits until the log has all changes up to these
+// numbers.
 func (l *logReader) tail(ctx context.Context, tp record.TopicPartition, from storage.AppliedOffset, until map[string]uint64) (map[string]*rkcyv1.Change, error) {
 	var highest uint64
 	for _, n := range until {

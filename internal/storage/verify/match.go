@@ -11,7 +11,7 @@ import (
 )
 
 // Matcher returns a function that reports whether found, a row or a cached instance, stores the
-// committed state of an instance. Either is nil or has version 0 if it does not exist.
+// committed state of an instance. An absent instance or row is nil or has version 0.
 //
 // The function ignores the fields that the table does not store, the columns that other programs own,
 // the inserts and deletes that those programs may make, and the copies of children.
@@ -21,7 +21,7 @@ func Matcher(mappings []storage.Mapping) func(concern, key string, committed, fo
 	}
 }
 
-// table is the mapping of a Concern, with the rights of other programs to its rows.
+// table is the mapping of a Concern, together with the writes that other programs are allowed to make.
 type table struct {
 	storage.Mapping
 	// foreign is true if other programs own all columns, and insert and delete the rows.
@@ -44,8 +44,8 @@ func tableOf(mappings []storage.Mapping, concern string) (t table) {
 	return t
 }
 
-// hasUnloggedRows reports whether the table may rightly have rows that no change has written. A unique
-// index is backfilled from the rows of its Concern.
+// hasUnloggedRows reports whether the table may legitimately have rows that no change has written. A
+// unique index is backfilled from the rows of its Concern.
 func (t table) hasUnloggedRows() bool { return t.Existing || t.Unique != nil || t.insertable }
 
 func (t table) matches(key string, committed, found *rkcyv1.Instance) bool {

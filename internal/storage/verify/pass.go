@@ -23,7 +23,8 @@ const (
 	cachedAtOnce = 200
 )
 
-// observation holds the states of one instance. A state that is nil or has version 0 does not exist.
+// observation holds the states of one instance. A state that is nil or has version 0 means that the
+// instance does not exist.
 type observation struct {
 	key string
 	// logged is the log's state at the database's position, if known is true.
@@ -36,8 +37,9 @@ type observation struct {
 	cached *rkcyv1.Instance
 	// changes is the sequence number of the partition's last change when the cache was read.
 	changes uint64
-	// later is the instance's last change up to that number, if the database lacks it. It is looked up
-	// only if the cache does not match otherwise, or if a single instance is selected.
+	// later is the instance's last change between the snapshot's position and the sequence number in
+	// changes, or nil. It is looked up only if the cache differs from the snapshot's state, or if a
+	// single instance is selected.
 	later *rkcyv1.Change
 }
 
@@ -57,7 +59,8 @@ type pass struct {
 
 	at  storage.Position
 	cut *logCut
-	// state lists the paused partitions. It is nil if the caches are not read.
+	// state is the state of the platform topic, which is used to skip paused partitions. It is nil if
+	// the caches are not read.
 	state *registry.State
 	// visited is the set of keys that have been loaded.
 	visited map[string]bool
@@ -95,7 +98,9 @@ func (p *pass) run(ctx context.Context) error {
 	return nil
 }
 
-// checkLog checks that the snapshot was written from the known topics, and sets p.state.
+// checkLog checks that the snapshot's position matches the log, and that the Concern has not been
+// repartitioned since the Verifier was created. It sets p.state if the caches are to be compared, which
+// requires the primary target and a running processor.
 func (p *pass) checkLog(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
@@ -114,7 +119,8 @@ func (p *pass) checkLog(ctx context.Context) error {
 	if p.target != p.cfg.Primary {
 		return nil
 	}
-	// The current generation has all changes that the primary lacks, unless the primary was restored.
+	// readLater searches only the current generation, so the primary must have applied all retired
+	// ones. A primary that was restored from a backup may not have done so yet.
 	if slices.ContainsFunc(p.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return p.at.ReadEpoch < g.GetReadEpoch() }) {
 		return txn.Errorf(errcode.Unavailable, "the database has not caught up with the last repartitioning; wait until \"status\" shows no lag")
 	}

@@ -36,7 +36,8 @@ type Repair struct {
 	// Differences lists the differences in the primary target and the cache or, if there are none, in
 	// the first other target that has any.
 	Differences []Difference
-	// Writes is false if the instance has the same state everywhere, so that no transaction is needed.
+	// Writes is true if the repair needs a transaction, and false if the instance has the same state
+	// everywhere.
 	Writes bool
 	// State is the state to write. It has version 0 if the instance is to be deleted.
 	State *rkcyv1.Instance
@@ -49,7 +50,8 @@ type Repair struct {
 	concern, key, from string
 	// before is the state that unique indexes, parents and change handlers have last seen.
 	before *rkcyv1.Instance
-	// version is the version that a transaction finds, unless another one has changed the instance.
+	// version is the version that the processor currently serves. The repair's transaction requires it
+	// as a precondition.
 	version uint64
 }
 
@@ -163,8 +165,8 @@ func (r *Repair) inspect(ctx context.Context, target string) (o *observation, er
 }
 
 func (r *Repair) errChanged() error {
-	return txn.Errorf(errcode.Aborted, "a transaction has changed %s %q during the repair, and overwrites its rows; nothing was done. "+
-		"Check with \"instance history\" that it did not start from a wrong value, and run the command again", r.concern, r.key)
+	return txn.Errorf(errcode.Aborted, "a transaction has changed %s %q during the repair, and that change will overwrite its rows; nothing was done. "+
+		"Check with \"instance history\" that the transaction did not read a wrong value, and run the command again", r.concern, r.key)
 }
 
 // Apply records the repair in the audit log, runs its transaction, and waits until all storage targets
@@ -197,7 +199,7 @@ func (r *Repair) Apply(ctx context.Context, reason string) (id txn.ID, auditID s
 // write runs the transaction and waits for the storage targets.
 func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 	after := proto.CloneOf(r.State)
-	if after.GetVersion() > 0 { // a version must not repeat, even if the row's was lowered
+	if after.GetVersion() > 0 { // never reuse a version, even if another program has lowered it in the row
 		after.Version = max(after.GetVersion(), r.before.GetVersion())
 	}
 	payload := &rkcyv1.RepairPayload{After: after}

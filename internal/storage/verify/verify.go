@@ -86,9 +86,11 @@ const (
 	KindUnreadable = "unreadable"
 	// KindCached is a cached instance that differs from the log.
 	KindCached = "cached"
-	// KindUncertain is a row that differs from the cached instance, whose last change is not in the log.
+	// KindUncertain is a row that differs from the cached instance when the log lacks the last change,
+	// so it is unknown which of the two is correct.
 	KindUncertain = "uncertain"
-	// KindUnresolved is an instance that differed earlier, and whose last change has since been deleted.
+	// KindUnresolved is an instance that differed in an earlier run and cannot be rechecked, because
+	// its last change is no longer in the log.
 	KindUnresolved = "unresolved"
 )
 
@@ -121,13 +123,15 @@ type Summary struct {
 
 // Request selects the instances to verify.
 type Request struct {
-	// Concerns and Targets must have mappings and be in Config.Targets, respectively.
+	// Concerns and Targets name the Concerns and storage targets to verify. Each Concern must have a
+	// mapping, and each target must be in Config.Targets.
 	Concerns, Targets []string
 	// Acknowledge, if not empty, is the reason for which to stop carrying differences; see Summary.Carried.
 	Acknowledge string
 	// Found receives each difference.
 	Found func(Difference)
-	// Progress receives the completed fraction of the work, very often.
+	// Progress receives the completed fraction of the work. It is called frequently, so it must be
+	// cheap.
 	Progress func(done float64)
 }
 
@@ -158,8 +162,9 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 				unnamed := earlier.GetCount() - int64(len(earlier.GetKeys()))
 				t.summary.Carried = max(int64(len(t.keys))+unnamed-t.summary.Different, 0)
 			}
-			// An incomplete comparison must not hide differences. A clean one is recorded only if it
-			// clears some, so that regular runs do not fill the audit log.
+			// Record a failed comparison only if it found more differences than the earlier run, so
+			// that it cannot hide any. Record a comparison without differences only if it clears an
+			// earlier result, so that routine runs do not fill the audit log.
 			if t.summary.Different > earlier.GetCount() || err == nil && earlier != nil {
 				mismatches = append(mismatches, &rkcyv1.Mismatch{Concern: concern, Target: target, Count: t.summary.Different + t.summary.Carried, Keys: t.keys})
 			}

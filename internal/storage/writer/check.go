@@ -42,8 +42,9 @@ func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig,
 	return check(ctx, reader, config, at)
 }
 
-// check is like Check, but uses the client of a reader. It closes the client if the check fails,
-// because its metadata may describe brokers that have since been replaced.
+// check is like Check, but reuses the connections of reader. If the check fails, it closes reader,
+// whose cached metadata may describe brokers that have since been replaced. The reader reconnects on
+// its next use.
 func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformConfig, at storage.Position) (err error) {
 	defer func() {
 		if err != nil {

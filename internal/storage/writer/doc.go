@@ -18,8 +18,8 @@
 // A record that cannot be decoded, or an update that the target rejects as a whole, blocks the writer
 // and is reported in Status. No change is ever skipped.
 //
-// A Replay runs sessions without the group, to bring a restored database to a point in time while the
-// platform is stopped.
+// A Replay runs sessions without a consumer group, to bring a restored database to a point in time
+// while the platform is stopped.
 //
 // The package must not depend on a particular database, or on the processors.
 package writer

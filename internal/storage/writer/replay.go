@@ -23,7 +23,8 @@ import (
 const (
 	// brokerSilence limits the time for which a replay waits for the brokers to respond.
 	brokerSilence = 30 * time.Second
-	// searchInterval is the time after which a replay checks whether the log has an awaited change.
+	// searchInterval is how long a replay waits for a missing change before it scans the storage
+	// partition to check that the change exists.
 	searchInterval = time.Second
 	// maxSearches limits the number of such checks for one cut.
 	maxSearches = 120
@@ -52,8 +53,8 @@ type ReplayConfig struct {
 	Progress func(storage.Position)
 }
 
-// Replay brings a database to an earlier cut than the latest. It needs no running process, and none
-// may write to the log or the database meanwhile.
+// Replay advances a database to a chosen cut, for point-in-time recovery. It needs no running platform
+// process, and no process may write to the log or the database during the replay.
 type Replay struct {
 	// To is the position that the replay leads to.
 	To storage.Position
@@ -107,8 +108,8 @@ func (p *Replay) Pending(before []*rkcyv1.SuspendedVisit) (after []*rkcyv1.Suspe
 	return after
 }
 
-// Apply performs the replay on a target at ReplayConfig.From. After a failure, the target is at a cut
-// in between.
+// Apply performs the replay on a target at ReplayConfig.From. After a failure, the target is at a
+// consistent cut between ReplayConfig.From and To.
 func (p *Replay) Apply(ctx context.Context, target storage.Target) error {
 	f, err := frontier.Decode(p.To.Frontier)
 	if err != nil {
@@ -128,7 +129,7 @@ func (p *Replay) Apply(ctx context.Context, target storage.Target) error {
 	return nil
 }
 
-// Moment describes the read epoch of a position and, if it is known, its time.
+// Moment formats a position for messages: its read epoch and, if known, its time.
 func Moment(at storage.Position) string {
 	if at.Time.IsZero() {
 		return fmt.Sprintf("read epoch %d", at.ReadEpoch)
@@ -224,13 +225,14 @@ func (r *replayer) check(ctx context.Context) error {
 		c.Retired = nil
 	}
 	if err = Check(ctx, r.cfg.Stream, config, r.at); txn.CodeOf(err) == errcode.FailedPrecondition {
-		return txn.Errorf(errcode.FailedPrecondition, "the log cannot be replayed into this state of the database, so use another backup or omit --until: %w", err)
+		return txn.Errorf(errcode.FailedPrecondition, "the log cannot be replayed from the position of the database, so use another backup or omit --until: %w", err)
 	}
 	return err
 }
 
 // findEnd returns the offset after the last report to replay. The reports of takeovers and
-// repartitionings have no time, so they count only if a report that is early enough follows them.
+// repartitionings have no time, so they are included only if they are followed by a report that is no
+// later than ReplayConfig.Until.
 func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 	if err := r.check(ctx); err != nil {
 		return 0, err
@@ -248,10 +250,10 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 	switch {
 	case r.at.Time.After(r.cfg.Until):
 		return 0, past
-	case r.at.Time.IsZero(): // only the reports that the database has consumed can date it
+	case r.at.Time.IsZero(): // the position has no time, so derive it from the reports that the database has consumed
 		from = kafka.OffsetBeginning
 	}
-	dated := !r.at.Time.IsZero() // whether the state at end is known to precede the time
+	dated := !r.at.Time.IsZero() // whether the state at offset end is known to precede Until
 	err = r.scan(ctx, r.w.epochs, from, all, func(rec record.Record) error {
 		report := &rkcyv1.EpochReport{}
 		switch valid := proto.Unmarshal(rec.Value, report) == nil; {

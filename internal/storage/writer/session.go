@@ -21,7 +21,8 @@ import (
 const (
 	// pollWait is the longest that one step of the writer waits for a record.
 	pollWait = 50 * time.Millisecond
-	// readAheadWait is the longest that reading ahead can delay the step after an update.
+	// readAheadWait is the poll timeout of readAhead, and thus the longest that stopping it can delay
+	// the writer after an update.
 	readAheadWait = 2 * time.Millisecond
 	// maxReadAhead is the size of the changes, read for later cuts, above which the writer reads only
 	// the partitions that the current cut needs.
@@ -64,7 +65,8 @@ type session struct {
 	// cut is the position that the cut being collected leads to, or nil if there is none. The
 	// frontier stands at this cut.
 	cut *storage.Position
-	// horizon is the offset in the epoch topic up to which the cut is extended, unless it fills a batch.
+	// horizon is the offset in the epoch topic up to which reports are added to the current cut. The
+	// cut ends earlier if it fills a batch.
 	horizon int64
 	// update is the finished cut that has yet to be applied, or nil.
 	update *storage.Update
@@ -114,8 +116,9 @@ func (s *session) wait() time.Duration {
 	return pollWait
 }
 
-// prepare consumes the available reports and changes, and sets s.update once a cut is complete and
-// due. The reports do not give the size of the changes, so it extends the cut one step at a time.
+// prepare consumes the available reports and changes, and sets s.update once a cut is complete and due.
+// The reports do not give the size of the changes, so prepare extends the cut by one read epoch at a
+// time, and reads its changes before extending it further.
 func (s *session) prepare(ctx context.Context) error {
 	if s.update != nil {
 		return nil

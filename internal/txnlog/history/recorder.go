@@ -20,7 +20,7 @@ type Config struct {
 	Topic string
 	// Group is the consumer group of the platform's recorders.
 	Group string
-	// Partitions is the published number of partitions of Topic. The default is all that exist.
+	// Partitions is the published number of partitions of Topic. If it is 0, all partitions are read.
 	Partitions int32
 	Table      *Table
 	// Keep is the retention time of transactions in the table.

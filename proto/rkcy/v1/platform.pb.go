@@ -1517,7 +1517,7 @@ type Mismatch struct {
 	Target  string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	// Number of instances that differ; 0 if none does.
 	Count int64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
-	// The keys of the first of them.
+	// Keys of the first instances that differ. The list may be shorter than count.
 	Keys          []string `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

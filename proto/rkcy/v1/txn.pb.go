@@ -920,8 +920,8 @@ type Transaction struct {
 	// outage, processors retry the transaction instead of failing it, and deadline_ms limits only a
 	// single attempt. A transaction with not_before_ms is always accepted work.
 	Accepted bool `protobuf:"varint,16,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	// Set by a processor once it has written a Pending record for the transaction. The transaction
-	// must then write another one when it ends.
+	// Set by a processor once it has written a Pending record for the transaction. When the transaction
+	// ends, the processor must then write a Pending tombstone.
 	Pending       bool `protobuf:"varint,17,opt,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4564,11 +4564,12 @@ func (x *UpdatePayload) GetPaths() []string {
 // RepairPayload is the payload of the built-in command with which an operator repairs an instance.
 type RepairPayload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The state to write; version 0 deletes the instance. The instance gets a version above both this
-	// one and its current one. The copies of its children are used only if it does not exist.
+	// The state to write; version 0 deletes the instance. The new version is greater than both
+	// after.version and the instance's current version. The child copies in after.related are used only
+	// if the instance does not currently exist.
 	After *Instance `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
-	// The state that unique indexes, parents and change handlers have last seen. It is unset if that is
-	// the state to write.
+	// The state that unique indexes, parents and change handlers have last seen. Unset if it equals
+	// after.
 	Before        *Instance `protobuf:"bytes,2,opt,name=before,proto3" json:"before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
