@@ -232,7 +232,7 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 // cancelled.
 func interrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return &edgecmd.ExitError{Code: exitInterrupted, Err: errors.New("interrupted before it was ready")}
+		return &edgecmd.ExitError{Code: exitInterrupted, Err: errors.New("interrupted during startup")}
 	}
 	return err
 }

@@ -37,9 +37,10 @@ type executor struct {
 	wakeups []wakeup
 	// unloaded lists the slots whose waiters can proceed as soon as the instance is loaded.
 	unloaded []wakeup
-	// via is the partition from whose log the current transaction was read; canStayLocal uses it.
-	// It is nil if the transaction has since been suspended, or if an update for a parent may have
-	// been appended to the log after it.
+	// via is the partition that the current transaction was read from. canStayLocal uses it to
+	// decide whether a visit to a parent instance can bypass the log without overtaking updates
+	// from the parent's children. It is nil if such updates may still be in the log, for example
+	// because the transaction has been suspended since it was read.
 	via *partition
 	// sized caches the size of the last visit that was measured.
 	sized sizedVisit

@@ -214,8 +214,8 @@ func (k *keyCoordinator) respondError(v *rkcyv1.Visit, err *txn.Error) {
 	k.out.respond(v, protocol.Reject(v, err).Response)
 }
 
-// reject responds to a request whose key cannot be checked or stored. Accepted work is retried, or
-// becomes a dead letter if that would not help.
+// reject fails a request whose idempotency key cannot be checked or stored. If no caller is waiting
+// (accepted work), it schedules a retry instead, or writes a dead letter if the error is permanent.
 func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if protocol.IsAccepted(v) {
 		if protocol.MayRunAgain(err.ToProto()) {

@@ -77,7 +77,8 @@ func (p *Progress) Apply(e *Entry) (out []*edgev1.TransactionEvent) {
 	return nil
 }
 
-// start returns the events for the first record and for the entries that arrived before it.
+// start handles e, the transaction's first record. It returns the ACCEPTED event, followed by the
+// events for any entries that arrived out of order and were buffered.
 func (p *Progress) start(e *Entry) []*edgev1.TransactionEvent {
 	p.learn(e.Visit)
 	p.started, p.attempt, p.undone = true, 1, -1

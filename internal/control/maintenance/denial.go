@@ -17,7 +17,7 @@ const (
 	// denialInterval is the interval at which checkDeletion is repeated while the brokers deny
 	// DeleteRecords.
 	denialInterval = 15 * time.Second
-	// probeTimeout bounds checkDeletion, for which the other tasks of a round wait.
+	// probeTimeout is the time limit for checkDeletion, which blocks the other maintenance tasks.
 	probeTimeout = 5 * time.Second
 )
 

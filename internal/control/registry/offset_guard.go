@@ -126,7 +126,8 @@ func (s *State) addStart(r *rkcyv1.ReaderStart) {
 	s.starts[i] = merged
 }
 
-// resumeStarts lets the readers in a scope accept reset offsets at their next start.
+// resumeStarts records that an operator has resumed the readers in scope. The next time they start,
+// OffsetGuard accepts group offsets that have been reset.
 func (s *State) resumeStarts(scope *rkcyv1.PauseScope) {
 	for i, r := range s.starts {
 		if r.GetReader().GetSource() == scope.GetSource() && r.GetReader().GetTarget() == scope.GetTarget() {

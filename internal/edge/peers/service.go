@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// maxListedCallers limits the callers of the local edge in a ListCallers response.
+	// maxListedCallers is the maximum number of callers that ListCallers returns for the local edge.
 	maxListedCallers = 100
 	// maxAdvertisedCallers limits the callers that an edge gossips to the other nodes.
 	maxAdvertisedCallers = 8

@@ -103,7 +103,7 @@ func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error
 	case len(after) > 0 && !session:
 		return read, txn.Errorf(errcode.InvalidArgument, "the field after requires consistency SESSION")
 	case in.GetRedirect() && !session && in.GetConsistency() != edgev1.Consistency_CONSISTENCY_EVENTUAL:
-		return read, txn.Errorf(errcode.InvalidArgument, "redirect requires consistency SESSION or EVENTUAL; any edge can serve other reads")
+		return read, txn.Errorf(errcode.InvalidArgument, "redirect requires consistency SESSION or EVENTUAL; other reads need no redirect, because any edge can serve them")
 	case len(in.GetAfter()) > s.cfg.MaxAfter:
 		return read, txn.Errorf(errcode.InvalidArgument, "the field after lists %d transactions; at most %d are allowed", len(in.GetAfter()), s.cfg.MaxAfter)
 	case len(after) > s.cfg.MaxAfter:

@@ -161,7 +161,7 @@ func (f *Frontier) update(r *rkcyv1.PartitionReport, readEpoch, end uint64) erro
 	}
 	last := p.GetReport()
 	if contradicts(r, last) {
-		return fmt.Errorf("%w: partition %d of %s had %d changes in ownership epoch %d, but an owner with epoch %d has resumed after change %d",
+		return fmt.Errorf("%w: partition %d of %s reached change %d in ownership epoch %d, but the owner in epoch %d resumed after change %d",
 			ErrDiverged, r.GetPartition(), r.GetConcern(), last.GetChanges(), last.GetEpoch(), r.GetEpoch(), r.GetStart())
 	}
 	if p.GetRetired() || r.GetEpoch() < last.GetEpoch() || r.GetEpoch() == last.GetEpoch() && last.GetReleased() {

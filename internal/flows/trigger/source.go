@@ -394,7 +394,7 @@ func (s *source) call(t *job) {
 	ctx, letter := t.partition.ctx, &rkcyv1.DeadLetter{
 		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
 	}
-	// The timestamp distinguishes the records of a topic that was recreated, and so reuses its offsets.
+	// The key includes the timestamp because offsets are reused if the topic is recreated.
 	key, firstAttempt := fmt.Sprintf("%s/%d/%d/%d", t.Topic, t.Partition, t.Offset, t.Time.UnixMilli()), t.firstAttempt
 	if t.Topic == s.names.SourceTopic() {
 		if proto.Unmarshal(t.Value, letter) != nil || letter.GetSource() != s.GetName() || t.Sequence == 0 {

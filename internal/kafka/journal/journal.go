@@ -50,7 +50,7 @@ const (
 	journalAcquire = 'c'
 	journalSeal    = 's'
 	journalRecord  = 'r'
-	// A fragment holds a part of a value, and a manifest the offsets of all its parts as varints.
+	// A large value is split into fragments. Its manifest lists their offsets as varints.
 	journalFragment = 'f'
 	journalManifest = 'm'
 )

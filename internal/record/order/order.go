@@ -26,8 +26,8 @@ type source struct {
 // history holds the sequence numbers received from one source.
 type history struct {
 	set Set
-	// last and offset identify the most recently accepted record. The inner records of an
-	// aggregated record can share both, and are not duplicates of each other.
+	// last and offset are the sequence number and offset of the most recently accepted record. A
+	// record that matches both is part of the same aggregated record, so it is not a duplicate.
 	last   uint64
 	offset int64
 }

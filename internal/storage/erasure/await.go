@@ -35,8 +35,8 @@ type obstacle string
 
 func (o obstacle) Error() string { return string(o) }
 
-// await calls check until it returns something other than an obstacle. After the given time, it returns the
-// obstacle as an error with errcode.FailedPrecondition.
+// await retries check for as long as it returns an obstacle error. Once the deadline has passed,
+// await gives up and returns the last obstacle with code FailedPrecondition.
 func await(ctx context.Context, until time.Time, check func() error) error {
 	for {
 		err := check()
