@@ -84,7 +84,7 @@ var all = []slice{
 		flags:    []string{"-race"}, kafka: true,
 	}, {packages: []string{"test/isolation/...", "test/features/..."}, flags: []string{"-race"}, kafka: true}}},
 	{"kafka-programs", "nodes and programs, on Apache Kafka", []call{
-		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"}, flags: []string{"-race"}, kafka: true},
+		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"}, flags: []string{"-race"}, kafka: true, alone: true},
 		{packages: []string{"internal/node", "examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
 		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"}, flags: []string{"-race"}, kafka: true},
 	}},
