@@ -205,7 +205,7 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 // source records, from which the source processes it again.
 func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 	q := proto.CloneOf(r.message)
-	q.TimeMs = r.decisionMs // the earliest time at which the source can have used the redrive's idempotency key
+	q.TimeMs = r.decisionMs // the source cannot have submitted the redriven record before this time
 	value, err := proto.Marshal(q)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)

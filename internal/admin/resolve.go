@@ -42,8 +42,9 @@ type resolution struct {
 	// submitted. Like change, it is looked up only if needed.
 	retained bool
 	evidence []string
-	// forced is true if an operator has decided the outcome. No processor has then written the
-	// transaction's Pending tombstone, so the resolution must send an End record.
+	// forced is true if an operator has decided the outcome. The transaction's last visit, which normally
+	// marks its Pending record in the storage topic as ended, has then never run. The resolution must send an
+	// End record, which makes a processor do so; otherwise a recovery could resume the transaction.
 	forced bool
 }
 
@@ -310,7 +311,7 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 		return nil, err
 	}
 	defer producer.Close()
-	if r.forced { // send End before the markers: once r.waits are released, an interrupted resolution cannot be repeated
+	if r.forced { // send End first: once the markers have released the locks, an interrupted resolution cannot be repeated
 		tp := r.service.catalog.processPartition(r.waits[0])
 		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_End{End: &rkcyv1.End{TxnId: r.id[:]}}})
 		if err == nil {

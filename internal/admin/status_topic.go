@@ -102,7 +102,9 @@ func (l *statusCollector) checkSettings(ctx context.Context) (problems, warnings
 	return problems, unchecked("the topic settings", err)
 }
 
-// checkTopicIDs returns a problem if an irreplaceable topic was deleted and created again.
+// checkTopicIDs returns a problem if a topic that other topics depend on (see topology.IsIrreplaceable)
+// has been deleted and recreated since version was published. It detects this by comparing Kafka topic
+// IDs.
 func (l *statusCollector) checkTopicIDs(ctx context.Context, version *rkcyv1.PlatformVersion) (problems, warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()

@@ -273,7 +273,8 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 }
 
 // checkCatchUp returns an error with errcode.FailedPrecondition if a database that is restored from b
-// cannot continue with the log. Any other error means that the brokers did not respond.
+// could not catch up by applying the later changes in the log, for example because the backup belongs to
+// another platform or log. Any other error means that the brokers did not respond.
 func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) error {
 	at := b.Position()
 	if at.Log.Platform != cfg.GetName() || at.Log.Environment != cfg.GetEnvironment() {

@@ -457,8 +457,10 @@ func (d *doctor) checkGuards(ctx context.Context, check string, db *pg.Target) {
 	}
 }
 
-// checkPosition reports whether a database can continue with the log, and adds a finding if not. If
-// the brokers are unavailable, it finds only a divergence that a storage worker has recorded.
+// checkPosition reports whether a database's position is consistent with the log, so that a storage worker
+// can resume applying changes from it, and adds a finding if not. If the published version could not be
+// read from the brokers, it detects only an inconsistency that a storage worker has already recorded in
+// the database.
 func (d *doctor) checkPosition(ctx context.Context, check string, db *pg.Target) bool {
 	at, err := db.Position(ctx)
 	if err != nil {

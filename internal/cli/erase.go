@@ -185,7 +185,8 @@ type eraseResult struct {
 	Responses int `json:"responses"`
 	// Commands counts the commands deleted from the inbox. It is 0 with --check.
 	Commands int `json:"commands"`
-	// Unseen are the keys that no transaction in the history names.
+	// Unseen lists the requested keys that appear in no transaction in the history. They may be misspelled, or
+	// may have been erased before.
 	Unseen []string `json:"unseen"`
 	// Stores are the places in which data stays until it expires.
 	Stores []erasedStore `json:"stores"`

@@ -205,9 +205,9 @@ type recoverResult struct {
 	ReadEpoch uint64 `json:"read_epoch"`
 	// Time is when that read epoch began, by the clock of a processor.
 	Time *time.Time `json:"time,omitempty"`
-	// Lost describes what only the old log had.
+	// Lost describes the data that exists only in the old log and is discarded, one kind of loss per entry.
 	Lost []string `json:"lost"`
-	// Unknown describes what may be lost, but cannot be determined.
+	// Unknown describes possible further losses that the recovery could not check.
 	Unknown []string `json:"unknown"`
 	// Transactions are the IDs of up to 10,000 committed or unfinished transactions that are lost.
 	Transactions []string `json:"transactions"`

@@ -48,7 +48,9 @@ type verifiedTable struct {
 	Cached int64 `json:"cached"`
 	// Different is the number of instances that differ.
 	Different int64 `json:"different"`
-	// Carried is the number of further instances that differed in an earlier run, and cannot be checked.
+	// Carried is the number of instances, in addition to Different, that an earlier run found to differ but
+	// whose keys it did not record. This run cannot confirm that they have been repaired, because their last
+	// changes may have expired from the log. Use --acknowledge to clear the count.
 	Carried int64 `json:"carried"`
 }
 

@@ -59,9 +59,10 @@ func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
 	return v
 }
 
-// withTimeToRun extends the deadline of a retry from startingAt, in place. The retry gets at least the
-// default timeout. If the last attempt was late, it gets twice that attempt's timeout, up to
-// txn.MaxTimeout. Otherwise work that always takes longer than its timeout would be retried forever.
+// withTimeToRun extends the deadline of v, a retry returned by startingAt, in place. The retry gets at least
+// the default timeout. If late is true, the previous attempt missed its deadline, and the retry gets twice
+// that attempt's timeout, up to txn.MaxTimeout. Without the doubling, work that always takes longer than its
+// timeout would be retried forever.
 func withTimeToRun(v *rkcyv1.Visit, late bool) *rkcyv1.Visit {
 	t := v.GetTxn()
 	timeoutMs := t.GetDeadlineMs() - t.GetNotBeforeMs()

@@ -15,7 +15,10 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 	if v.GetCheckIdempotency() {
 		if first := x.keys.check(p, v); first != nil {
 			if isDirect(&x.env.current.record) {
-				x.via = nil // the visit did not come through the log, so it must not overtake logged updates of a parent
+				// The visit was submitted directly, so earlier updates from children may still be in the log.
+				// Clearing via keeps it from overtaking them on its way to a parent instance; see
+				// canStayLocal.
+				x.via = nil
 			}
 			x.forward(p, first)
 		}

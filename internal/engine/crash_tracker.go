@@ -204,8 +204,9 @@ func (c *crashTracker) abandonAttempt() {
 	}
 }
 
-// excuseCalls resets the attempt counts of suspected external calls to 1. It is called when an
-// ordinary visit turns out to be a suspect, since that visit explains the last crash.
+// excuseCalls lowers the attempt counts of suspected external calls to 1. It is called when a visit that is
+// not an external call turns out to be a suspect. That visit explains the last crash, so the crash should not
+// count against the calls that were running at the same time.
 func (c *crashTracker) excuseCalls() {
 	for _, p := range c.env.sorted {
 		changed := false

@@ -37,9 +37,9 @@ type executor struct {
 	wakeups []wakeup
 	// unloaded lists the slots whose waiters can proceed as soon as the instance is loaded.
 	unloaded []wakeup
-	// via is the partition that the current transaction was read from. canStayLocal uses it to
-	// decide whether a visit to a parent instance can bypass the log without overtaking updates
-	// from the parent's children. It is nil if such updates may still be in the log, for example
+	// via is the partition from whose log the current transaction was just read. All updates that children
+	// sent to that partition's parent instances earlier in the log have then been applied, so canStayLocal can
+	// let a visit to such a parent bypass the log. via is nil if there is no such guarantee, for example
 	// because the transaction has been suspended since it was read.
 	via *partition
 	// sized caches the size of the last visit that was measured.

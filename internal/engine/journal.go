@@ -92,8 +92,9 @@ func (t *Tail) Add(value []byte) error {
 		return fmt.Errorf("the journal record is not a valid commit: %w", err)
 	}
 	if c.GetOffset() < t.from {
-		// Ignore a duplicate that the Kafka client appended after the checkpoint. Replaying it
-		// could restore locks that have since been released without a tombstone in the state topic.
+		// This commit precedes the checkpoint, but the Kafka client has appended it a second time. Ignore it.
+		// Replaying it could restore a lock that has since been released: a lock that is acquired and released
+		// between two checkpoints leaves no tombstone in the state topic to override the replayed record.
 		return nil
 	}
 	topic := func(i uint32) string {

@@ -39,9 +39,9 @@ const (
 type partitionKeys struct {
 	running   *idempotency.Running
 	completed *idempotency.Store
-	// readEpoch is the read epoch of the records in the open block of completed.
+	// readEpoch is the read epoch of the records in the block that the completed store is currently filling.
 	readEpoch uint64
-	// scanMs is when the filter of completed was last rebuilt, in Unix ms.
+	// scanMs is when the Bloom filter of the completed store was last rebuilt, in Unix ms.
 	scanMs int64
 }
 
@@ -311,9 +311,9 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		running.Replace(done) // keep the record mutable, because a retried saga reports a second outcome
 		return true
 	}
-	// Write an awaited record in the read epoch of its transaction, so that a database applies the
-	// record and the transaction's changes atomically. Write any other record in the current read
-	// epoch, because a database may already have applied the transaction's read epoch.
+	// If cuts wait for this record (see idempotency.IsAwaited), write it in the read epoch of its transaction,
+	// so that a database applies the record and the transaction's changes atomically. Write any other record
+	// in the current read epoch, because a database may already have applied the transaction's read epoch.
 	readEpoch := k.out.readEpoch
 	if idempotency.IsAwaited(rec) && !k.env.cfg.outcomesOff {
 		readEpoch = response.GetReadEpoch()

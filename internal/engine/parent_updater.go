@@ -29,7 +29,9 @@ func (u *parentUpdater) send(updates []*rkcyv1.Related) (partitions []record.Top
 			u.env.cfg.Logger.Error("cannot route an update to its parent", "concern", r.GetConcern(), "error", err)
 			continue
 		}
-		r.ReadEpoch = u.out.readEpoch // handlers of the parent can read the copy
+		// The parent's handlers can read the child's copy, so their transactions depend on this commit, and
+		// must not be decided in an earlier read epoch.
+		r.ReadEpoch = u.out.readEpoch
 		u.out.send(topic, partition, []byte(r.GetParent()), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}})
 		partitions = append(partitions, record.TopicPartition{Topic: topic, Partition: partition})
 	}

@@ -9,10 +9,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A pending transaction is a delayed transaction or a saga that has to wait: for a timer, an external
-// call, a lock or the log. The engine writes its next visit to the storage topic, in the read epoch of
-// its last change, and a tombstone when it ends. Every cut therefore tells a recovery where to resume
-// it. A saga that runs to its end without waiting writes neither. See docs/design/pending.md.
+// A pending transaction is a delayed transaction, or a saga that has to wait for a timer, an external call, a
+// lock or the log. The engine writes the transaction's next visit to the storage topic as a Pending record, in
+// the same read epoch as the transaction's last change, and writes a tombstone when the transaction ends. A
+// recovery from the database can therefore resume the transaction, whichever cut the database has reached. A
+// saga that runs to its end without waiting writes neither record. See docs/design/pending.md.
 
 // suspend adds a timer for a visit. The caller sets the fields that say when it resumes.
 func (o *output) suspend(p *partition, t *timers.Timer) {

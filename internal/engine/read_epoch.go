@@ -17,9 +17,12 @@ import (
 type EpochLog struct {
 	// Next is the offset after the last report that the worker has read or written.
 	Next int64
-	// Closed is the offset after the last such report with rkcyv1.EpochReport.Closes.
+	// Closed is the offset after the last such report that closed a read epoch or changed the owner of a
+	// partition (see rkcyv1.EpochReport.Closes).
 	Closed int64
-	// Wanted is the highest read epoch that those reports ask for.
+	// Wanted is the highest read epoch that those reports ask all workers to reach. A worker asks for a read
+	// epoch when it has changes in earlier ones, which no database can apply until all workers have closed
+	// them.
 	Wanted uint64
 }
 
@@ -51,8 +54,8 @@ type partitionReports struct {
 	first Checkpoint
 	// last is the partition's last report in that epoch, or nil.
 	last *rkcyv1.PartitionReport
-	// sentBarrier and barrier are the offsets in the last barrier that was sent to the partition, and
-	// in the last one that it has processed.
+	// sentBarrier is the epoch topic offset carried by the last barrier that was sent to the partition; see
+	// sendBarrier. barrier is the offset carried by the last barrier that the partition has processed.
 	sentBarrier, barrier int64
 }
 
@@ -83,7 +86,9 @@ func (o *output) report() *rkcyv1.EpochReport {
 	if wanted > o.readEpoch {
 		o.observeReadEpoch(uint64(log.Next)) //nolint:gosec // an offset is not negative
 	}
-	// If the topic is too short to reach the wanted epoch, this report extends it for the next one.
+	// A read epoch cannot exceed the end offset of the epoch topic, so the engine may still be below the
+	// wanted epoch. Report anyway: appending the report raises the end offset, so that the next report can
+	// reach that epoch.
 	due := wanted > s.last.GetReadEpoch()
 	var reported []*partition
 	for _, p := range o.env.sorted {
@@ -104,8 +109,9 @@ func (o *output) report() *rkcyv1.EpochReport {
 	return r
 }
 
-// sendBarrier sends a barrier to a locked partition. The reports before the given offset were
-// written after their senders' markers, so the barrier follows all those markers in the log.
+// sendBarrier sends a barrier message to p through its process topic, if p is locked (see isLocked). The
+// barrier carries offset, a position in the epoch topic. Workers write a report only after their markers are
+// in the log, so when the barrier arrives, p has received every marker that the reports before offset cover.
 func (o *output) sendBarrier(p *partition, offset int64) {
 	if !p.isLocked() || offset <= p.reports.sentBarrier {
 		return
@@ -138,9 +144,10 @@ func partitionReport(c *Concern, partition int32, first Checkpoint) *rkcyv1.Part
 	}
 }
 
-// TakeoverReport returns the report that must be in the epoch topic before winning bids are adopted,
-// or nil if none is needed. A bid without a journal is reported as released, and must not be
-// adopted. After writing the report, the caller sets the ReportOffset of each bid.
+// TakeoverReport returns the report that must be in the epoch topic before winning bids are passed to
+// Engine.Adopt, or nil if none is needed. If a bid's first checkpoint names no journal writer, its partition
+// is reported as released (without an owner), and the bid must not be adopted. After writing the report, the
+// caller sets the ReportOffset of each bid.
 func TakeoverReport(bids []*Bid) *rkcyv1.EpochReport {
 	r := &rkcyv1.EpochReport{Closes: true}
 	for _, b := range bids {
@@ -184,8 +191,9 @@ func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.EpochReport 
 	return r
 }
 
-// replyPosition responds to a position request with the sequence number of the partition's last change,
-// and with the requested instances as they are cached after that change. An oversized one counts as uncached.
+// replyPosition responds to a position request with the sequence number of the partition's last change, and
+// with the cached values of the requested instances as of that change. An instance that is not cached, or that
+// exceeds the size limit for instances, is marked as skipped.
 func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 	response := &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.changes}
 	size := 0

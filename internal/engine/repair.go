@@ -72,7 +72,8 @@ func (s *CommandSet) repair(out *runResult, ctx concern.Context, base *rkcyv1.In
 	if out.addedSteps, failure = s.constrain(key, before, after); failure != nil {
 		return failure
 	}
-	// Send the copies even if they seem unchanged, because the previous state may not be known.
+	// Send each parent its copy of the instance even if the copy seems unchanged. The previous state may not
+	// be known, so the copy that the parent holds may differ from it.
 	changed, changedErr := s.relate(key, before, after)
 	copies, copiesErr := s.relate(key, nil, after)
 	if err := cmp.Or(changedErr, copiesErr); err != nil {

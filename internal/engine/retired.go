@@ -48,7 +48,9 @@ func rerouted(r record.Record, concern, topic string, partitions int32) []record
 			return one(string(r.Key))
 		}
 		return one(key)
-	case *rkcyv1.ProcessRecord_Barrier: // it says nothing about the markers in other old partitions
+	case *rkcyv1.ProcessRecord_Barrier:
+		// Drop the barrier. It proves only that the markers for its own old partition have arrived, but a new
+		// partition also receives markers from the other old partitions.
 		return nil
 	case *rkcyv1.ProcessRecord_Outcome:
 		return one(protocol.CoordinatorKey(k.Outcome.GetKey()))

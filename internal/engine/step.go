@@ -37,8 +37,9 @@ type Input struct {
 	// rebuilds a partition's Bloom filter of idempotency keys.
 	KeyScan *KeyScan
 
-	// EpochLog, if not nil, allows the batch being built to end with a report. The caller limits the
-	// rate of reports by leaving it nil.
+	// EpochLog is the worker's knowledge of the epoch topic. If it is not nil, the batch being built may end with
+	// an epoch report, which announces the read epochs that the worker has closed. The caller limits the rate of
+	// these reports by leaving the field nil.
 	EpochLog *EpochLog
 
 	// Config is the current set of config instances for handlers. Pass it with every Step.
@@ -153,8 +154,8 @@ func (e *Engine) tick() {
 //
 // With checkpoint set, the batch also has the records that bring the state topics up to date.
 //
-// The error is an *invariant.Violation, from this or any earlier call. The caller must then Discard
-// the engine; nothing after the last batch has had an effect.
+// The error is an *invariant.Violation, from this or any earlier call. The caller must then Discard the
+// engine. The work done since the last batch that Ready returned has had no effect outside the engine.
 func (e *Engine) Ready(checkpoint bool) (b *Batch, err error) {
 	e.guard(func() { b = e.finish(checkpoint) })
 	if e.violation != nil {

@@ -17,7 +17,8 @@ type Submission struct {
 	// Tag is for the caller. The engine ignores it.
 	Tag any
 
-	// transient is set if the record has only position requests, which need no copy in the log.
+	// transient is set if the record contains only position requests, which ask for the sequence number of the
+	// partition's last change. They modify nothing, so Batch.Copies does not copy the record to the log.
 	transient bool
 }
 

@@ -23,7 +23,7 @@ type target struct {
 	// base is the value that the visit starts from: the lock's write intent if there is one, and
 	// otherwise the committed instance.
 	base *rkcyv1.Instance
-	// children are the instance's copies of its children.
+	// children holds the copies that a parent instance keeps of its children, the instances that refer to it.
 	children []*rkcyv1.RelatedInstance
 }
 
@@ -177,7 +177,8 @@ func changeOf(c *Concern, v *rkcyv1.Visit, t *target, result *runResult) *rkcyv1
 	return change
 }
 
-// sendParentUpdates sends the updates of a commit, and returns the partitions that they go to.
+// sendParentUpdates sends the messages that update the parents' copies of the child instances changed by a
+// commit. It returns the partitions that the messages go to.
 func (x *executor) sendParentUpdates(updates []*rkcyv1.Related) []record.TopicPartition {
 	if len(updates) > 0 {
 		// The visits in progress were read from the log before these updates were appended, but
@@ -274,8 +275,9 @@ func (x *executor) sizeOfNext(v, next *rkcyv1.Visit) int {
 	return n
 }
 
-// followsKeyCheck reports whether v is the first visit after the given check of its idempotency key.
-// It then contains nothing that the check did not.
+// followsKeyCheck reports whether check is the visit that checked a transaction's idempotency key, and v is
+// the first visit after it. In that case v carries no data that check did not, so the size of check can be
+// used to bound the size of v.
 func followsKeyCheck(check, v *rkcyv1.Visit) bool {
 	return check.GetCheckIdempotency() && check.GetTxn() == v.GetTxn() && !protocol.Undoing(v) &&
 		len(v.GetResults())+len(v.GetParticipants())+len(v.GetRelated()) == 0

@@ -194,10 +194,10 @@ func (a *Admin) TopicID(ctx context.Context, topic string) (string, error) {
 // visibleTTL is the time for which VisibleTopics remembers that a topic was not visible.
 const visibleTTL = time.Minute
 
-// VisibleTopics returns those of the topics that the client may see. The brokers would log a request
-// that names the others as denied. The answer takes a list of all topics, which is expensive in a
-// large cluster, so VisibleTopics does not retry, and caches it: a topic that was visible once is
-// returned even after it has been deleted.
+// VisibleTopics returns the subset of topics that exist and that the client is authorized to see. It lists all
+// topics of the cluster instead of asking for these by name, because the brokers would log a denial for each
+// unauthorized name. Listing is expensive in a large cluster, so VisibleTopics does not retry, and caches the
+// result: a topic that was visible once is returned even after it has been deleted.
 func (a *Admin) VisibleTopics(ctx context.Context, topics []string) ([]string, error) {
 	a.mu.Lock()
 	stale := slices.ContainsFunc(topics, func(t string) bool {
@@ -216,8 +216,8 @@ func (a *Admin) VisibleTopics(ctx context.Context, topics []string) ([]string, e
 }
 
 func (a *Admin) listVisible(ctx context.Context, topics []string) error {
-	// Wait for a connection first, because the long request cannot be cancelled. Brokers would not do:
-	// the library lists all topics for it too.
+	// Wait for a connection first, because the GetMetadata call below cannot be cancelled. Use DescribeCluster for
+	// that rather than Admin.Brokers, for which the library would also list all topics.
 	if _, err := a.a.DescribeCluster(ctx, kafka.SetAdminRequestTimeout(timeout(ctx))); err != nil {
 		return fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
 	}

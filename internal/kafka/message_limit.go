@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// MinMessageBytes is the lowest message limit that a platform supports. A producer never combines
-// records into a larger batch, so it need not know the actual limit.
+// MinMessageBytes is the lowest message limit that a platform supports. It is also the producers' batch.size,
+// so a batch of several records always fits, whatever the brokers' actual limit is.
 const MinMessageBytes = 1_000_000
 
 // SettingMessageBytes is the topic setting that limits the size of a message.
@@ -97,7 +97,8 @@ func (a *Admin) ProbeMessageLimit(ctx context.Context, topic string, replication
 		}
 		return err
 	}
-	// An error is ignored here, because a new topic may be unknown to some brokers, and the write decides.
+	// Check whether the brokers have silently reduced the limit. Ignore an error from TopicConfigs: some brokers
+	// may not know the new topic yet, and the test write below detects a lower limit anyway.
 	if configs, err := a.TopicConfigs(ctx, []string{topic}); err == nil {
 		if have, err := strconv.Atoi(configs[topic][SettingMessageBytes]); err == nil && have < messageBytes {
 			return fmt.Errorf("%w: they reduce %s to %d", ErrLowerLimit, SettingMessageBytes, have)

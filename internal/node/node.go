@@ -39,7 +39,8 @@ type Node struct {
 	// id identifies the node in the platform topic and in the cluster.
 	id      string
 	targets targetSet
-	// guard watches the primary target. Its Target is nil if the node has not opened that target.
+	// guard watches the position of the primary target, that is, how far the database has applied the log. Its
+	// Target field is nil if the node has not opened that target.
 	guard *writer.Guard
 	ready chan struct{}
 

@@ -134,7 +134,7 @@ func (r *processorRole) start(ctx context.Context, m *member.Member, names topol
 	}
 	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return r.versions.WatchRepartitions(ctx, r.cfg.log(), names) })
 	c.supervise(ctx, "processor", func(ctx context.Context) error {
-		if !await(ctx, configsLoaded) || !await(ctx, m.Announced()) { // wait for the announcement, since pauses are unknown before it
+		if !await(ctx, configsLoaded) || !await(ctx, m.Announced()) { // by then the member has read all earlier pauses
 			return nil
 		}
 		return r.versions.Run(ctx, r.cfg.Logger, func(ctx context.Context, v *rkcyv1.PlatformVersion) error { return r.run(ctx, m, v) })

@@ -157,7 +157,7 @@ func (c Config) eventEncoder(concern string) changehandler.Encoder {
 
 // serveInbox serves the inbox of the primary database until ctx is done.
 func (n *Node) serveInbox(ctx context.Context, router *topology.Router, c *components) {
-	if !await(ctx, n.member.Announced()) { // wait for the announcement, since pauses are unknown before it
+	if !await(ctx, n.member.Announced()) { // by then the member has read all earlier pauses
 		return
 	}
 	primary := n.cfg.Platform.Primary().GetName()

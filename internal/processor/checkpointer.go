@@ -143,8 +143,9 @@ func (cp *checkpointer) wait(e *engine.Engine) {
 	cp.running = nil
 }
 
-// save synchronously writes a checkpoint that records handler attempts, and returns its offset.
-// After a failure, it skips all writes for the duration of sendTimeout. Handlers then run without
+// save synchronously writes a checkpoint, and returns its offset. After repeated crashes, the engine uses such
+// checkpoints to record that it is about to run a handler, so that the next crash can be attributed to one
+// visit. After a failure, save skips all writes for the duration of sendTimeout. Handlers then run without
 // their attempts being recorded, instead of each waiting for a timeout.
 func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (offset int64, ok bool) {
 	if time.Since(cp.lastSaveFailure) < sendTimeout {
@@ -172,7 +173,8 @@ func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
 	cp.member.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(cp.member.base, 30*time.Second)
 		defer cancel()
-		// After an error, the next snapshot tries again with a later offset. Maintenance reports a denial.
+		// After an error, the next snapshot tries again with a later offset. ErrDeleteDenied is not logged here,
+		// because the platform's maintenance task reports it.
 		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil && !errors.Is(err, kafka.ErrDeleteDenied) && cp.member.base.Err() == nil {
 			cp.member.cfg.Logger.Warn("cannot delete obsolete state records", "error", err)
 		}

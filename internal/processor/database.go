@@ -167,7 +167,7 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 		}
 		applied := map[record.TopicPartition]uint64{}
 		for tp, at := range positions {
-			d.member.cfg.Loader.Require(at.ReadEpoch()) // before the engine evicts the changes
+			d.member.cfg.Loader.Require(at.ReadEpoch()) // must come first: later loads need the changes that the engine evicts
 			applied[processOf[tp]] = at.AppliedOffset().Number
 		}
 		d.mu.Lock()

@@ -24,8 +24,9 @@ func (w *worker) restartAfterFailure(reason error) {
 }
 
 // stopPartition handles a violated invariant of the engine. It drops the engine and restores the other
-// partitions. The affected one stays stopped until it is revoked. A violation can surface after that
-// revocation, and must then not affect the next assignment.
+// partitions. The affected partition stays stopped until it is revoked. If it has already been revoked when
+// the violation surfaces, it is not marked as stopped, so that it can run if it is assigned to this worker
+// again.
 func (w *worker) stopPartition(err error) {
 	w.cfg.Logger.Error("an invariant of the engine was violated; the partition is stopped", "error", err)
 	if v, ok := errors.AsType[*invariant.Violation](err); ok && slices.Contains(w.member.ownedPartitions(), v.Partition) {
@@ -125,9 +126,10 @@ func (w *worker) changeJournal() {
 	}
 }
 
-// release removes partitions from the engine. If the pipeline drains, it writes final checkpoints,
-// so that the next owner need not replay the journal, and reports the release, so that the databases
-// need not wait for the next owner. It returns true if that report was written.
+// release removes partitions from the engine. If the commit pipeline drains first, release writes final
+// checkpoints, so that the next owner need not replay the journal. It also reports the release to the epoch
+// topic, so that storage workers can apply later read epochs without waiting for a report from the next owner.
+// It returns true if that report was written.
 func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 	for _, tp := range tps {
 		w.calls.stop(tp)
@@ -151,8 +153,9 @@ func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 // restore stops the direct reads and external calls of a partition and starts to take it over. The
 // consumer does not fetch the partition until adopt starts it.
 //
-// A paused or stopped partition is taken over as well, but then released instead of started.
-// Otherwise it would hold back the databases if its last owner had not released it.
+// A paused or stopped partition is taken over as well, but then released instead of started. Its last owner
+// may have died without reporting a release to the epoch topic, and storage workers cannot apply later read
+// epochs until some worker reports on the partition.
 func (w *worker) restore(tp record.TopicPartition) {
 	w.p.views.close(tp)
 	w.calls.reset(tp)
@@ -163,8 +166,8 @@ func (w *worker) restore(tp record.TopicPartition) {
 // mayStart reports whether a partition is neither paused nor stopped.
 func (w *worker) mayStart(tp record.TopicPartition) bool { return !w.isPaused(tp) && !w.stopped[tp] }
 
-// adopt begins a new epoch for each restored partition, and starts those whose bid wins. No commit
-// may be in flight.
+// adopt bids for each restored partition by appending a checkpoint with the next epoch (see engine.Bid), and
+// starts the partitions whose bid wins. No commit may be in flight.
 func (w *worker) adopt() {
 	var ready []restoredPartition
 	for w.pipeline.committer.Load() != nil && len(w.restorer.results) > 0 {

@@ -53,7 +53,7 @@ func (p *poller) run(ctx context.Context) {
 		records, err := p.group.Poll(ctx, maximum, wait)
 		more := len(records) >= maximum
 		if wait = pollWait; more {
-			wait = 0 // do not block: submissions are held back until the next poll returns
+			wait = 0 // do not block: after a full poll, the worker accepts no submissions until the next poll returns
 		}
 		p.results <- pollResult{records, more, err}
 	}

@@ -162,9 +162,11 @@ func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*en
 	return r, c, nil
 }
 
-// appliedOffset returns the primary target's applied offset in a non-empty storage partition, and
-// requires the database to have reached it. The offset of the target's group is a lower bound, which
-// suffices. If that offset has expired or was reset, the database's own position is used instead.
+// appliedOffset returns the primary target's applied offset in a non-empty storage partition. It also calls
+// Loader.Require, so that loads fail while the database is older than that offset. It normally uses the offset
+// committed by the target's consumer group. That offset may lag behind the database, which only means that
+// more changes are read from the log. If it has expired or was reset, the position stored in the database is
+// used instead.
 func (rs *restorer) appliedOffset(ctx context.Context, tp, changes record.TopicPartition) (record.AppliedOffset, error) {
 	cfg := &rs.member.cfg
 	positions, err := rs.member.admin.GroupPositions(ctx, cfg.TargetGroup, []record.TopicPartition{changes})
@@ -201,7 +203,8 @@ func (rs *restorer) checkNotBehind(r *engine.Restorer, c engine.Checkpoint, tp r
 	if known <= c.Changes {
 		return nil
 	}
-	// The changes are legitimate if a later owner has made them. Its bid is then in the log by now.
+	// The extra changes are not data loss if another worker has taken the partition over in the meantime and made
+	// them. Its checkpoint with a later epoch is then in the state partition by now.
 	if err := readState(); err != nil {
 		return fmt.Errorf("read the state partition: %w", err)
 	}
@@ -237,7 +240,9 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 		return fmt.Errorf("read the storage partition: %w", err)
 	}
 	if err = r.CheckChanges(c.Changes); err != nil {
-		// Maintenance may delete a change as soon as the primary target has it.
+		// Missing changes are not necessarily lost: maintenance may delete a change as soon as the primary target has
+		// it. If the applied offset has advanced during the read, return an ordinary error instead of reporting data
+		// loss.
 		if now, nowErr := rs.appliedOffset(ctx, tp, feed); nowErr == nil && now.Next > applied.Next {
 			return fmt.Errorf("%s[%d] may have been trimmed during the read, because the applied offset has moved from %d to %d", feed.Topic, feed.Partition, applied.Next, now.Next)
 		}

@@ -57,7 +57,8 @@ func (w *worker) loop(ctx context.Context) error {
 	return nil
 }
 
-// abandon counts the attempt of a handler that has timed out, and restores the worker's partitions.
+// abandon handles a handler that has timed out. It has the engine record the failed attempt, waits for any
+// commit in flight, and restarts the worker, which restores its partitions from the log.
 func (w *worker) abandon(h runningHandler) {
 	w.cfg.Logger.Error("abandoning a handler that timed out; restoring the worker's partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
 	w.engine.AbandonAttempt()

@@ -192,7 +192,9 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		return err
 	}
 	if w.pipeline.inFlight == nil {
-		w.engine.Tick() // drain does not call Tick, because a handler that hangs during a rebalance could not be abandoned
+		// Tick can run handlers, so it is called here but not in drain: a handler that hangs during a rebalance cannot
+		// be abandoned.
+		w.engine.Tick()
 		w.startCommit(w.checkpointer.due())
 		w.publish()
 	}

@@ -49,8 +49,9 @@ type Record struct {
 // at which it is sent.
 func (r *Record) Date(at time.Time) { r.CreateTimeMs = at.UnixMilli() }
 
-// Next returns the offset at which to resume after this record. That is its own offset if more
-// records of the same aggregated record follow, because those are always read together.
+// Next returns the offset at which to resume reading after this record. That is normally Offset+1. The inner
+// records of an aggregated record share one offset, so for all but the last of them, Next returns Offset: the
+// aggregated record must be fetched again to get the remaining ones.
 func (r *Record) Next() int64 {
 	if r.more {
 		return r.Offset

@@ -82,7 +82,9 @@ func Decode(kind Kind, r *record.Record) (*Entry, error) {
 		id = m.GetTxnId()
 	case KindResponse:
 		m := &rkcyv1.Response{}
-		if err = proto.Unmarshal(r.Value, m); m.GetPartition() == nil { // skip position responses, which belong to no transaction
+		// A response with a partition answers a request for that partition's position. It belongs to no
+		// transaction, so skip it.
+		if err = proto.Unmarshal(r.Value, m); m.GetPartition() == nil {
 			id, e.Response = m.GetTxnId(), m
 		}
 	default:

@@ -20,7 +20,7 @@ func Erased(r *rkcyv1.Response) *rkcyv1.Response {
 		switch name {
 		case errdetail.Saga, errdetail.Step, errdetail.Kept, errdetail.Outcome:
 			erased.Error.Details[name] = value
-		case errdetail.Precondition: // a retry depends on the presence of this detail
+		case errdetail.Precondition: // keep it non-empty: an idempotent retry uses it to recognize a failed precondition
 			erased.Error.Details[name] = "erased"
 		}
 	}

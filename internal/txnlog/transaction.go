@@ -87,7 +87,9 @@ func (t *Transaction) State() string {
 	case rank.Final():
 		return rank.State()
 	case rank == RankStuck && isRepeat(t.Outcome.Response):
-		return StateStuck // a retry with the same idempotency key has no state records and gets no second response
+		// This transaction is a retry that received a copy of a stuck saga's response through its idempotency key.
+		// It has no state records of its own and gets no second response, so the copy determines its state.
+		return StateStuck
 	case rank == RankNone && !t.started:
 		return StateUnknown
 	}

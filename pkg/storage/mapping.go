@@ -72,8 +72,9 @@ const (
 	VersionColumn = "rkcy_version"
 	// TimeColumn (timestamptz) holds the effective time of the last change.
 	TimeColumn = "rkcy_time"
-	// RelatedColumn (bytea) holds the instance's copies of its children, as a serialized
-	// rkcyv1.Instance in which only Related is set. It is NULL if there are no children.
+	// RelatedColumn (bytea) holds the copies that a parent in a relation keeps of its children, the
+	// instances that refer to it. The value is a serialized rkcyv1.Instance in which only Related is set,
+	// or NULL if there are no children.
 	RelatedColumn = "rkcy_related"
 )
 
@@ -169,8 +170,8 @@ func (m Mapping) KeyOf(values []any) string {
 
 // UniqueValues describes the unique field that an index table belongs to.
 type UniqueValues struct {
-	// Of is the mapping of the Concern that has the field. A target fills the index from the rows
-	// that already exist in its table.
+	// Of is the mapping of the Concern that has the unique field. A target uses it to fill the index table
+	// from the rows that already exist in that Concern's table.
 	Of Mapping
 	// Field is the name of the unique field.
 	Field string
@@ -178,8 +179,9 @@ type UniqueValues struct {
 	Value func(proto.Message) string
 }
 
-// UniqueMapping returns the mapping of the index Concern that the platform keeps for a unique
-// field. index is the name of both the Concern and its table.
+// UniqueMapping returns the mapping of an index Concern: the internal Concern with which the platform
+// enforces a unique field. Each of its instances reserves one value of the field and records the key
+// of the instance that has that value. index is the name of both the index Concern and its table.
 func UniqueMapping(index string, values *UniqueValues) Mapping {
 	return Mapping{
 		Unique:  values,

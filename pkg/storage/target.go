@@ -52,8 +52,9 @@ func (l Log) String() string {
 type Position struct {
 	// Log is the log that the target is bound to. If it is zero, the next update binds the target.
 	Log Log
-	// ReadEpoch is the first read epoch whose transactions the target lacks. The target has all
-	// changes of all earlier read epochs.
+	// ReadEpoch is the first read epoch whose transactions the target lacks. The target has all changes of
+	// all earlier read epochs. Read epochs are ticks of a logical clock: all changes of a transaction
+	// belong to the same read epoch, so the target holds only whole transactions.
 	ReadEpoch uint64
 	// Time is when that read epoch began, by the clock of a processor.
 	Time time.Time
@@ -97,8 +98,10 @@ type Update struct {
 // Batch holds changes from one partition.
 type Batch struct {
 	Partition Partition
-	// Changes lists the changes. The last change of an instance wins. A change without a key carries
-	// idempotency records or a Pending record. An Update has at most one Pending record per transaction.
+	// Changes lists the changes. If an instance has several, the last one wins. An entry without a key
+	// does not change an instance. It carries either idempotency records or an rkcyv1.Pending record,
+	// which is the point from which a recovery resumes a delayed transaction or a running saga. An Update
+	// has at most one Pending record per transaction.
 	Changes []*rkcyv1.Change
 }
 

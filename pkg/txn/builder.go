@@ -31,7 +31,8 @@ type Builder struct {
 	after      map[int][]uint32
 	notBefore  time.Time
 	newKeys    map[string]bool
-	// about is the subject of the transaction, or nil if About was not called.
+	// about is the transaction's subject: the instance whose version clients receive, and to which Require
+	// applies. It is nil if About was not called.
 	about        *instanceName
 	precondition *Precondition
 	versions     map[instanceName]uint64 // see Unchanged
@@ -188,9 +189,9 @@ func (b *Builder) Len() int { return len(b.steps) }
 // Build validates the steps, groups them into visits and returns the transaction. It reports all
 // problems in one Error with errcode.InvalidArgument.
 //
-// Both times are truncated to milliseconds. The caller computes the deadline as if the transaction
-// started immediately. Build extends it by the delay set with NotBefore, and by the retry time of
-// external calls (see TotalTimeout).
+// The now and deadline arguments are truncated to milliseconds. The caller computes the deadline as if
+// the transaction started immediately. Build extends it by the delay set with NotBefore, and by the
+// retry time of external calls (see TotalTimeout).
 func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo) (*rkcyv1.Transaction, error) {
 	errs := b.errs
 	if b.used {

@@ -79,7 +79,7 @@ func compareResults(recorded, run *result, tolerance float64, out io.Writer) err
 // better returns the relative improvement of a ratio, which is negative for a regression.
 func better(old, now ratio) float64 {
 	if old.Less {
-		if old.Value <= 0 || now.Value <= 0 { // a memory ratio is not positive if the process used less memory than its cache size
+		if old.Value <= 0 || now.Value <= 0 { // memory ratios subtract the cache size from the RSS, so they can be negative
 			return 0
 		}
 		return old.Value/now.Value - 1

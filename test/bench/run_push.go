@@ -106,7 +106,7 @@ func (p *pushCell) idle(ctx context.Context, at *child, addr string) error {
 	if err != nil {
 		return err
 	}
-	sleep(ctx, 2*time.Second) // let the edge release the memory used while opening them
+	sleep(ctx, 2*time.Second) // let the edge release the memory used while opening the WebSockets
 	with, err := at.usage()
 	if err != nil {
 		return err

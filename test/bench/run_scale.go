@@ -109,8 +109,9 @@ func (r *runner) instances(ctx context.Context, kind, bootstrap string) error {
 		cfg.CacheBytes = instanceCache
 		cfgs = append(cfgs, cfg)
 	}
-	// Callers make the same random choices in every round, but an uncached instance should not be
-	// picked again. This counter gives each such pick its own seed.
+	// Callers repeat the same random choices in every round. A cold instance picked that way would already
+	// be cached from the previous round, so each pick of a cold instance gets a new seed from this
+	// counter.
 	var cold atomic.Uint64
 	return r.beside(ctx, cfgs, kind, func(runs []*gameRun) error {
 		return inTurns(runs, func(i int, g *gameRun) error {

@@ -40,7 +40,8 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 	id := txn.NewID()
 	const batch = 5000
 	records := make([]record.Record, 0, batch)
-	// readEpoch is the read epoch of the next changes, which is the offset of the last report.
+	// readEpoch is the read epoch of the next changes. It equals the offset of the last report in the
+	// epoch topic.
 	var readEpoch uint64
 	report := func() error {
 		e := &rkcyv1.EpochReport{ReadEpoch: readEpoch, Closes: true, TimeMs: time.Now().UnixMilli()}
@@ -61,7 +62,8 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 		readEpoch++
 		return report()
 	}
-	// Report the takeover, and then begin the read epoch after it.
+	// Write the first two epoch reports as a processor would: one that announces its takeover of the
+	// partitions, and one, from the empty flush, that begins the read epoch of the first changes.
 	if err := report(); err != nil {
 		return err
 	}

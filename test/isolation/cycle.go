@@ -44,8 +44,8 @@ func (c *checker) cycles() {
 						single[n] = true
 					}
 				}
-				// Skip a cycle without real-time edges in the second pass, because the first pass
-				// has reported it.
+				// The second pass (also == rt) can find a cycle that has no real-time edge. Skip such a cycle, because
+				// the first pass has already reported it.
 				if slices.ContainsFunc(cycle, func(e edge) bool { return e.kind == rt }) == (also == rt) {
 					c.report.add(c.anomaly(cycle))
 				}

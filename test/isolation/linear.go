@@ -61,9 +61,9 @@ func Linearizable(h History, limit time.Duration) Linear {
 			if op.Outcome == Unknown {
 				end = math.MaxInt64
 			}
-			// Operations without an end time make the search exponential, so bound them where
-			// possible. An append with an unknown outcome must have taken effect before the first
-			// read that saw it ended. If no read saw it, it can be omitted.
+			// Operations without an end time make the search exponential, so give them one where possible. If a
+			// read saw an append whose outcome is unknown, the append took effect no later than the end of the
+			// first such read. If no read saw it, the append can be omitted.
 			if op.Outcome == Unknown && len(p) == 1 && p[0].list {
 				read, seen := firstRead[element{o, p[0].value}]
 				if !seen {

@@ -31,7 +31,8 @@ func (s *service) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.Tra
 	default:
 		return nil, txn.Errorf(errcode.InvalidArgument, "mode %v is not known", in.GetMode()).With(errdetail.Field, "mode")
 	}
-	// A compensation returns exactly what was taken.
+	// If a saga fails after a debit, it compensates by passing the debit's result to CreditFunds, so the
+	// character gets back exactly the funds that were taken.
 	debit := func(side *rpgv1.TradeSide) txn.TypedStep[*rpgv1.Funds] {
 		return rpgv1.CharacterDebitFunds(side.GetCharacterId(), gives(side)).CompensatedByResult("CreditFunds")
 	}
@@ -39,8 +40,9 @@ func (s *service) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.Tra
 	rhsGives := txn.Add(b, debit(rhs))
 	lhsGets := txn.Add(b, rpgv1.CharacterCreditFunds(lhs.GetCharacterId(), &rpgv1.Funds{Currency: rhs.GetCurrency()}))
 	rhsGets := txn.Add(b, rpgv1.CharacterCreditFunds(rhs.GetCharacterId(), &rpgv1.Funds{Currency: lhs.GetCurrency()}))
-	// Take the items from the character that gives them, not from the request. A binding costs an
-	// extra visit, so skip it if there are no items.
+	// Credit the items that the debit step returns, which come from the giving character, instead of trusting
+	// the items in the request. txn.Bind copies them from the debit's result into the credit's payload. That
+	// dependency costs an extra visit, so skip it if there are no items.
 	if len(lhs.GetItems()) > 0 {
 		txn.Bind(b, lhsGives, "items", rhsGets, "items")
 	}

@@ -92,7 +92,8 @@ func (s *simulation) load(ctx context.Context, r *Result) (there bool) {
 	return !away.Load()
 }
 
-// note records the deadline of an operation with an unknown outcome.
+// note records the deadline of an operation with an unknown outcome. The operation may take effect until
+// then, so the final comparison waits for the latest such deadline.
 func (s *simulation) note(until time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

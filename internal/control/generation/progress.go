@@ -20,8 +20,9 @@ type Progress struct {
 	topics map[string]int
 }
 
-// NewProgress returns the Progress of the platform that config describes. state supplies the starts
-// of change handlers. It may lag or be nil, which can only delay a positive result of Passed.
+// NewProgress returns the Progress of the platform that config describes. state is the state of the
+// platform topic, which records the partitions that each change handler has started to read. It may be
+// outdated or nil; the only effect is that Passed may return true later than it otherwise would.
 func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, state *registry.State) (*Progress, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
@@ -81,10 +82,11 @@ func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv
 	return len(readers) > 0, nil
 }
 
-// startedAfter reports whether a change handler is already beyond the retired generation r: either
-// it was added later and does not need old changes, or it has started a later generation. In both
-// cases its offsets in r must be ignored, because the brokers expire the offsets of a topic without
-// subscribers. An offset that an operator has set does not count as a start.
+// startedAfter reports whether a change handler is already beyond the retired generation r: either it was
+// added later and does not need old changes, or it has started to read a later generation. In both cases
+// its offsets in r must be ignored, because the brokers expire the offsets of a topic without subscribers.
+// An offset in a later generation that an operator has set with an offset-reset tool does not prove that
+// the handler has started to read it.
 func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, handler *rkcyv1.ChangeHandlerConfig) (bool, error) {
 	if !handler.GetAll() && handler.GetSinceMs() > r.GetTimeMs() {
 		return true, nil

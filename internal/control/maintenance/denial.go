@@ -40,8 +40,9 @@ func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
 	}
 }
 
-// checkDeletion reports a stall while the brokers do not let this process trim its topics. If it
-// cannot tell, because a request fails or the leader is not known, it changes nothing.
+// checkDeletion reports a stall while the brokers deny this process's DeleteRecords requests, and clears
+// the stall once they allow them. leader and known are the results of isLeader. If a request fails for
+// another reason, the stall is left unchanged. It is not cleared while the leader is unknown.
 func (w *Worker) checkDeletion(ctx context.Context, leader, known bool) {
 	limited, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -52,7 +53,8 @@ func (w *Worker) checkDeletion(ctx context.Context, leader, known bool) {
 	err := w.probe(limited, own)
 	if err == nil && leader {
 		err = w.probe(limited, shared)
-		// While the admin process restarts, a role without its permissions leads for a moment.
+		// Report a denial only if it occurs twice in a row. While the admin process restarts, a process with
+		// another role, which may lack permission to delete records, briefly becomes the maintenance leader.
 		if errors.Is(err, kafka.ErrDeleteDenied) && !w.deniedAsLeader {
 			w.deniedAsLeader = true
 			return
@@ -80,8 +82,8 @@ func (w *Worker) checkDeletion(ctx context.Context, leader, known bool) {
 	w.cfg.Report(w.denied)
 }
 
-// probe asks the brokers to delete the records before offset 0, which changes nothing, so a denial is
-// found before any record is due.
+// probe checks that this process may delete records from the given topics. It asks the brokers to delete
+// the records before offset 0, which deletes nothing but reveals a denial before any record has expired.
 func (w *Worker) probe(ctx context.Context, topics []string) error {
 	if len(topics) == 0 {
 		return nil
@@ -93,8 +95,9 @@ func (w *Worker) probe(ctx context.Context, topics []string) error {
 	return w.admin.DeleteRecordsBefore(ctx, before)
 }
 
-// trimmedTopics returns the topics from which this process always deletes records, and those from
-// which the leader does.
+// trimmedTopics returns the topics from which old records are deleted. own lists the state topics, which
+// every processor trims; it is empty if this process is not a processor. shared lists the topics that only
+// the maintenance leader trims.
 func (w *Worker) trimmedTopics() (own, shared []string) {
 	names := w.cfg.Router.Names()
 	shared = []string{names.PlatformTopic(), names.EpochTopic(), names.ResponseTopic()}

@@ -94,7 +94,8 @@ type Worker struct {
 	journalEnds map[record.TopicPartition]int64
 	// denied is the stall that checkDeletion has reported, or nil.
 	denied *rkcyv1.Stall
-	// deniedAsLeader is true if the last conclusive check was denied for the topics of the leader.
+	// deniedAsLeader is true if the brokers denied DeleteRecords in the last conclusive check of the topics
+	// that only the maintenance leader trims. checkDeletion uses it to ignore a single denial.
 	deniedAsLeader bool
 }
 
@@ -142,8 +143,8 @@ func (w *Worker) Round(ctx context.Context, round int) {
 	}
 }
 
-// try runs a task with a timeout, and logs its error unless the process is stopping or
-// checkDeletion has found the same denial.
+// try runs a task with a timeout and logs its error. It logs nothing if the process is stopping, or if the
+// error is a DeleteRecords denial that checkDeletion has already found.
 func (w *Worker) try(ctx context.Context, action string, task func(context.Context) error) {
 	limited, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
@@ -224,8 +225,9 @@ func (w *Worker) fenceLateMembers(ctx context.Context) error {
 // records any correction in the audit log.
 func (w *Worker) RestoreSettings(ctx context.Context) error {
 	drift, err := rollout.Drift(ctx, w.admin, w.cfg.Router.Config())
-	// Leave the message limit to "platform update". Brokers that refuse it would refuse the other settings
-	// of the same request, in every round.
+	// Do not restore the maximum message size; leave that to "platform update". If the brokers do not allow
+	// the published size, they would reject the whole request in every round, and the other settings would
+	// never be restored.
 	for topic, config := range drift {
 		if delete(config, kafka.SettingMessageBytes); len(config) == 0 {
 			delete(drift, topic)

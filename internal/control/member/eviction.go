@@ -94,9 +94,9 @@ const (
 	topicsBackoff = 15 * time.Second
 )
 
-// CheckTopics returns a FailedPrecondition error if an irreplaceable topic has been deleted and
-// recreated since version was published. It ignores all other errors of registry.CheckTopics, because a
-// broker outage must not stop the process.
+// CheckTopics returns a FailedPrecondition error if a topic that other topics depend on (see
+// topology.IsIrreplaceable) has been deleted and recreated since version was published. It ignores all
+// other errors of registry.CheckTopics, because a broker outage must not stop the process.
 func CheckTopics(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) error {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {

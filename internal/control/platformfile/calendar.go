@@ -79,7 +79,8 @@ func (c Calendar) instant(clock time.Time) time.Time {
 		}
 		_, before := change.Add(-1).Zone()
 		_, after := change.Zone()
-		// Wall-clock times between low and high are repeated or skipped by this transition.
+		// past is the wall-clock time, read as UTC, minus the instant of the transition. The transition repeats or
+		// skips that time if past lies between the zone's UTC offsets before and after the transition.
 		past := clock.Sub(change)
 		if low, high := time.Duration(min(before, after))*time.Second, time.Duration(max(before, after))*time.Second; past < low || past >= high {
 			continue

@@ -32,7 +32,8 @@ type AckReport struct {
 	Acknowledged []*rkcyv1.Member
 	// Missing are the live members that have not.
 	Missing []*rkcyv1.Member
-	// Dead are the edges that lost their session without a clean shutdown. They may only be frozen.
+	// Dead are the edges that lost their session without a clean shutdown. Such an edge may be frozen rather
+	// than dead, and could resume with an old version, so AwaitAcks fences it.
 	Dead []*rkcyv1.Member
 	// Fenced are the members that AwaitAcks fenced: Missing and Dead. They must be restarted.
 	Fenced []*rkcyv1.Member

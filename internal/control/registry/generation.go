@@ -64,7 +64,7 @@ type RepartitionFence struct {
 	// State returns the latest state that the process has read. It may lag.
 	State func() *State
 
-	mu      sync.Mutex // held during an abort, so that concurrent takeovers share it
+	mu      sync.Mutex // held during an abort, so that concurrent calls of Decide append only one abort record
 	aborted *State     // the result of the last abort
 }
 

@@ -18,8 +18,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// MemberMark separates the client ID from the member ID in the Kafka client ID of a member's
-// session.
+// MemberMark is the separator in the Kafka client ID of a member's consumer group session, which has the
+// form <configured client ID>#<member ID>. Alive uses it to find the member that a session belongs to.
 const MemberMark = "#"
 
 // Membership registers a process with its platform. Its consumer group session shows that the
@@ -38,7 +38,8 @@ type Membership struct {
 	stalls atomic.Pointer[[]*rkcyv1.Stall]
 	// maintenanceStall is the argument of the latest SetMaintenanceStall.
 	maintenanceStall atomic.Pointer[rkcyv1.Stall]
-	// stallsWritten is when Run last tried to publish stalls, and stallsUnsure is set if that failed.
+	// stallsWritten is when Run last tried to publish the stalls. stallsUnsure is set if that write failed, so
+	// that the next attempt writes them again even if they have not changed.
 	stallsWritten time.Time
 	stallsUnsure  bool
 }

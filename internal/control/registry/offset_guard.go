@@ -20,15 +20,16 @@ import (
 // which partitions the reader has started, so that such an offset is not mistaken for a first
 // start. See docs/design/retention.md.
 //
-// Before it processes the records of a partition, the reader must do the following, in order: call
-// Check; commit a position with metadata, unless the group already has one; and call RecordStart.
+// Before it processes the records of a partition, the reader must do the following, in order: call Check;
+// commit an offset with non-empty metadata, unless the group already has one; and call RecordStart.
+// Kafka's offset-reset tools write no metadata, which is how Check recognizes a reset offset.
 type OffsetGuard struct {
 	Log   kafka.Config
 	Names topology.Names
 	// State returns the latest state that the process has read. It may lag, or return nil.
 	State func() *State
-	// Reader identifies the reader by the scope with which an operator pauses it: a source or a
-	// target.
+	// Reader names the reader as the pause and resume commands do: by Source for a source, and by Target
+	// otherwise. Resuming this scope makes the guard accept offsets that have been reset.
 	Reader *rkcyv1.PauseScope
 	Group  string
 }

@@ -93,8 +93,8 @@ func (s *State) updateSchedule(name string, change func(*rkcyv1.ScheduleState)) 
 	}
 }
 
-// applySchedules updates the schedules for a new version. A schedule that is new, or whose times have
-// changed, starts at the version's timestamp.
+// applySchedules updates the schedules for a newly published version. If a schedule is new, or its cron
+// expression or time zone has changed, only its firing times after the version's timestamp become due.
 func (s *State) applySchedules(v *rkcyv1.PlatformVersion) {
 	var all []*rkcyv1.ScheduleState
 	for _, c := range v.GetConfig().GetSchedules() {

@@ -39,8 +39,9 @@ type State struct {
 	Pauses []*rkcyv1.Operation
 	// Fences are the most recent fences, oldest first.
 	Fences []*rkcyv1.Fence
-	// Mismatches are the differences from the log that have been found and not yet repaired. Like
-	// Pauses, they outlast their entries in the audit log.
+	// Mismatches lists the instances whose database rows or cached values differ from the log, as found by a
+	// verification, and that have not been repaired yet. Like Pauses, they are kept after the operations that
+	// recorded them have expired from the audit log.
 	Mismatches []*rkcyv1.Mismatch
 
 	members   map[string]*rkcyv1.Member
@@ -48,8 +49,8 @@ type State struct {
 	schedules []*rkcyv1.ScheduleState // in the order of the published configuration
 	// starts has one entry for each group and topic that an OffsetGuard protects.
 	starts []*rkcyv1.ReaderStart
-	// Every repartitioning announced at or before the offset in decided has been published or
-	// aborted.
+	// decided is an offset in the platform topic. Every repartitioning announced at or before it has either
+	// published its version or been aborted.
 	decided int64
 	// base is the offset of the last snapshot.
 	base int64
@@ -334,7 +335,8 @@ func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.
 		DecidedAnnouncement: s.decided, ReaderStarts: s.starts, Mismatches: s.Mismatches,
 	}
 	for _, m := range s.Members() {
-		// An edge without a session may only be frozen, so keep it until it is fenced.
+		// An edge without a session may be frozen rather than dead, and could resume, so keep it until it is
+		// fenced.
 		if m.GetEdge() != 0 || isAlive(m.GetId()) {
 			p.Members = append(p.Members, m)
 		}
@@ -361,21 +363,22 @@ func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.
 	return p
 }
 
-// maxSnapshot is the size above which a snapshot drops its oldest operations and versions, unless
-// the message limit requires a lower one.
+// maxSnapshot is the size in bytes above which a snapshot drops its oldest operations and versions. A
+// lower threshold applies if the platform's message size limit requires it.
 const maxSnapshot = 3 << 20
 
 // AuditRetention is the retention of operations in the audit log.
 const AuditRetention = 90 * 24 * time.Hour
 
-// SnapshotInterval is the longest time between snapshots of the platform topic. Without it, a quiet
-// platform would keep expired audit entries and past stalls, which can name instances.
+// SnapshotInterval is the longest time between snapshots of the platform topic. Old records are deleted
+// only after a snapshot, so without this bound a quiet platform would keep expired audit entries and old
+// stall reports indefinitely. Both can contain the keys of instances.
 const SnapshotInterval = 24 * time.Hour
 
-// Compact appends a snapshot to the platform topic and deletes the records before it, if at least
-// the given number of records follow the last snapshot, or if that snapshot is older than
-// SnapshotInterval. It reports whether it did. If a concurrent record precedes the snapshot, the
-// snapshot is invalid and Compact returns false.
+// Compact appends a snapshot to the platform topic and deletes the records before it, if at least the
+// given number of records follow the last snapshot, or if that snapshot is older than SnapshotInterval. It
+// reports whether it compacted the topic. If another process appends a record between Compact's read and
+// its append, the snapshot lacks that record, so readers ignore the snapshot and Compact returns false.
 func Compact(ctx context.Context, log kafka.Config, names topology.Names, records int, now time.Time) (bool, error) {
 	s, err := Read(ctx, log, names)
 	if err != nil || s.Current == nil || s.records < records && now.Sub(s.baseTime) < SnapshotInterval {

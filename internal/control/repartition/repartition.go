@@ -227,8 +227,9 @@ func (r *Change) prepare(ctx context.Context) error {
 	if len(made) < len(specs) { // a topic already exists, so someone else created it after the change was planned
 		return errSuperseded("another operator")
 	}
-	// Look for processors in the members group, not in the processor group. They leave the
-	// processor group during a repartitioning, even one whose command has since been killed.
+	// Find out whether processors are running from the members group, which every process joins. The
+	// processors' own consumer group can be empty while they run: they leave it when a repartitioning is
+	// announced, and stay out for a while even if the command that announced it has been killed.
 	alive, err := registry.Alive(ctx, r.admin, r.old)
 	if err != nil {
 		return err

@@ -84,8 +84,13 @@ func RaiseMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 	return nil
 }
 
-// prepareMessageLimit does the work that must precede the publication of the wanted message limit. It
-// removes the changes that it has made from settings. The caller must call recheck just before it publishes.
+// prepareMessageLimit does the work that must precede the publication of a message size limit. It checks
+// that the brokers accept the limit. For a lower limit, it also checks that all processes are stopped and
+// that their unfinished work fits. Otherwise it raises the limit of the topics now, and removes that
+// setting from settings, the per-topic changes that the caller applies after publishing.
+//
+// The caller must call recheck just before it publishes. When the limit is being lowered, recheck fails if
+// a process has started in the meantime.
 func (u *Update) prepareMessageLimit(ctx context.Context, admin *kafka.Admin, settings map[string]map[string]string) (recheck func() error, err error) {
 	have, want := topology.MessageBytes(u.Current.GetConfig()), topology.MessageBytes(u.Wanted)
 	recheck = func() error { return nil }
@@ -113,8 +118,9 @@ func (u *Update) prepareMessageLimit(ctx context.Context, admin *kafka.Admin, se
 	return recheck, RaiseMessageLimit(ctx, u.log, u.Wanted)
 }
 
-// checkStopped returns a FailedPrecondition error if a process is running. recheck does the same, and
-// returns an Aborted error if a process may have run in between.
+// checkStopped returns a FailedPrecondition error if any process of the platform is running. The returned
+// function, recheck, repeats that check. It also returns an Aborted error if the platform topic has grown
+// since the first check, because a process may then have started and stopped in between.
 func checkStopped(ctx context.Context, admin *kafka.Admin, names topology.Names) (recheck func() error, err error) {
 	platform := record.TopicPartition{Topic: names.PlatformTopic()}
 	check := func() (end int64, err error) {
@@ -254,7 +260,9 @@ func (s *sizeScan) partition(ctx context.Context, c *rkcyv1.ConcernConfig, retir
 				return err
 			}
 		} else if v != nil && retired == nil {
-			return nil // a processor rejects an oversized request, but a retired partition would have to forward it
+			// The size of a new request does not matter, because the processor rejects it if it is too large.
+			// A partition of a retired generation must forward the request instead, so there it is checked.
+			return nil
 		}
 		return s.checkRecord(process, len(r.Key)+len(r.Value))
 	})
@@ -299,7 +307,8 @@ func (s *sizeScan) tail(ctx context.Context, at engine.JournalPosition) (*engine
 // checkVisit returns an error if a visit in tp is too large to continue, or belongs to a running saga.
 // called is true if the visit may have made an external call.
 func (s *sizeScan) checkVisit(tp record.TopicPartition, v *rkcyv1.Visit, called bool) error {
-	// Even a small saga may have written an instance that its compensation could no longer write.
+	// Reject a running saga whatever its size. It may already have written an instance that is too large for
+	// the new limit, and its compensation could then not write that instance again.
 	if txnplan.IsSaga(v.GetTxn()) && (called || v.GetVisit() > 0 || len(v.GetResults()) > 0) {
 		id, _ := protocol.IDFromBytes(v.GetTxn().GetId()) // only for the message
 		return txn.Errorf(errcode.FailedPrecondition,
@@ -333,7 +342,9 @@ func visitOf(r record.Record) *rkcyv1.Visit {
 	return m.GetVisit()
 }
 
-// isRequest reports whether a visit's transaction has had no effect yet, and is not accepted work.
+// isRequest reports whether a visit belongs to a new request that a processor can still reject safely: its
+// transaction has no results or participants yet, and is not asynchronous, delayed or redriven, so a
+// caller is waiting and can retry it.
 func isRequest(v *rkcyv1.Visit) bool {
 	return len(v.GetResults())+len(v.GetParticipants()) == 0 && !v.GetTxn().GetAccepted() && v.GetTxn().GetNotBeforeMs() == 0
 }

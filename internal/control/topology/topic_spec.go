@@ -88,7 +88,8 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 }
 
 // EpochRetentionMs returns the retention of the epoch topic in ms, or -1 if it is unlimited. It is the
-// longest retention of any storage topic, because changes cannot be applied without their reports.
+// longest retention of any storage topic, because a storage worker needs the epoch reports that cover a
+// change in order to apply it.
 func EpochRetentionMs(p *rkcyv1.PlatformConfig) (ms int64) {
 	for _, c := range p.GetConcerns() {
 		if c.GetStorageRetentionMs() <= 0 {

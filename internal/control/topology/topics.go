@@ -40,7 +40,8 @@ const (
 	KindEpoch Kind = "epoch"
 	// KindConfig is the topic of the instances of config Concerns.
 	KindConfig Kind = "config"
-	// KindProbe is the prefix of the kinds of the temporary topics that test the brokers' message limit.
+	// KindProbe, followed by a random suffix, is the kind of a temporary topic that tests the brokers' message
+	// size limit.
 	KindProbe Kind = "probe-"
 )
 

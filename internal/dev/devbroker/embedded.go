@@ -155,7 +155,7 @@ func (e *Embedded) openDir(ctx context.Context) error {
 }
 
 // declareFlushing adds flush.messages=1 to every new topic. In Apache Kafka that setting means an fsync
-// after every write, and "doctor" checks for it.
+// after every write. Without it, the "doctor" command would report that the broker does not fsync.
 func declareFlushing(cluster *kfake.Cluster) {
 	cluster.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		if r, ok := r.(*kmsg.CreateTopicsRequest); ok {

@@ -210,7 +210,9 @@ func (o *caller) spend(n int, now time.Time) {
 	}
 }
 
-// aboveShare reports whether p is over three quarters full and the caller has used up its share.
+// aboveShare reports whether the caller must be denied another slot in p for fairness: p would be more
+// than three quarters full, and the caller already holds its share, the percentage of p's slots that its
+// limit allows.
 func (o *caller) aboveShare(p *pool) bool {
 	return o.limit != nil && 4*(p.taken+1) > 3*p.max && o.slots[p] >= max(1, p.max*int(o.limit.GetShare())/100)
 }

@@ -20,9 +20,9 @@ import (
 //
 //	reader ─► slot, goroutine ─► dispatch ─► outbox ─► writer
 //
-// Each frame holds a token in room until its response is written. The server therefore stops
-// reading from a client that does not read its responses, which bounds the number of queued
-// responses. OutboxBytes bounds their size.
+// The room channel is a counting semaphore. Each incoming frame holds one of its tokens until the response
+// has been written. The server therefore stops reading from a client that does not read its responses,
+// which bounds the number of queued responses. OutboxBytes bounds their size.
 type conn struct {
 	server *sockets
 	ws     *websocket.Conn

@@ -112,7 +112,8 @@ func (t *tags) versions() (out []uint64) {
 	return out
 }
 
-// names reports whether tag matches, using the weak comparison of If-None-Match.
+// names reports whether the header is "*" or lists the given entity tag. It ignores a W/ prefix, because
+// If-None-Match uses weak comparison.
 func (t *tags) names(tag string) bool {
 	return t.any || slices.ContainsFunc(t.list, func(one string) bool { return strings.TrimPrefix(one, "W/") == tag })
 }

@@ -19,7 +19,8 @@ var (
 	errSlow      = errors.New("the client is not reading the stream fast enough")
 )
 
-// watches limits the number of open watches, and ends them when the edge stops.
+// watches limits the number of open watches (server-streaming calls without a deadline), and ends them
+// when the edge stops.
 type watches struct {
 	callers     *callers
 	pool        *pool

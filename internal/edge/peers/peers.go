@@ -134,8 +134,9 @@ func (p *Peers) Nodes() []cluster.Node {
 	return p.cluster.Nodes()
 }
 
-// RemoteOwner returns the node that advertises a partition, and the epoch of its ownership. ok is
-// false if the owner is unknown or is this node.
+// RemoteOwner returns the node that advertises a partition through gossip, and the epoch of that
+// announcement, which is roughly its time in Unix ms (see cluster.Cluster.Owner). ok is false if the owner
+// is unknown or is this node.
 func (p *Peers) RemoteOwner(topic string, partition int32) (owner cluster.Node, epoch int64, ok bool) {
 	if p.cluster == nil {
 		return owner, 0, false

@@ -67,8 +67,9 @@ func (f *feed) run() {
 			f.mu.Unlock()
 			return
 		}
-		// Get the layout before calling f.moved, so that no layout change is missed: f.moved sees
-		// every earlier change, and any later change makes Follow return.
+		// Get the layout (the current topics and partition counts) before calling f.moved, so that no
+		// repartitioning is missed: f.moved sees every earlier layout change, and any later one makes Follow
+		// return.
 		layout := f.log.Layout()
 		f.moved()
 		from := maps.Clone(f.next)

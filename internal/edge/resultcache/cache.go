@@ -145,8 +145,8 @@ func (r *Cache) admit(id txn.ID, rank txnlog.Rank) bool {
 		}
 		return false
 	}
-	// If the transaction is not running, a rejection may belong to a late duplicate, and the real
-	// outcome may have been evicted.
+	// Cache a rejection only if the transaction is known to be running. Otherwise the rejection may be the
+	// response to a late duplicate of a transaction whose real outcome has already been evicted.
 	return running || rank > txnlog.RankRejected
 }
 

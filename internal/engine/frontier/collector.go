@@ -34,7 +34,8 @@ type Collector struct {
 	sorted []*feed
 	// readEpoch is the first read epoch that the current or last cut excludes.
 	readEpoch uint64
-	// end is the offset after the last report of that cut. All reported changes have lower read epochs.
+	// end is the offset in the epoch topic after the last report of that cut. Read epochs are offsets of that
+	// topic, so every change that those reports cover has a read epoch below end.
 	end uint64
 	// err is the result of Err.
 	err error
@@ -80,7 +81,8 @@ type entry struct {
 	change *rkcyv1.Change
 	feed   *feed
 	number uint64
-	// before is the applied offset from which a reader sees this change next.
+	// before is the partition's read position just before this change. While the change is left for a later
+	// cut, the applied offset must not pass this position, so that a restart reads the change again.
 	before storage.AppliedOffset
 	bytes  int
 }
@@ -184,8 +186,9 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 	return true, nil
 }
 
-// Begin starts the cut at which the frontier stands. Its read epoch must not be lower than that of
-// any cut that the database has. If the current cut has not been finished, the new one includes it.
+// Begin starts collecting the latest complete cut of the given Frontier. The Frontier's read epoch must not be
+// lower than that of any cut that the database has applied. If the current cut has not been finished, the new
+// one includes it.
 func (c *Collector) Begin(at *Frontier) {
 	c.readEpoch, c.end = at.ReadEpoch(), uint64(at.Next()) //nolint:gosec // an offset is not negative
 	for p, number := range at.Changes() {
@@ -216,7 +219,9 @@ func (c *Collector) classify(e *entry) {
 			ErrDiverged, e.number, f.partition.Partition, f.partition.Concern)
 	case e.change.GetReadEpoch() >= c.readEpoch && !failpoint.Off(failpoint.ConsistentCuts):
 		c.overflowed = c.overflowed || c.postponedBytes > c.maxPostponed
-		if !c.overflowed || len(f.postponed) == 0 { // the first one determines the applied offset
+		// After an overflow, keep only the partition's first postponed change, which determines its applied
+		// offset.
+		if !c.overflowed || len(f.postponed) == 0 {
 			f.postponed = append(f.postponed, e)
 			c.bytes, c.postponedBytes = c.bytes+e.bytes, c.postponedBytes+e.bytes
 		}
@@ -269,7 +274,8 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 	}
 	applied = map[storage.Partition]storage.AppliedOffset{}
 	c.cutBytes = 0
-	var incomplete *feed // the oldest feed of the Concern with changes left over
+	// incomplete is the first feed of the current Concern, in order of generation, that has postponed changes.
+	var incomplete *feed
 	for _, f := range c.sorted {
 		c.dropSuperseded(f)
 		if all := append(changes[f], f.blocks...); len(all) > 0 { //nolint:gocritic // changes[f] is not used again
@@ -279,8 +285,9 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 		if incomplete != nil && incomplete.partition.Concern != f.partition.Concern {
 			incomplete = nil
 		}
-		// While a restart would apply changes of an older generation again, it must also apply the
-		// changes that follow them.
+		// If an older generation of this Concern has postponed changes, do not advance this partition's
+		// applied offset. A restart would apply some of the older generation's changes again, so it must also
+		// reapply the newer changes that overwrite them.
 		if incomplete != nil && incomplete.partition.Generation < f.partition.Generation {
 			continue
 		}
@@ -298,9 +305,9 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 	return batches, applied
 }
 
-// dropSuperseded drops the postponed changes that a later change in the cut overwrites. This happens
-// to a parent that is written for a child's update while a transaction of an earlier read epoch
-// holds its lock.
+// dropSuperseded drops each postponed change for which the current cut contains a later change of the same
+// instance. That order arises when a child's update writes a parent instance while a transaction holds the
+// parent's lock: the transaction's change comes later in the log, but can belong to an earlier read epoch.
 func (c *Collector) dropSuperseded(f *feed) {
 	if c.overflowed { // dropping the first entry would move the applied offset past changes that were not kept
 		return

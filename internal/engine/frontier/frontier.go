@@ -26,10 +26,15 @@ import (
 // ErrDiverged is wrapped by errors that prove that the brokers have lost acknowledged records.
 var ErrDiverged = errors.New("the log has lost acknowledged records")
 
-// maxClosed limits the length of rkcyv1.Frontier.Closed.
+// maxClosed limits the length of rkcyv1.Frontier.Closed, the history of closed read epochs that closedBefore
+// searches.
 const maxClosed = 64
 
-// Frontier reduces the reports of the epoch topic to the latest complete cut.
+// Frontier computes the latest complete cut from the workers' reports in the epoch topic.
+//
+// It tracks two read epochs per partition. The partition has closed the epochs in which it decides no more
+// transactions. It has resolved the epochs for which it has also applied all markers and reported all changes.
+// The cut consists of the read epochs that every partition has resolved.
 type Frontier struct {
 	state *rkcyv1.Frontier
 	index map[storage.Partition]*rkcyv1.FrontierPartition
@@ -138,8 +143,10 @@ func (f *Frontier) current() iter.Seq[*rkcyv1.FrontierPartition] {
 	}
 }
 
-// advanceReleased moves the released partitions to the given end of the topic. Their next owners
-// must append a report first, and then start in a read epoch beyond its offset.
+// advanceReleased closes the read epochs before end, the end offset of the epoch topic, for each released
+// (ownerless) partition. If the partition has no locks, those epochs are also resolved. This is safe because
+// its next owner must first append a takeover report, and then starts in a read epoch beyond that report's
+// offset.
 func (f *Frontier) advanceReleased(end uint64) {
 	for p := range f.current() {
 		if r := p.GetReport(); r.GetReleased() {
@@ -187,9 +194,10 @@ func contradicts(r, last *rkcyv1.PartitionReport) bool {
 	return r.GetWriter() != last.GetWriter() // only one bid wins an epoch
 }
 
-// retire retires the earlier generations of r's Concern. If they may have had locks, these have moved
-// to unknown partitions of the new generation. All of its partitions then hold the frontier back
-// until their first owners report.
+// retire marks the partitions of earlier generations of r's Concern as retired. If any of them may have had
+// locks, the repartitioning has moved those locks to the new generation, but the reports do not say to which
+// partitions. Every new partition is then treated as locked, and keeps the cut from advancing until its first
+// owner reports.
 func (f *Frontier) retire(r *rkcyv1.PartitionReport) {
 	var locked *rkcyv1.FrontierPartition
 	for p := range f.current() {
@@ -224,8 +232,10 @@ func (f *Frontier) recordClosed(closed uint64) {
 	}
 	s.Closed = slices.DeleteFunc(s.Closed, func(c *rkcyv1.ClosedEpoch) bool { return c.GetReadEpoch() <= s.GetReadEpoch() })
 	if n := len(s.GetClosed()); n > maxClosed {
-		// Dropping an entry only makes some barriers resolve an earlier epoch. Keep the oldest entries
-		// for the barriers in a long backlog, and the newest for the barriers to come.
+		// Dropping an entry is safe: closedBefore then returns an earlier read epoch for some offsets, which
+		// only delays the cut. Drop the middle entry. The oldest entries are needed for barriers (see
+		// rkcyv1.Barrier) that are still queued in a long backlog, and the newest for barriers that have yet
+		// to be sent.
 		s.Closed = slices.Delete(s.Closed, n/2, n/2+1)
 	}
 }

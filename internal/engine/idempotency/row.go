@@ -87,8 +87,9 @@ func EditOutcomes(blocks []byte, edit func(*rkcyv1.IdempotencyRecord) *rkcyv1.Re
 	return edited, n, nil
 }
 
-// ExtendWithRow widens b to cover the keys of a row, of which it needs Terms and, if any term is a
-// hash, Blocks. Keys that are dated after nowMs and indexed by hash do not raise the horizon.
+// ExtendWithRow widens b to cover the keys of a row. row.Terms must be set; row.Blocks is needed only if any
+// term is a key hash. If a key is indexed by hash and its timestamp is after nowMs, it widens b's range of
+// future timestamps instead of raising b.HorizonMs (see aheadMs).
 func ExtendWithRow(b *rkcyv1.IdempotencyBounds, row Row, nowMs int64) error {
 	if len(row.Terms) == 0 {
 		return nil

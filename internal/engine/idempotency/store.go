@@ -172,8 +172,8 @@ func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
 	}
 }
 
-// Filtered reports whether the filter is in use, that is, whether any evicted key had no timestamp
-// or a timestamp in the future.
+// Filtered reports whether the store needs its Bloom filter to recognize new keys. It does if any evicted key
+// had no timestamp or a timestamp in the future.
 func (s *Store) Filtered() bool { return s.evicted.GetFiltered() }
 
 // HasFilter reports whether the filter is complete.

@@ -82,7 +82,8 @@ func (r *Reader) applySnapshot(stamp uint64) {
 // Complete reports whether the log reflects every record before the offset end.
 func (r *Reader) Complete(end int64) bool { return !r.truncated && r.next >= end }
 
-// Finish makes the log ready for Set.
+// Finish must be called after the last record and before Log.Set. It marks every restored key as already
+// written to the journal and the state topic, so that deleting the key later writes a tombstone.
 func (r *Reader) Finish() {
 	for key := range r.log.live {
 		r.log.journal.written[key], r.log.topic.written[key] = true, true

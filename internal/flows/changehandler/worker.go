@@ -282,7 +282,8 @@ func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Gro
 	return starts, nil
 }
 
-// begin is like locate, and also records that the handler has started the partitions.
+// begin is like locate, and also records in the platform topic that the handler has started the partitions.
+// From then on, Config.Guard treats a missing offset in them as lost rather than as a first start.
 func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
 	starts, err := c.locate(ctx, admin, group, tps)
 	if err != nil {

@@ -42,8 +42,9 @@ const (
 	// idleMetadata is committed with an offset when no later record is in progress. It
 	// distinguishes such an offset from one that an external tool has reset, which has no metadata.
 	idleMetadata = "idle"
-	// unknownAttemptMs is the time of the first attempt, in Unix milliseconds, of a record that may or
-	// may not have been processed. Such a record is never submitted.
+	// unknownAttemptMs is a sentinel for the time of a record's first attempt, in Unix milliseconds. It marks a
+	// record of the redrive topic that may already have been processed, because the source's offset in that topic
+	// was lost or reset. Such a record is dead-lettered instead of submitted.
 	unknownAttemptMs = 0
 )
 
@@ -106,7 +107,8 @@ type source struct {
 	assigned []record.TopicPartition
 	// full is true while the started partitions are paused.
 	full bool
-	// guard protects the offsets in the source's own topic.
+	// guard detects lost or reset group offsets in the topic that the source is configured to read. It does not
+	// cover the redrive topic; see locate.
 	guard *registry.OffsetGuard
 	// retry is the time of the next attempt to start the assigned partitions.
 	retry time.Time

@@ -79,10 +79,11 @@ func (s *source) start(ctx context.Context) error {
 // locate returns, for each partition in s.assigned, either its start position or the reason why it
 // must not start.
 //
-// The redrive topic has no guard. Without a genuine position, the source reads it from the beginning
-// and dead-letters the existing records as uncertain. Their idempotency keys would not protect them:
-// a redrive that failed before its first transaction has no idempotency record, and a later redrive
-// of the same source record may have succeeded.
+// s.guard does not check the offsets of the redrive topic. If the group's offset there is missing or was reset
+// by a tool, the source reads that topic from the beginning, and dead-letters the existing records with an
+// unknown outcome instead of submitting them. Submitting them again would be unsafe despite their idempotency
+// keys: a redrive that failed before its first transaction left no idempotency record, so it would run now,
+// although a later redrive of the same source record may have succeeded.
 func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partition, map[record.TopicPartition]error, error) {
 	committed, err := s.group.Committed(ctx, s.assigned)
 	if err != nil {

@@ -69,7 +69,7 @@ func (m *memory) take(r record.Record) {
 	m.decoder.Decode(&r, func(in *txnlog.Entry) {
 		m.count(in)
 		if e := m.entryFor(in); e != nil {
-			if in.Released == nil || len(r.Value) == 0 { // skip a record that ends this wait only implicitly
+			if in.Released == nil || len(r.Value) == 0 { // a record that ends a wait is kept only if it is a tombstone
 				e.addPlace(in.Location)
 			}
 			m.apply(e, in)

@@ -89,13 +89,15 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 	}
 }
 
-// verify checks that the request's previous write matches the idempotency record at its position.
-// The check is needed only if the client did not wait for that write's response. In a retry, the
-// write may have been dropped as a duplicate of a different original transaction. The transaction
-// about to be submitted could be that original, and would then take effect twice.
+// verify checks that the request's previous write transaction matches the idempotency record stored for it.
+// The check is needed only if the client did not wait for that transaction's response.
 //
-// To read the record, verify sends a probe: a copy of the upcoming transaction that only looks up
-// an idempotency key and never runs its steps.
+// It prevents a double effect when a retry diverges. Suppose that the original request ran A, and the retry
+// submits B and then A. B gets the idempotency key of the original A, and is dropped as a duplicate. Without
+// the check, A would then run again under the next key.
+//
+// To read the record, verify sends a probe: a copy of the upcoming transaction, next, that only looks up an
+// idempotency key and never runs its steps.
 func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcyv1.Transaction) error {
 	record := request.Unverified()
 	if record == nil {

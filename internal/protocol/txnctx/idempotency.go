@@ -181,8 +181,9 @@ func (r *Request) Failed(record *rkcyv1.Idempotency) {
 	}
 }
 
-// Pass advances to the next position. If the caller has not compared the stored signature of the
-// current position, it must pass that position's record, to be verified later. Otherwise it passes
+// Pass advances the request to the position of its next write transaction. If the caller has not yet compared
+// the finished transaction with the signature stored for it, unverified must be that transaction's idempotency
+// record; Unverified then returns it, so that it is checked before the next write. Otherwise unverified is
 // nil.
 func (r *Request) Pass(unverified *rkcyv1.Idempotency) {
 	r.passed++
@@ -206,10 +207,11 @@ func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response)
 	return true
 }
 
-// Substituted detects a retry that has diverged although Matches accepted it. Matches tolerates
-// different payloads, because a retry may generate new timestamps or keys. If a later transaction
-// has exactly the content of an original that was accepted in this way, the earlier match was
-// wrong. Substituted returns that original's response, or nil if there is none.
+// Substituted detects a retry that has diverged although Matches accepted it. Matches tolerates different
+// payloads, because a retry may generate new timestamps or keys. It may therefore take the retry's transaction
+// B for the original request's transaction A. If the retry later submits exactly A, that match was wrong, and
+// A would take effect twice. Substituted returns the stored response of A if record identifies such a
+// transaction, and nil otherwise.
 func (r *Request) Substituted(record *rkcyv1.Idempotency) *rkcyv1.Response {
 	i := slices.IndexFunc(r.substituted, func(original *rkcyv1.Response) bool {
 		return sameContent(record.GetSignature(), original.GetSignature())

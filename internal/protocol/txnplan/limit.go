@@ -17,8 +17,9 @@ const (
 	MaxSteps = 16_384
 	// MaxKeyBytes is the maximum length of an instance key.
 	MaxKeyBytes = 512
-	// MaxRecordBytes is the maximum size of a transaction together with the results of its
-	// completed steps. It is RecordBytes of the default message limit, which is also the highest.
+	// MaxRecordBytes is the maximum size of a transaction together with the results of its completed steps. It
+	// equals the result of RecordBytes for the default Kafka message size limit. That limit can only be lowered,
+	// so no configuration allows a larger transaction.
 	MaxRecordBytes = 4 << 20
 )
 

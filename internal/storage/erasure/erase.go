@@ -140,7 +140,7 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 		return nil, err
 	}
 	var mention *rkcyv1.Operation
-	earlier := lastAwaited(p.state.Operations) // the deadline covers the earlier erasures, as Check does
+	earlier := lastAwaited(p.state.Operations) // also wait for the audit entries that earlier erasures wait for, as Check does
 	for _, op := range p.state.Operations {
 		// Find the last audit entry that mentions a key. Skip the subject and outcome of earlier
 		// erasures: they never contain keys, but a count in them could match a numeric key.
@@ -190,7 +190,9 @@ func (r Request) check() error {
 	return nil
 }
 
-// checkMismatches returns an error if a recorded difference names one of the instances. It would never expire.
+// checkMismatches returns an error if one of the instances is named in a mismatch, that is, a difference
+// between the log and a database that verification has recorded. Mismatches are kept in the platform topic and
+// never expire, so the instance's key would survive the erasure.
 func (r Request) checkMismatches(mismatches []*rkcyv1.Mismatch) error {
 	for _, m := range mismatches {
 		for _, key := range m.GetKeys() {
@@ -203,7 +205,8 @@ func (r Request) checkMismatches(mismatches []*rkcyv1.Mismatch) error {
 	return nil
 }
 
-// appearsIn reports whether text contains one of the keys, either quoted or other than as part of a longer word.
+// appearsIn reports whether text contains one of the keys, either as a Go quoted string or as a whole word,
+// with no letter or digit directly before or after it.
 func (r Request) appearsIn(text string) bool {
 	return slices.ContainsFunc(r.Keys, func(key string) bool {
 		return strings.Contains(text, strconv.Quote(key)) ||

@@ -105,7 +105,9 @@ func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 	return r, err
 }
 
-// lastAwaited returns the last of the audit entries for which any erasure among them waits, or nil.
+// lastAwaited returns the latest entry in ops that must expire before one of the erasures in ops is complete,
+// or nil if there is none. An erasure waits for the last audit entry that contains an erased key, and records
+// the ID of that entry in its outcome, after outcomeMention.
 func lastAwaited(ops []*rkcyv1.Operation) *rkcyv1.Operation {
 	awaited := map[string]bool{}
 	for _, op := range slices.Backward(ops) {
@@ -224,7 +226,8 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string
 			lifetimes[topic] = topology.ResponseRetention
 		case topology.KindPlatform:
 			lifetimes[topic] = registry.SnapshotInterval
-		case topology.KindSource: // the topic remains after the last source is removed, but is then missing from expiring
+		// This topic outlives the last source, but topology.Topics then omits it, so expiring has no entry.
+		case topology.KindSource:
 			lifetimes[topic] = cmp.Or(expiring[topic], 2*period(topology.RetentionMs(config, topic)))
 		default:
 			lifetimes[topic] = cmp.Or(expiring[topic], unlimited)

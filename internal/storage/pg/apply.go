@@ -53,7 +53,7 @@ type batchChange struct {
 	change    *rkcyv1.Change
 }
 
-// fail returns an error that blocks the update.
+// fail wraps err as a permanent error that fails the whole update. Compare reject, which affects only one row.
 func (l batchChange) fail(err error) error {
 	return fmt.Errorf("%w: change of %s %q: %w", storage.ErrPermanent, l.partition.Concern, l.change.GetKey(), err)
 }

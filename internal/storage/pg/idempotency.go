@@ -30,9 +30,9 @@ WHERE written < now() - $1::interval ORDER BY written LIMIT $2 FOR UPDATE SKIP L
 	selectKeys = `SELECT blocks FROM ` + idempotencyTable + ` WHERE terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
 	scanKeys   = `SELECT terms FROM ` + idempotencyTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
 
-	// expiryMargin delays the deletion of expired records. A UUIDv7 key from a client whose clock
-	// runs fast thus looks expired by the time its record is deleted, and a retry is rejected
-	// instead of run again.
+	// expiryMargin delays the deletion of expired records. The age of a UUIDv7 idempotency key is taken from its
+	// timestamp, which is too late if the client's clock runs fast. With the margin, such a key has also expired
+	// by the time its record is deleted, so a late retry is rejected instead of run again.
 	expiryMargin = time.Minute
 )
 

@@ -31,7 +31,9 @@ read_epoch = EXCLUDED.read_epoch, time = EXCLUDED.time, frontier = EXCLUDED.fron
 WHERE (p.platform, p.environment, p.log_id) IN ((EXCLUDED.platform, EXCLUDED.environment, EXCLUDED.log_id), ('', '', ''))
 AND p.read_epoch = $8 AND p.diverged = ''`
 
-	// selectAppliedOffsets omits the rows of the history and the flags of unique indexes.
+	// selectAppliedOffsets reads the applied offsets of the storage topics. It omits two other kinds of rows in
+	// the same table: the offsets of the transaction history, whose names begin with ":", and the rows with
+	// partition -1, which mark a unique index as backfilled (see markComplete).
 	selectAppliedOffsets = `SELECT concern, generation, partition, next_offset, last_number FROM ` + appliedOffsetTable + ` WHERE partition >= 0 AND concern NOT LIKE ':%'`
 	upsertAppliedOffsets = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number)
 SELECT * FROM unnest($1::text[], $2::bigint[], $3::integer[], $4::bigint[], $5::bigint[])

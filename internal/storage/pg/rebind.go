@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// countClients counts the other clients of the database. PostgreSQL hides the backend_type of
-	// other roles' sessions.
+	// countClients counts the other client sessions of the database. It treats a NULL backend_type as a client,
+	// because PostgreSQL hides that column for the sessions of other roles.
 	countClients = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
 AND usesysid IS NOT NULL AND coalesce(backend_type, 'client backend') = 'client backend'`
 	// countActiveClients omits the sessions from this session's host that have been idle since $1. The
@@ -33,14 +33,18 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = E
 WHERE p.log_id = $6 AND p.read_epoch = $7`
 	resetFrontier = `UPDATE ` + positionTable + ` SET time = NULL, frontier = NULL`
 
-	// resetAppliedOffsets keeps the flags of the unique indexes; see markComplete.
+	// resetAppliedOffsets deletes the offsets of the old log. It keeps the rows with partition -1, which mark a
+	// unique index as backfilled; see markComplete.
 	resetAppliedOffsets = `DELETE FROM ` + appliedOffsetTable + ` WHERE partition >= 0`
-	// The new log reuses generation numbers, but may have other partition counts. No log has a
-	// generation 0, so every partition scans these rows; see scanKeys.
+	// resetKeys moves the rows with hashed idempotency keys to generation 0, which no log uses. Their partition
+	// numbers are no longer valid, because the new log reuses generation numbers but may have other partition
+	// counts. Every partition scans the rows of generations other than its own (see scanKeys), so each key is
+	// still found.
 	resetKeys     = `UPDATE ` + idempotencyTable + ` SET generation = 0 WHERE hashed AND generation <> 0`
 	resetRejected = `UPDATE ` + rejectedTable + ` SET generation = 1, partition = 0`
 	cancelInbox   = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1, error = 'the database was cloned while the command was pending' WHERE answered IS NULL`
-	// The database may have the effect of a started command without its idempotency record.
+	// abandonInbox fails the inbox commands that have started but have no response. Running one again could apply
+	// it twice, because the database may have its effect but not its idempotency record.
 	abandonInbox = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1,
  error = 'the platform was recovered while the command was running, so its outcome is unknown; check the instance before you repeat it'
 WHERE answered IS NULL AND begun IS NOT NULL`
@@ -87,8 +91,9 @@ func watchClients(ctx context.Context, tx pgx.Tx) (n int, err error) {
 	return n, nil
 }
 
-// KeyBounds returns bounds that cover all idempotency records in the database, and all keys that
-// are dated before now.
+// KeyBounds summarizes the idempotency keys that may have been used before a recovery, for the initial state
+// of the new log. The bounds cover the keys of all idempotency records in the database, and every key whose
+// embedded timestamp is earlier than the argument now.
 func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.IdempotencyBounds, error) {
 	bounds := &rkcyv1.IdempotencyBounds{HorizonMs: now.UnixMilli()}
 	rows, err := t.pool.Query(ctx, selectKeyRows)
@@ -102,10 +107,12 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 	return bounds, nil
 }
 
-// Detach replaces the log, the read epoch and the Diverged text of the position from with those of
-// to. With such a text, no process can use the database until Rebind is called. In the same
-// transaction, Detach rebuilds the parents' copies of their children, unless copies is empty. It
-// returns storage.ErrStale if the database is not at from.
+// Detach changes the database's position by compare-and-set: if the database is at from, it stores to.Log,
+// to.ReadEpoch and to.Diverged, and otherwise it returns storage.ErrStale. If to.Diverged is not empty, no
+// process can use the database until Rebind is called.
+//
+// Unless copies is empty, the same transaction rebuilds the copies that parent instances keep of their
+// children. copies has an entry for each Concern with relations.
 func (t *Target) Detach(ctx context.Context, from, to storage.Position, copies map[string]CopyFunc) error {
 	err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
 		if err := setPosition(ctx, tx, from, to); err != nil || len(copies) == 0 {

@@ -21,18 +21,20 @@ const (
 	copiesTable  = "rkcy_copies"
 	createCopies = `CREATE TEMPORARY TABLE ` + copiesTable + ` (concern text, parent text, child_concern text, child text, value bytea) ON COMMIT DROP`
 	indexCopies  = `CREATE INDEX ON ` + copiesTable + ` (concern, parent)`
-	// An instance that has both a row and a rejected change is copied twice.
+	// selectCopies reads the collected copies for the given parents. It needs DISTINCT because a child that has
+	// both a row and a rejected change is collected twice.
 	selectCopies = `SELECT DISTINCT parent, child_concern, child, value FROM ` + copiesTable + ` WHERE concern = $1 AND parent = ANY($2::text[])`
 
-	// An existing row without an entry in the instance table has version 1.
+	// upsertRelated stores a parent's copies of its children in the instance table. A new entry gets version 1,
+	// which is the version that a row of an imported table has while it has no entry there.
 	upsertRelated = `INSERT INTO ` + instanceTable + ` (concern, key, version, time, related) VALUES ($1, $2, 1, now(), $3)
 ON CONFLICT (concern, key) DO UPDATE SET related = EXCLUDED.related`
 	selectRejectedKeys   = `SELECT key FROM ` + rejectedTable + ` WHERE concern = $1`
 	updateRejectedChange = `UPDATE ` + rejectedTable + ` SET change = $3 WHERE concern = $1 AND key = $2`
 )
 
-// CopyFunc returns the copies that its parents keep of an instance, given the instance's key and
-// serialized value.
+// CopyFunc takes the key and serialized value of a child instance, and returns the copies of that child that
+// its parents keep.
 type CopyFunc func(key string, value []byte) ([]*rkcyv1.Related, error)
 
 // relatedRebuilder recomputes the parents' copies of their children. It writes in tx, and loads

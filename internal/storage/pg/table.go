@@ -73,7 +73,8 @@ func newTable(m storage.Mapping) *table {
 	t.upsertRows = fmt.Sprintf("INSERT INTO %s (%s) %sSELECT %s FROM unnest(%s) AS u(%s) ON CONFLICT (%s) DO %s",
 		table, list, overriding, strings.Join(values, ", "), strings.Join(params, ", "), list, strings.Join(key, ", "), onConflict)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s", table, where)
-	// The subquery hides the keys from the planner, which would estimate the selectivity of each one.
+	// Pass the keys through a subquery, which hides them from the planner. It would otherwise spend time
+	// estimating the selectivity of every key.
 	t.selectKeys = fmt.Sprintf("SELECT %s FROM %s WHERE %s", strings.Join(selectedKey, ", "), table,
 		strings.Replace(where, "ANY($1::text[])", "ANY((SELECT $1::text[])::text[])", 1))
 	t.copyRows = copyStatement(table, list)

@@ -25,13 +25,13 @@ const (
 	valuesAtOnce = 1000
 )
 
-// CompleteValues backfills the index table of each unique field from the rows, unless the table is
-// marked as complete. Until then, the table cannot be read. If two rows have the same value, the
-// error names them.
+// CompleteValues backfills the index table of each unique field from the Concern's rows, unless the table is
+// already marked as complete. An index table cannot be read until it is complete. If two rows have the same
+// value, the error names them.
 //
-// Changes that precede a unique field have no index changes, so the caller must know that the
-// database has caught up with the log at the given position. If the database is no longer at or
-// past that position, the error wraps storage.ErrStale.
+// Changes that were committed before a field became unique do not update its index, so they must be in the
+// rows before the backfill. The caller must therefore pass a position at which the database had caught up with
+// the log. If the database is no longer at or past that position, the error wraps storage.ErrStale.
 func (t *Target) CompleteValues(ctx context.Context, at storage.Position) error {
 	for _, m := range t.cfg.Mappings {
 		if m.Unique == nil {
@@ -40,7 +40,7 @@ func (t *Target) CompleteValues(ctx context.Context, at storage.Position) error 
 		var done bool
 		err := t.pool.QueryRow(ctx, isComplete, m.Concern).Scan(&done)
 		if err == nil && !done {
-			// The snapshot of the rows must be taken after the lock.
+			// Use READ COMMITTED, so that takeValues sees the rows that were committed while it waited for its table lock.
 			err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error { return takeValues(ctx, tx, m, at) })
 		}
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {

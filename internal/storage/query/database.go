@@ -149,7 +149,7 @@ func (f *Database) reach(ctx context.Context, name string, want positions) error
 			missing += number - min(number, have.Applied[p].Number)
 		}
 		if err == nil && missing == 0 {
-			f.Target.Require(have.ReadEpoch) // later reads may skip the wait, so a restore must not go unnoticed
+			f.Target.Require(have.ReadEpoch) // later reads may skip this wait; make them fail if an older backup is restored
 			return nil
 		}
 		select {

@@ -239,7 +239,8 @@ func (p *Plan) checkStopped(ctx context.Context) error {
 	removal.Groups = slices.DeleteFunc(removal.Groups, func(group string) bool { return strings.HasPrefix(group, names.SourceGroup("")) })
 	p.Removal = removal
 	for _, name := range p.Rebound {
-		// These brokers know nothing about the processes of another log.
+		// If the database is bound to a different log, these brokers cannot show whether its processes have stopped.
+		// Check the database for client sessions instead.
 		if log := p.positions[name].Log; log != p.old {
 			if err := checkUnused(ctx, name, p.cfg.Targets[name], log); err != nil {
 				return err
@@ -309,7 +310,8 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := rollout.CheckMessageLimit(ctx, p.cfg.Log, p.config); err != nil {
 		return err
 	}
-	// The config topic and the topics of events outlast the log.
+	// A recovery does not delete and recreate the config topic or the event topics, so raise their message size
+	// limit in place.
 	if err := rollout.RaiseMessageLimit(ctx, p.cfg.Log, p.config); err != nil && !kafka.IsDenied(err) {
 		return err
 	}
@@ -435,7 +437,8 @@ func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.
 func checkSizes(pending []*rkcyv1.SuspendedVisit, messageBytes int) error {
 	limit := txnplan.RecordBytes(messageBytes)
 	large := slices.DeleteFunc(slices.Clone(pending), func(s *rkcyv1.SuspendedVisit) bool {
-		// The rest of a visit, such as the error of an undo visit, may exceed even an unchanged limit.
+		// Count only the transaction and its results. With the other fields of the visit, such as the error of an undo
+		// visit, a valid transaction could exceed the limit even if the limit has not changed.
 		size := proto.Size(s.GetVisit().GetTxn())
 		for _, r := range s.GetVisit().GetResults() {
 			size += proto.Size(r)

@@ -141,7 +141,7 @@ func (s *suite) conditionalLoads() {
 	}
 	a := s.k.number("a", 1)
 	s.target.Bind(logWithID("own"))
-	s.want(First, "a", nil) // a new database suits every log
+	s.want(First, "a", nil) // a database that has never been written is compatible with any log
 	s.target.Require(5)
 	s.target.Require(1)
 	refused("never written")

@@ -60,7 +60,8 @@ type logCut struct {
 	// generations lists the partitions of each generation, newest generation first. It ends before the
 	// first generation that was deleted. A partition without selected instances is nil.
 	generations [][]*partitionCut
-	// complete is true if the oldest of these generations began with an empty database.
+	// complete is true if generations reaches back to the Concern's first generation, which began with an empty
+	// database. Only then can the absence of any change prove that an instance does not exist.
 	complete bool
 }
 
@@ -69,8 +70,9 @@ type partitionCut struct {
 	// last holds the last change of each selected instance before the database's read epoch.
 	last map[string]loggedState
 	seen order.Set
-	// floor is the lowest sequence number from which the log has no gaps up to the applied offset. A
-	// change below floor is a late duplicate, and later changes of its instance may have been trimmed.
+	// floor is the lowest sequence number from which the log has no gaps up to the applied offset. A change below
+	// floor is a late duplicate whose original has been trimmed. It cannot be trusted as the last change of its
+	// instance, because later changes of that instance may have been trimmed too.
 	floor uint64
 }
 

@@ -66,7 +66,9 @@ type pass struct {
 	visited map[string]bool
 	// queued holds, by partition, the instances whose cached state has yet to be read.
 	queued map[int32][]*observation
-	// suspects holds, by partition, the instances whose later changes have yet to be read.
+	// suspects holds, by partition, the instances whose cached state differs from the snapshot, or the single
+	// instance that was selected by key. A change after the snapshot may explain such a difference, so readLater
+	// looks for one in the log.
 	suspects map[int32][]*observation
 }
 
@@ -183,7 +185,9 @@ func (p *pass) load(ctx context.Context, s *pg.Snapshot, keys []string) error {
 		o.logged, o.known = p.cut.lookup(key)
 		partition := record.PartitionFor([]byte(key), p.concern.GetPartitions())
 		hasCache := p.state != nil && p.state.Paused(p.concern.GetName(), partition) == nil
-		if !hasCache || p.isDeleted(o) { // the request would copy a key that may have been erased to the process topic
+		// Do not ask the processor about a deleted instance. Its key may have been erased as personal data, and
+		// the request would write that key to the process topic again.
+		if !hasCache || p.isDeleted(o) {
 			p.observe(o)
 			continue
 		}
@@ -255,7 +259,8 @@ func (p *pass) readLater(ctx context.Context, partition int32) error {
 	return nil
 }
 
-// current returns the state that the cache must have. That is the row if the log lacks the last change.
+// current returns the state that the cache must have: the result of the instance's last change in the log or, if
+// the log no longer has that change, the database row.
 func (o *observation) current() *rkcyv1.Instance {
 	switch {
 	case o.later != nil:

@@ -41,8 +41,9 @@ type Repair struct {
 	Writes bool
 	// State is the state to write. It has version 0 if the instance is to be deleted.
 	State *rkcyv1.Instance
-	// Unlogged is true if the log does not have the previous state. If an edit has removed the instance
-	// from a parent, that parent may then keep its copy.
+	// Unlogged is true if the log does not have the instance's last change, so its state before the row was edited
+	// is unknown. If the edit changed the instance's reference to a parent, the repair cannot find the former
+	// parent, which may then keep a stale copy of the instance.
 	Unlogged bool
 
 	verifier           *Verifier
@@ -137,7 +138,9 @@ func (r *Repair) checkIndex(ctx context.Context, index storage.Mapping) error {
 				"undo the edit with SQL, repair the instance from the database, and then make the change with a transaction",
 			index.Unique.Field, r.concern, r.key, r.from, index.Table)
 	}
-	if !agrees(r.before) { // it comes from an edited row
+	// If r.before disagrees with the index, it was taken from an edited row and is not the state that the index
+	// has seen. Use r.State instead, so that the repair leaves the index unchanged.
+	if !agrees(r.before) {
 		r.before = r.State
 	}
 	return nil
@@ -156,7 +159,9 @@ func (r *Repair) inspect(ctx context.Context, target string) (o *observation, er
 	if err := p.run(ctx); err != nil {
 		return nil, fmt.Errorf("storage target %s: %w", target, err)
 	}
-	// Without the owner's position, a change that the database lacks could go unnoticed.
+	// p.suspects is empty if no processor was asked about the instance. Only the processor knows the sequence
+	// number of the partition's last change. Without it, a change that has not reached the database yet could go
+	// unnoticed.
 	if target == r.verifier.cfg.Primary && len(p.suspects) == 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "no processor serves %s %q, so it cannot be repaired; start one, or resume its partition", r.concern, r.key)
 	}

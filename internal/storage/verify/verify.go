@@ -116,8 +116,10 @@ type Summary struct {
 	Cached int64
 	// Different is the number of instances with at least one Difference.
 	Different int64
-	// Carried is the number of further instances that an earlier run has counted but not named. They may
-	// have been repaired, or their last changes may have expired.
+	// Carried is the number of differing instances that are carried over from an earlier run, in addition to
+	// Different. A run records at most maxRecordedKeys keys and only counts the rest. If the log has gaps, a later
+	// run cannot tell whether those instances have been repaired or their last changes have expired, so it keeps
+	// counting them until Request.Acknowledge is set.
 	Carried int64
 }
 
@@ -126,7 +128,8 @@ type Request struct {
 	// Concerns and Targets name the Concerns and storage targets to verify. Each Concern must have a
 	// mapping, and each target must be in Config.Targets.
 	Concerns, Targets []string
-	// Acknowledge, if not empty, is the reason for which to stop carrying differences; see Summary.Carried.
+	// Acknowledge, if not empty, drops the differences that would be carried over from earlier runs; see
+	// Summary.Carried. Its value is the operator's reason, which is written to the audit log.
 	Acknowledge string
 	// Found receives each difference.
 	Found func(Difference)

@@ -26,7 +26,8 @@ var errShort = errors.New("the log is behind the database")
 // restoreRemedy tells an operator how to replace a database that cannot catch up with the log.
 const restoreRemedy = `restore a more recent backup to an empty database with "db restore"`
 
-// shortChecks is how often Check finds the log too short, a second apart, before it says so.
+// shortChecks is the number of consecutive attempts, one second apart, that must find the log ending before the
+// database's position before Check returns errShort.
 const shortChecks = 3
 
 // Check returns an error with errcode.FailedPrecondition if a database at the given position cannot

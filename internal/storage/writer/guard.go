@@ -62,7 +62,8 @@ func (g *Guard) Run(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		// A log that seems too short keeps a process from starting, but is no reason to stop one.
+		// Ignore errShort: a deposed partition leader can report a stale end offset, so it does not prove that
+		// records were lost. It prevents a process from starting, but must not stop a running one.
 		if err := g.Poll(ctx); err != nil && !errors.Is(err, errShort) {
 			return err
 		}

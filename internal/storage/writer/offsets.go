@@ -56,7 +56,9 @@ func (w *Writer) commit() {
 	if err := w.group.Commit(w.uncommitted); err != nil {
 		w.commitRetry.fail(w.cfg.RetryMax, err)
 		w.cfg.Logger.Debug("cannot commit the group offsets", "error", err)
-		w.nextCheck = time.Time{} // a topic may have been deleted, which stageAll notices
+		// The commit may have failed because a topic was deleted. Make the periodic check due, so that stageAll
+		// rebuilds the queue from the topics that still exist.
+		w.nextCheck = time.Time{}
 		return
 	}
 	w.commitRetry = backoff{}

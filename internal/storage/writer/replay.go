@@ -93,7 +93,9 @@ func PlanReplay(ctx context.Context, cfg ReplayConfig) (*Replay, error) {
 	return &Replay{To: r.at, Damage: err, cfg: cfg, preview: target}, nil
 }
 
-// Pending returns the next visits of the pending transactions at To, given those at ReplayConfig.From.
+// Pending returns the next visit of each transaction that is still pending (suspended, for example on a timer) at
+// position To. before must list the same for position ReplayConfig.From; Pending updates that list with the
+// replayed changes.
 func (p *Replay) Pending(before []*rkcyv1.SuspendedVisit) (after []*rkcyv1.SuspendedVisit) {
 	all := map[string]*rkcyv1.SuspendedVisit{}
 	for _, v := range before {
@@ -144,8 +146,8 @@ func isDamage(err error) bool {
 // preview is the target of a replay that is being planned. A replay calls only Apply.
 type preview struct {
 	storage.Target
-	// pending maps the IDs of the pending transactions that have changed to their next visits, or to nil
-	// if they have ended.
+	// pending has an entry, by transaction ID, for each pending transaction that began, advanced or ended during
+	// the replay. The value is the transaction's next visit, or nil if it has ended.
 	pending map[string]*rkcyv1.SuspendedVisit
 }
 
@@ -327,8 +329,9 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 	return ctx.Err()
 }
 
-// recreatedPartitions returns the first value of session.unreadable. The records in a recreated topic
-// must not be read, because their offsets are unrelated to the applied ones.
+// recreatedPartitions returns an error for each partition of a storage topic that was deleted and created again.
+// The result initializes session.unreadable: such partitions must not be read, because their offsets are unrelated
+// to the database's applied offsets.
 func (r *replayer) recreatedPartitions() map[storage.Partition]error {
 	all := map[storage.Partition]error{}
 	for _, c := range r.cfg.Published.GetConfig().GetConcerns() {

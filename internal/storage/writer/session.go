@@ -27,7 +27,8 @@ const (
 	// maxReadAhead is the size of the changes, read for later cuts, above which the writer reads only
 	// the partitions that the current cut needs.
 	maxReadAhead = 32 << 20
-	// maxPostponed is the overflow limit of the frontier.Collector.
+	// maxPostponed limits the bytes of changes that the frontier.Collector keeps after reading past them, because
+	// they belong to a later cut. Above the limit it drops such changes, and a new session must read them again.
 	maxPostponed = 64 << 20
 )
 
@@ -185,8 +186,8 @@ func (s *session) advance() error {
 	return nil
 }
 
-// isFull reports whether the frontier stands at a new cut that fills a batch, or that the
-// collector cannot extend.
+// isFull reports whether there is a cut beyond the target's position that must not grow any further: it has
+// reached BatchMax or BatchBytes, or the collector has dropped changes of later cuts (see maxPostponed).
 func (s *session) isFull() bool {
 	return s.frontier.ReadEpoch() > s.position.ReadEpoch &&
 		(s.unapplied() >= uint64(s.w.cfg.BatchMax) || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed()) //nolint:gosec // validated

@@ -58,7 +58,8 @@ func (w *Writer) Status(concern string) Status {
 	return s
 }
 
-// count adds an update that took the target from the given applied offsets.
+// count adds the successful update u to each Concern's Batches and Changes. before holds the target's applied
+// offsets from before u.
 func (b *statusBoard) count(before map[storage.Partition]storage.AppliedOffset, u *storage.Update) {
 	changes := map[string]uint64{}
 	for p, at := range u.To.Applied {

@@ -24,10 +24,13 @@ type IndexedTarget interface {
 	CompleteValues(ctx context.Context, at storage.Position) error
 }
 
-// CompleteValues backfills the index tables of a target that has applied all reports in the log, as
-// at the first start of a platform. It leaves any other target to its storage worker. Even a database
-// that has never been written may be behind, and the offsets of the consumer group prove nothing,
-// because they follow a restored database back.
+// CompleteValues backfills the index tables of unique fields if the target has consumed the whole epoch topic, as
+// at the first start of a platform. Otherwise it does nothing, and the storage worker backfills them once it has
+// caught up.
+//
+// Only a comparison with the end of the epoch topic shows that the target is current. A database that has never
+// been written may still be behind the log, and the consumer group's offsets prove nothing, because they are
+// rewound to match a restored database.
 func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target IndexedTarget) error {
 	at, current, err := isCurrent(ctx, log, config, target)
 	if err != nil {

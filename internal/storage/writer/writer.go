@@ -258,8 +258,9 @@ func (w *Writer) work(ctx context.Context) error {
 		return err
 	}
 	if s.update == nil {
-		// Only an update shows that a failure is over, unless there is nothing to write. A new
-		// session needs some time to fetch the record at which the last one has failed.
+		// Normally only a successful update clears a failure. An idle writer has no update to try, so it clears
+		// the failure here. After a blockage it first waits for RetryMax, because a new session looks idle until
+		// it has fetched the record on which the previous session failed.
 		if w.isIdle() && (w.blockage.ok() || time.Since(s.began) > w.cfg.RetryMax) {
 			w.recovered()
 		}
@@ -395,7 +396,7 @@ func (w *Writer) handle(ctx context.Context, err error) {
 		if errors.Is(err, frontier.ErrDiverged) {
 			w.markDiverged(ctx, err)
 		}
-		if !ofTarget { // a rejected update is retried as it is
+		if !ofTarget { // if the target rejected the update, keep the session so that the same update is retried
 			w.endSession()
 		}
 		w.endOutage()

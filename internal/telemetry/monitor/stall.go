@@ -21,8 +21,9 @@ const (
 	stallInterval = time.Second
 	// readerGrace is how long a storage worker or change handler must fail before it is reported.
 	readerGrace = 10 * time.Second
-	// rejectionLife is the duration of the stall for an oversized record. The cause outlasts the request that
-	// revealed it, so the report must not end when that request expires.
+	// rejectionLife is how long a stall is reported after the brokers have rejected a record as too large. The
+	// cause, a mismatch of size limits, remains after the affected request has expired, so the report must outlast
+	// that request.
 	rejectionLife = 5 * time.Minute
 )
 

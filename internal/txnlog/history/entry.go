@@ -108,7 +108,7 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 			})
 		case responseEnded:
 			ms, _ := protowire.ConsumeVarint(field[protowire.SizeTag(number):])
-			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // blocks wrote the value from an int64
+			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // the field was encoded from an int64, so it fits
 		}
 		return err
 	})

@@ -16,7 +16,7 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 	d.Commands = slices.Clone(d.Commands)
 	for i, c := range d.Commands {
 		if c.Run == nil {
-			continue // an external call, or an error that Validate reports
+			continue // the command makes an external call, or lacks a handler, which Validate reports
 		}
 		d.Commands[i].Run = func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
 			before, again, in := proto.Clone(instance), proto.Clone(instance), proto.Clone(payload)

@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"time"
 
-	_ "google.golang.org/genproto/googleapis/rpc/errdetails" // of errors, by name
+	_ "google.golang.org/genproto/googleapis/rpc/errdetails" // registers the error detail types for protojson
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"

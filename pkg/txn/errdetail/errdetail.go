@@ -49,7 +49,7 @@ const (
 	// or cannot provide the requested session consistency. The client should look up the owner
 	// again, or read through the log.
 	NotOwner = "not_owner"
-	// Owner is the ID of the node that advertises the instance's partition.
+	// Owner is the ID of the node that announces, through gossip, that it owns the instance's partition.
 	Owner = "owner"
 	// OwnerGRPC is the gRPC address of the owner, if it is an edge.
 	OwnerGRPC = "owner_grpc"
@@ -67,8 +67,8 @@ func KeptEffects(details map[string]string) bool {
 	return details[Saga] == SagaStuck || details[Kept] != ""
 }
 
-// Plan is set if an error reports no failure, and only describes how a transaction would run. See
-// txn.WithExplain.
+// Plan is the key of a detail that marks an error as the result of txn.WithExplain. Such an error does
+// not report a failure; it describes how the transaction would run.
 const Plan = "plan"
 
 // Values of Saga.

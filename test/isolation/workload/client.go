@@ -50,7 +50,9 @@ func (c *client) run(ctx, base context.Context) error {
 	return nil
 }
 
-// choose returns a random transaction, and the slots of the instances that it writes.
+// choose returns the steps of a random transaction, and a slot for each instance that it writes. A
+// slot holds one hot instance and counts its writes, so that the instance can be replaced after perKey
+// writes.
 func (c *client) choose() (steps []isolation.Step, slots []*slot) {
 	read := func(concern string) {
 		s := isolation.Step{Verb: isolation.ReadList, Object: c.keys.object(c.keys.pick(c.rng, concern))}

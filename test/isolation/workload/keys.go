@@ -67,7 +67,8 @@ func (k *keys) create(ctx context.Context, o isolation.Object) error {
 	}
 }
 
-// pick returns a random hot instance of a Concern, with a bias toward the first ones.
+// pick returns the slot of a random hot instance of a Concern. Slots with a lower index are more
+// likely.
 func (k *keys) pick(rng *rand.Rand, concern string) *slot {
 	s := k.slots[concern]
 	return s[min(rng.IntN(len(s)), rng.IntN(len(s)))]
