@@ -21,8 +21,8 @@ type changeFeed struct {
 	catalog catalog
 }
 
-// recentOffsets is the number of offsets at the end of each storage partition that the feed returned by
-// recent searches.
+// recentOffsets limits how far back changeFeed.recent searches, in offsets from the end of each
+// storage partition.
 const recentOffsets = 50_000
 
 // recent returns a feed that searches only the recent part of each partition.

@@ -112,7 +112,7 @@ func (l *statusCollector) mismatchProblems() (problems []string) {
 			cause += fmt.Sprintf(", including %q", keys[:min(len(keys), maxMismatchKeys)])
 		}
 		problems = append(problems, Problem(cause, fmt.Sprintf("list them with %s, run %s for each, and verify again",
-			l.service.command("verify "+m.GetConcern()), l.service.command("instance repair "+m.GetConcern()+" KEY"))))
+			l.service.command("verify "+m.GetConcern()), l.service.command("instance repair "+m.GetConcern()+" KEY --from SOURCE"))))
 	}
 	return problems
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
+	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -241,7 +242,11 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 				if err := b.CheckRestore(cmd.Context(), target); err != nil {
 					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
 				}
-				switch err := checkCatchUp(cmd.Context(), cfg, log, b); {
+				erasures, err := checkCatchUp(cmd.Context(), cfg, log, b)
+				if len(erasures) > 0 {
+					result.Warnings = append(result.Warnings, "the restore brings back erased data; run \"erase\" again for the instances of these entries of the audit log: "+strings.Join(erasures, ", "))
+				}
+				switch {
 				case txn.CodeOf(err) == errcode.FailedPrecondition:
 					return err
 				case err != nil:
@@ -274,29 +279,30 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 
 // checkCatchUp returns an error with errcode.FailedPrecondition if a database that is restored from b
 // could not catch up by applying the later changes in the log, for example because the backup belongs to
-// another platform or log. Any other error means that the brokers did not respond.
-func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) error {
+// another platform or log. Any other error means that the brokers did not respond. It also returns the
+// IDs of the erasures that the backup may predate.
+func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) (erasures []string, err error) {
 	at := b.Position()
 	if at.Log.Platform != cfg.GetName() || at.Log.Environment != cfg.GetEnvironment() {
-		return txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; to start a copy of that platform, run \"recover --clone --backup %s\"",
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; to start a copy of that platform, run \"recover --clone --backup %s\"",
 			at.Log, cfg.GetName(), cfg.GetEnvironment(), b.Dir)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
 	state, err := registry.Read(ctx, log, cfg.Names())
 	if err != nil {
-		return err
+		return nil, err
 	}
 	reason := fmt.Sprintf("the brokers do not have its log, %s; use a backup from after the last recovery, or correct their address", at.Log.ID)
 	if published := state.Current.GetConfig(); topology.LogOf(published) == at.Log {
 		err := writer.Check(ctx, log, published, at)
 		refusal, ok := errors.AsType[*txn.Error](err)
 		if !ok || refusal.Code != errcode.FailedPrecondition {
-			return err
+			return erasure.Since(state, at.Time), err
 		}
 		reason = refusal.Message
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To discard all later transactions instead, run \"recover --backup %s\"", reason, b.Dir)
+	return nil, txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To discard all later transactions instead, run \"recover --backup %s\"", reason, b.Dir)
 }
 
 // backupResult is the output of "backup --json" and "db restore --json".

@@ -166,7 +166,7 @@ func confirm(cmd *cobra.Command, name string) error {
 	if f, ok := cmd.InOrStdin().(*os.File); ok && !term.IsTerminal(int(f.Fd())) { //nolint:gosec // a file descriptor fits in an int
 		return usagef("standard input is not a terminal; confirm with --yes")
 	}
-	if _, err := terminal.Fprintf(cmd.OutOrStdout(), "Type %s to delete it: ", name); err != nil {
+	if _, err := terminal.Fprintf(cmd.OutOrStdout(), "Type %s to confirm the deletion: ", name); err != nil {
 		return err
 	}
 	line, err := bufio.NewReader(cmd.InOrStdin()).ReadString('\n')

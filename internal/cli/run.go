@@ -86,8 +86,8 @@ func newRun(app node.Application) *cobra.Command {
 		Long: `Run processors, storage workers, an edge and the web portal in one process.
 
 With --embedded, the command starts its own Kafka-compatible broker and PostgreSQL server,
-so you do not need to install either. Both keep their data in --data-dir. Other commands
-that you run in the same working directory find these servers automatically.
+so you do not need to install either. Both keep their data in --data-dir. With the default
+directory, other commands in the same working directory find these servers automatically.
 
 Without --embedded, it connects to your own Kafka and PostgreSQL servers. Run "platform update"
 and "db migrate" first, or add --update. If you start several such processes, they share the work.

@@ -48,9 +48,9 @@ type verifiedTable struct {
 	Cached int64 `json:"cached"`
 	// Different is the number of instances that differ.
 	Different int64 `json:"different"`
-	// Carried is the number of instances, in addition to Different, that an earlier run found to differ but
-	// whose keys it did not record. This run cannot confirm that they have been repaired, because their last
-	// changes may have expired from the log. Use --acknowledge to clear the count.
+	// Carried is the number of differences carried over from an earlier run that did not record their keys.
+	// They are not included in Different. This run cannot confirm that those instances have been repaired,
+	// because their last changes may have expired from the log. Use --acknowledge to clear the count.
 	Carried int64 `json:"carried"`
 }
 
@@ -160,7 +160,7 @@ func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Appl
 	}
 	return errors.Join(&edgecmd.ExitError{
 		Code: edgecmd.ExitOther,
-		Err:  fmt.Errorf("found %s; run \"%s instance repair CONCERN KEY\" for each instance", plural(found, "difference"), app.Name),
+		Err:  fmt.Errorf("found %s; run \"%s instance repair CONCERN KEY --from SOURCE\" for each instance", plural(found, "difference"), app.Name),
 	}, failure)
 }
 

@@ -275,9 +275,9 @@ func (x *executor) sizeOfNext(v, next *rkcyv1.Visit) int {
 	return n
 }
 
-// followsKeyCheck reports whether check is the visit that checked a transaction's idempotency key, and v is
-// the first visit after it. In that case v carries no data that check did not, so the size of check can be
-// used to bound the size of v.
+// followsKeyCheck reports whether v directly follows the given check visit, and that visit checked the
+// transaction's idempotency key. If so, v carries no additional data, so the size of the check visit
+// gives an upper bound for the size of v.
 func followsKeyCheck(check, v *rkcyv1.Visit) bool {
 	return check.GetCheckIdempotency() && check.GetTxn() == v.GetTxn() && !protocol.Undoing(v) &&
 		len(v.GetResults())+len(v.GetParticipants())+len(v.GetRelated()) == 0

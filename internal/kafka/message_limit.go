@@ -69,7 +69,8 @@ func (r *Rejections) Latest() *Rejection {
 // ErrLowerLimit means that the brokers do not accept messages of the required size.
 var ErrLowerLimit = errors.New("the brokers have a lower message limit")
 
-// probeTimeout bounds the write of ProbeMessageLimit, and separately the deletion of its topic.
+// probeTimeout is the time limit for each of two steps in ProbeMessageLimit: writing the test message
+// and deleting the temporary topic.
 const probeTimeout = 10 * time.Second
 
 // ProbeMessageLimit checks that the brokers accept messages of the given size. It creates a topic with

@@ -74,7 +74,8 @@ func (n *Node) PortalAddr() string {
 	return ""
 }
 
-// PortalGRPCAddr returns the gRPC address of the portal, or "" before Ready or without that role.
+// PortalGRPCAddr returns the gRPC address of the portal. It returns "" if the node is not ready yet
+// or does not run the portal.
 func (n *Node) PortalGRPCAddr() string {
 	if s := n.portal.server.Load(); s != nil {
 		return s.GRPCAddr()

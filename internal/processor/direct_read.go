@@ -174,9 +174,9 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 }
 
 // result returns value if the worker is known to have owned the partition when value was read, and
-// a NotOwner error otherwise. A valid lease alone is no proof, since it may belong to a later
-// assignment. But the views of an assignment are closed before the next assignment begins, so it
-// suffices to check the lease first and the view second.
+// a NotOwner error otherwise. A valid lease alone does not prove this, because the worker may have
+// lost the partition and obtained the lease under a later assignment. In that case the view was closed
+// before that assignment began, so checking the lease first and then the view is sufficient.
 func (s *servedView) result(concern, key string, value *rkcyv1.Instance) Found {
 	if !s.worker.member.lease.valid() || s.view.Closed() {
 		return Found{Err: errNotOwner(concern, key)}

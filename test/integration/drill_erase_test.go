@@ -31,6 +31,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -388,4 +389,15 @@ func TestDrillErase(t *testing.T) {
 		t.Errorf("the audit log has the text:\n%s", r.stdout)
 	}
 	p.stop()
+}
+
+// A restore names the erasures that it undoes.
+func TestDrillRestoreAfterErase(t *testing.T) {
+	longDrill(t)
+	d, p := newDrill(t, "")
+	dir := d.backup()
+	id := d.erase("player", "nobody").ID
+	p.stop()
+	d.dsn = devpostgres.Test(t).NewDatabase(t)
+	d.command("db", "restore", dir, "--json").want(t, 0, "brings back erased data", id)
 }

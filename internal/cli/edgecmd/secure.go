@@ -169,7 +169,7 @@ func (s secure) shown(cfg Config) (credentials.PerRPCCredentials, error) {
 	}
 	switch {
 	case token != "" && key != "":
-		return nil, usagef("both a token and an API key are given; give one")
+		return nil, usagef("cannot use both a token and an API key; give one or the other")
 	case token != "":
 		return header{"authorization": "Bearer " + token}, nil
 	case key != "":

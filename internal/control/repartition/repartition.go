@@ -43,7 +43,7 @@ type Result struct {
 
 // Run applies an update that changes partition counts, while the platform is running. It takes over
 // all process partitions, writes the initial contents of the new partitions, and publishes the new
-// version. That record is the commit point.
+// version. Publishing the version is the commit point.
 //
 // Run passes status messages to progress. An error with code Aborted or FailedPrecondition means
 // that nothing was changed, and that the processors continue as before.

@@ -100,7 +100,8 @@ func (o *origins) misdirected(r *http.Request) *status.Status {
 		"host %q is not allowed: an edge on loopback without authentication accepts only local names; add its origin to the allowed origins", r.Host)
 }
 
-// requireLocalHost applies misdirected to plain HTTP requests. checkUpgrade does so for WebSockets.
+// requireLocalHost rejects plain HTTP requests whose Host header is not allowed; see
+// origins.misdirected. checkUpgrade performs the same check for WebSockets.
 func (o *origins) requireLocalHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if st := o.misdirected(r); st != nil {

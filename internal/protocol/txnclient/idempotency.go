@@ -114,7 +114,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 		case ctx.Err() != nil:
 			return notSubmitted(ctx)
 		case err != nil:
-			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted, because the request's previous transaction could not be verified against its idempotency key: %w", err)
+			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted: cannot check the idempotency record of the previous transaction in this request: %w", err)
 		case keyReused(r):
 			return stop(request, errorOf(id, r))
 		case r.GetError() != nil && r.GetError().GetCode() != errcode.NotFound:

@@ -290,3 +290,13 @@ func (p *platform) eachTarget(fn func(name string, t *pg.Target) error) error {
 	}
 	return nil
 }
+
+// Since returns the IDs of the erasures in the audit log that did not begin before the given time.
+func Since(state *registry.State, t time.Time) (ids []string) {
+	for _, op := range state.Operations {
+		if op.GetAction() == action && op.GetTimeMs() >= t.UnixMilli() {
+			ids = append(ids, op.GetId())
+		}
+	}
+	return ids
+}

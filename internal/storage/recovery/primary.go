@@ -83,7 +83,7 @@ func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion
 		p.Warnings = append(p.Warnings, "an interrupted recovery has already detached the database from its log, so nothing more is replayed")
 		return nil
 	case p.old != p.Start.Log:
-		return txn.Errorf(errcode.FailedPrecondition, "the brokers do not have the log of the database, %v, so it cannot be replayed; correct their address, or omit --until", p.Start.Log)
+		return txn.Errorf(errcode.FailedPrecondition, "the brokers do not have the log of the database, %v, so it cannot be replayed; correct their address, use a backup from after the last recovery, or omit --until", p.Start.Log)
 	}
 	last := time.Now()
 	p.step = "reading the log"

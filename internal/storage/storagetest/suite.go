@@ -218,8 +218,8 @@ func (s *suite) unknownConcern() {
 	s.wantPosition(storage.Position{})
 }
 
-// rejected checks that an invalid change is set aside without failing its update, and that it
-// supersedes the row until a later change is written.
+// rejected checks that the target sets an invalid change aside and applies the rest of the update.
+// Until a later change is written, loading the instance must return the rejected change, not the old row.
 func (s *suite) rejected() {
 	want := func(list func(context.Context) ([]storage.RejectedRow, error), want ...string) {
 		s.Helper()

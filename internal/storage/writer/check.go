@@ -83,7 +83,7 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
 	if config.GetRecovered() && at.Log == (storage.Log{}) {
 		return txn.Errorf(errcode.FailedPrecondition, "the database has never been written, and the log lacks the rows from before the last recovery; "+
-			"run \"backup\" on the primary, and restore the backup to an empty database with \"db restore\"")
+			"replace the database with one that has no tables, and fill it with \"db restore\" from a backup that was taken after that recovery")
 	}
 	return at.Check(topology.LogOf(config))
 }

@@ -157,8 +157,9 @@ func (s *session) isDue() bool {
 	return s.isFull() || !time.Now().Before(s.nextCut) && s.frontier.Next() >= s.horizon
 }
 
-// advance passes reports to the frontier until it reaches a later read epoch or fills a batch, and
-// begins or extends the cut accordingly.
+// advance adds queued epoch reports to the frontier until the frontier reaches a later read epoch or
+// the cut is full. If the frontier is then ahead of the target's position, advance starts a cut or
+// extends the current one.
 func (s *session) advance() error {
 	next, readEpoch := s.frontier.Next(), s.frontier.ReadEpoch()
 	for ; len(s.reports) > 0 && s.frontier.ReadEpoch() == readEpoch && !s.isFull(); s.reports = s.reports[1:] {
