@@ -58,7 +58,8 @@ func (s *Service) ListAudit(ctx context.Context, in *adminv1.ListAuditRequest) (
 	return out, err
 }
 
-// auditEntries returns an entry for each operation, published version and fence.
+// auditEntries returns an audit log entry for each operator action, each published platform version, and
+// each Fence record. A Fence excludes processes that failed to acknowledge a version.
 func auditEntries(s *registry.State) (out []*adminv1.AuditEntry) {
 	for _, op := range s.Operations {
 		out = append(out, &adminv1.AuditEntry{

@@ -90,10 +90,11 @@ func applyRedriveState(on *adminv1.DeadLetter, what string) {
 	}
 }
 
-// newestDeadLetters returns the most recent dead letters in tp whose reason contains the given
-// text. It reads ever larger ranges from the end of the partition until the number of matches
-// reaches the parameter newest, and may return more than that. A redrive note always follows its
-// dead letter, so the range that is read includes the notes too.
+// newestDeadLetters returns the most recent dead letters in tp whose reason, in lower case, contains the
+// given text. It reads ever larger ranges from the end of the partition until it has as many matches as the
+// last parameter requests, and may return more than that. The records that mark a dead letter as redriven or
+// discarded always follow it in the partition, so they are read too, and the returned redrive states are
+// complete.
 func newestDeadLetters(ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
 		begin := max(from, until-back)

@@ -32,8 +32,9 @@ func (f changeFeed) recent() changeFeed {
 	return changeFeed{&cfg, f.catalog}
 }
 
-// feedPartition is the storage partition that contains an instance's changes in one generation of
-// its Concern.
+// feedPartition is the storage partition that contains an instance's changes in one generation of its
+// Concern. A generation is a set of the Concern's topics; repartitioning creates a new generation and
+// retires the previous one.
 type feedPartition struct {
 	generation uint32
 	at         record.TopicPartition
@@ -91,10 +92,10 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 	return list, complete && list[0].low == 0, nil
 }
 
-// start returns the offset at which to start reading p. The parameter from is the requested offset
-// or kafka.OffsetBeginning. The result whole is false if MaxFeed has shortened the range. MaxFeed
-// does not apply to an explicit offset, because skipping changes that are not yet in the database
-// would make an outdated row look like the committed state.
+// start returns the offset at which to start reading p, given a requested offset or kafka.OffsetBeginning.
+// For kafka.OffsetBeginning, it limits the range to the last Config.MaxFeed offsets, and the second result
+// is false if that leaves out any records. The limit does not apply to an explicit offset, because skipping
+// changes that are not yet in the database would make an outdated row look like the committed state.
 func (f changeFeed) start(p feedPartition, from int64) (begin int64, whole bool) {
 	begin = max(from, p.low)
 	if least := p.end - f.cfg.MaxFeed; f.cfg.MaxFeed > 0 && from == kafka.OffsetBeginning && least > begin {

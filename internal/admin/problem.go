@@ -35,9 +35,10 @@ func (c *Config) startRemedy(args string) string {
 	return fmt.Sprintf("start %s or %s; if it is running, read its log", c.command(args), c.command("run"))
 }
 
-// stallProblems describes the stalls that live members have published. If several members observe
-// that the same partition makes no progress, it is reported once. It is not reported at all if a
-// member has published a more specific cause.
+// stallProblems returns a problem for each stall (a report that partitions cannot make progress) that a live
+// process has published. If several processes report the generic reason StallNoProgress for the same
+// partition, only one problem names that partition. The generic report is dropped entirely if any process
+// has published a more specific cause.
 func (l *statusCollector) stallProblems() (problems []string) {
 	type subject struct {
 		concern, target string
@@ -100,8 +101,9 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 // maxMismatchKeys limits the number of keys that a problem names.
 const maxMismatchKeys = 3
 
-// mismatchProblems returns a problem for each Mismatch that "verify" has recorded. It skips storage
-// targets that are no longer published.
+// mismatchProblems returns a problem for each Concern and storage target in which the "verify" command has
+// found instances that differ from the log. It skips storage targets that are no longer in the published
+// configuration.
 func (l *statusCollector) mismatchProblems() (problems []string) {
 	for _, m := range l.state.Mismatches {
 		if !slices.Contains(l.service.Router.Config().GetStorageTargets(), m.GetTarget()) {

@@ -115,7 +115,7 @@ func (d *Decoder) Decode(r record.Record) *Record {
 			e.Record = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{
 				"idempotency_records": structpb.NewNumberValue(float64(idempotency.Count(m.GetIdempotency()))),
 			}})
-		case m.GetPending() != nil: // not expanded: the process and state topics have the same visit
+		case m.GetPending() != nil: // show only a summary, because the visit inside also appears in the process and state topics
 			e.What, e.TxnId, e.Text = "pending", idText(m.GetPending().GetTxnId()), "ended"
 			if next := m.GetPending().GetNext(); next != nil {
 				e.Text = fmt.Sprintf("at visit %d", next.GetVisit().GetVisit()+1)

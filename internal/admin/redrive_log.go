@@ -91,7 +91,8 @@ func (r *deadLetter) decode() {
 	case *rkcyv1.ProcessRecord_Visit:
 		r.visit = k.Visit
 		if r.message.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNREADABLE {
-			// The transaction will restart, so the rest of the visit is irrelevant.
+			// A redrive restarts this transaction from the beginning, so keep only the transaction and drop the progress
+			// that the visit records.
 			r.visit = &rkcyv1.Visit{Txn: k.Visit.GetTxn(), Attempt: 1}
 		}
 		r.checkVisit()

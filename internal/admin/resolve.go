@@ -32,7 +32,8 @@ type resolution struct {
 	service *Service
 	log     *platformLog
 	id      txn.ID
-	// waits lists the transaction's locks, waiting visits and running idempotency record.
+	// waits lists everything that the transaction still has in the state topics: its locks, its waiting visits,
+	// and its idempotency record if that has no outcome yet.
 	waits    []*adminv1.WaitingTransaction
 	decision txnlog.Decision
 	// change is a change that the transaction committed, or nil. It is looked up only if the
@@ -42,9 +43,10 @@ type resolution struct {
 	// submitted. Like change, it is looked up only if needed.
 	retained bool
 	evidence []string
-	// forced is true if an operator has decided the outcome. The transaction's last visit, which normally
-	// marks its Pending record in the storage topic as ended, has then never run. The resolution must send an
-	// End record, which makes a processor do so; otherwise a recovery could resume the transaction.
+	// forced is true if an operator has decided the outcome, which means that the transaction's last visit never
+	// ran. For a delayed transaction or a saga, that visit would have written a tombstone for the Pending record
+	// in the storage topic, from which a recovery resumes the transaction. The resolution must therefore send an
+	// End record, which makes a processor write the tombstone instead.
 	forced bool
 }
 
@@ -174,7 +176,9 @@ func (r *resolution) readWaits(ctx context.Context) error {
 	return err
 }
 
-// recorded reports whether r.decision is sufficient to release all of the transaction's waits.
+// recorded reports whether the transaction can be resolved from r.decision alone. That requires a final
+// response, and every entry of r.waits must be either an unfinished idempotency record or a lock for which
+// r.decision provides a commit or abort marker.
 func (r *resolution) recorded() bool {
 	return r.decision.Response != nil && !slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
 		return at.GetState() != txnlog.StateKeyRunning && (at.GetState() != txnlog.StatePrepared || r.decision.Marker(r.id, at.GetAttempt()) == nil)
@@ -302,9 +306,9 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	return nil
 }
 
-// send sends the markers, and then sends the outcome to the transaction's idempotency record, so
-// that waiting retries get their response. It returns the partitions that it wrote to. r.recorded
-// must be true.
+// send sends the commit or abort markers that release the transaction's locks. It then sends the outcome to
+// the transaction's idempotency record, so that waiting retries get their response. It returns the
+// partitions that it wrote to. Call it only if the outcome is known, as reported by r.recorded().
 func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, err error) {
 	producer, err := kafka.NewProducer(r.service.Log)
 	if err != nil {

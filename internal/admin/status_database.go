@@ -47,8 +47,9 @@ func (s *Service) checkDatabases(ctx context.Context) []databaseState {
 	return states
 }
 
-// useDatabases replaces the group offsets of storage targets with the applied offsets in their
-// databases. A database that belongs to another log has applied nothing of this one.
+// useDatabases replaces the consumer group offsets of storage targets with the applied offsets stored in
+// their databases. If a database's position has a different log ID than this platform, its offsets refer to
+// other topics, so the database counts as having applied no changes.
 func (l *statusCollector) useDatabases(databases []databaseState) {
 	config, names := l.service.Router.Config(), l.service.Router.Names()
 	for _, d := range databases {

@@ -58,8 +58,9 @@ func waitContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithCancel(ctx)
 }
 
-// awaitEnd returns the transaction once it has ended or is stuck, or when the context named wait is
-// done.
+// awaitEnd waits until the transaction has ended or is a stuck saga, and returns it. The second context,
+// wait, limits the waiting: once it is done, awaitEnd returns the transaction in its current state. ctx
+// bounds the reads of the log, and should outlast wait.
 func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transaction, error) {
 	if lookup.Outcome().Response == nil {
 		if err := lookup.Await(wait); err != nil {

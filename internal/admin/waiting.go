@@ -19,7 +19,9 @@ func waitingStates() []string {
 	return []string{txnlog.StatePrepared, txnlog.StateWaiting, txnlog.StateRestarting, txnlog.StateDelayed, txnlog.StateCalling, txnlog.StateStuck}
 }
 
-// queuedWait is one lock or suspended visit of a transaction. A transaction may have several.
+// queuedWait is one lock or suspended visit of a transaction, which may have several. A suspended visit is
+// stored in its partition until it can continue, for example while it waits for a lock, a timer or an
+// external call.
 type queuedWait struct {
 	*adminv1.WaitingTransaction
 	// sequence is the order in which suspended visits arrived at their partition.

@@ -50,10 +50,10 @@ func (f *serverFlags) add(cmd *cobra.Command, app node.Application) {
 	cmd.Flags().StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded, the directory in which the broker and the database keep their data")
 }
 
-// with loads the platform file and calls do with the platform and Kafka configurations. With
-// --embedded, or if no servers are specified and the working directory has the data of a stopped
-// embedded run, it starts that run's servers for the duration of the call. It creates their data
-// directory only if create is true.
+// with loads the platform file and calls the callback with the platform and Kafka configurations. It uses
+// the embedded broker and database (those of "run --embedded") if --embedded is set, or if no servers are
+// specified and the working directory has their data. If they are not running, it starts them for the
+// duration of the call. A missing data directory is an error unless create is true.
 func (f *serverFlags) with(cmd *cobra.Command, app node.Application, create bool, do func(platformfile.Config, kafka.Config) error) (err error) {
 	logger, err := f.logs.logger(cmd.ErrOrStderr())
 	if err != nil {
@@ -123,7 +123,8 @@ func configDefinitions(app node.Application) (all []configset.Definition) {
 	return all
 }
 
-// oneDirectory accepts exactly one argument.
+// oneDirectory is a cobra argument validator that requires exactly one non-empty argument, the directory of
+// a backup.
 func oneDirectory(cmd *cobra.Command, args []string) error {
 	if len(args) != 1 || args[0] == "" {
 		return usagef("%s takes one argument, the directory of the backup; see %s --help", cmd.CommandPath(), cmd.CommandPath())

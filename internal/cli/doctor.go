@@ -180,8 +180,9 @@ func (d *doctor) brokers(ctx context.Context) {
 	d.checkProcesses(ctx, version)
 }
 
-// checkLogTopics reports whether the irreplaceable topics, which "platform update" cannot recreate, are
-// intact.
+// checkLogTopics reports whether the process, state, journal, storage and epoch topics are intact, and adds
+// a finding if not. "platform update" cannot repair the loss of such a topic by creating an empty one,
+// because the other topics depend on its records.
 func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) bool {
 	const check = "topics"
 	topics, err := admin.Topics(ctx)
@@ -229,7 +230,9 @@ func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersi
 			d.add("topics", checkFailed, update, "topic %s does not exist", a.Topic.Name)
 		case rollout.ActionPublish:
 			d.add(check, checkWarning, update, "the file has changes that are not published: %s", strings.Join(a.Changes, "; "))
-		case rollout.ActionAlterTopic: // reported by the ActionPublish case or by doctor.settings
+		case rollout.ActionAlterTopic:
+			// Not reported here: the ActionPublish case covers changes in the file, and doctor.settings covers manual
+			// ones.
 		}
 	}
 	if same {

@@ -63,8 +63,8 @@ func (f *clusterFlags) config() (peers.Config, error) {
 	return c, err
 }
 
-// args returns the flags for the child process of a role. Only one child can use a fixed port, so
-// the edge gets it and the others pick free ones.
+// args returns the gossip and tunnel flags for the child process of a role. Only one process can listen on a
+// given port, so the edge gets any port that the user specified, and the other roles pick free ports.
 func (f *clusterFlags) args(role string) []string {
 	if f.off {
 		return []string{"--no-gossip"}

@@ -24,8 +24,9 @@ func (f *fileFlags) add(cmd *cobra.Command, app node.Application) {
 	cmd.Flags().StringVar(&f.postgres, "postgres", "", "address of the primary database, as postgres://user:password@host:port/name (default: $"+platformfile.EnvPostgresDSN+" if set, else the address in the platform file)")
 }
 
-// addKafka is like add, but omits --postgres. A non-empty name renames the platform file flag, for
-// commands that use --file for another purpose.
+// addKafka adds --kafka and the platform file flag to cmd, but not --postgres. The platform file flag is
+// called --file unless name is non-empty; commands that use --file for another purpose pass a different
+// name.
 func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name string) {
 	flags := cmd.Flags()
 	file := "YAML or JSON file with the platform's configuration"
@@ -40,8 +41,9 @@ func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name stri
 	flags.StringVar(&f.kafka, "kafka", "", "comma-separated host:port addresses of the Kafka brokers (default: $"+platformfile.EnvKafkaBootstrap+" if set, else the addresses in the platform file)")
 }
 
-// load is like loadExplicit, but if no servers are specified, it uses the embedded run in the working
-// directory.
+// load reads the platform file and applies the overrides from the environment and the flags. If no servers
+// are specified and "run --embedded" is running in the working directory, the result points at that
+// process's broker and database.
 func (f *fileFlags) load(app node.Application) (platformfile.Config, error) {
 	cfg, err := f.loadExplicit(app)
 	if err == nil {
@@ -50,8 +52,9 @@ func (f *fileFlags) load(app node.Application) (platformfile.Config, error) {
 	return cfg, err
 }
 
-// loadExplicit reads the platform file, applies the environment and the flags, and adds the entries
-// that the application implies, such as index Concerns.
+// loadExplicit reads the platform file, applies the overrides from the environment and the flags, and adds
+// the entries that follow from the application's code, such as the Concerns that index unique fields. Unlike
+// fileFlags.load, it never falls back to the servers of a local "run --embedded".
 func (f *fileFlags) loadExplicit(app node.Application) (platformfile.Config, error) {
 	cfg, err := f.read(app)
 	if err != nil {

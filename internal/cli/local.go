@@ -15,7 +15,8 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// serversFile is the file in the data directory that lists the addresses of a running embedded run.
+// serversFile is the file in the data directory that lists the server addresses of an embedded run while it
+// is active. An embedded run is a "run --embedded" process, which starts its own broker and database.
 const serversFile = "servers.json"
 
 // useLocalRun points cfg at the servers of the embedded run in the working directory, unless a flag

@@ -184,8 +184,8 @@ func (l *platformAccess) repartition(ctx context.Context, u *rollout.Update, aut
 	return made.Version, out, err
 }
 
-// A caller is a function that invokes method m and passes every response to the each callback. For
-// a streaming method, it calls the began callback once the stream is established.
+// caller is a function that invokes the RPC m with the given request, and calls each() for every response.
+// For a streaming RPC, it also calls began() once the stream is established.
 type caller func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error
 
 // call runs the callback with a caller for the admin services. If --edge is set, the caller sends
@@ -268,7 +268,7 @@ func (l *platformAccess) activities(ctx context.Context, do func(context.Context
 				if txn.CodeOf(err) != errcode.Unavailable {
 					return err
 				}
-				select { // the index is still loading
+				select { // Unavailable means that the service is still reading the log, so retry shortly
 				case <-ctx.Done():
 					return err
 				case <-time.After(100 * time.Millisecond):
@@ -331,7 +331,8 @@ func (s *localStream) SendMsg(m any) error {
 	return s.each(m.(proto.Message)) //nolint:forcetypeassert // generated services use only messages
 }
 
-// remote invokes a method over conn. It handles responses as described for the caller type.
+// remote invokes the RPC m over conn, and calls each() for every response. For a streaming RPC, it also
+// calls began() once the stream is established.
 func remote(ctx context.Context, conn grpc.ClientConnInterface, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
 	name := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name())
 	if !m.IsStreamingServer() {

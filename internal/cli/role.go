@@ -169,7 +169,8 @@ it finishes the requests in progress and then exits. On the second, it exits imm
 	f.add(cmd, app)
 	_ = cmd.Flags().MarkHidden("postgres")
 	f.run.addAddresses(cmd)
-	// The flags inherited from "edge" apply only to requests.
+	// Hide the flags inherited from the parent "edge" command. They configure a client that sends requests to an
+	// edge, and do not apply to running one.
 	hideInherited(cmd)
 	edge.AddCommand(cmd)
 }
@@ -192,7 +193,8 @@ func hideInherited(cmd *cobra.Command) {
 	cmd.SetUsageTemplate(strings.ReplaceAll(cmd.UsageTemplate(), "{{if .HasAvailableInheritedFlags}}", "{{if false}}"))
 }
 
-// rejectInherited returns a usage error if a flag that applies only to requests is set.
+// rejectInherited returns a usage error if one of the client flags inherited from the "edge" command, such
+// as --timeout, is set. These flags apply only to commands that send a request to an edge.
 func rejectInherited(cmd *cobra.Command) error {
 	for _, name := range []string{"edge", "json", "timeout", "idempotency-key", "tls-ca", "tls-server-name", "token-file", "api-key-file"} {
 		if flag := cmd.InheritedFlags().Lookup(name); flag != nil && flag.Changed {

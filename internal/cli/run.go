@@ -125,8 +125,9 @@ accepted and then exits. On the second, it exits immediately.`,
 	return cmd
 }
 
-// Addresses is the content of a ready file. An address is empty if the process does not use it or
-// does not know it yet.
+// Addresses is the content of a ready file: the JSON file that a process writes after it has started, so
+// that other programs can find its servers. An address is empty if the process does not use it or does not
+// know it yet.
 type Addresses struct {
 	HTTP     string `json:"http"`
 	GRPC     string `json:"grpc"`
@@ -322,7 +323,9 @@ func serve(ctx context.Context, s serveConfig) error {
 	return <-done
 }
 
-// announce sends the seed requests, then writes the ready files and prints the ready line.
+// announce completes the startup. It sends the requests of the seed file, if any, to the edge. It then
+// writes the addresses to the ready file and to an embedded run's serversFile, if those paths are set, and
+// prints them in the "ready" line.
 func (s *serveConfig) announce(ctx context.Context, at Addresses) error {
 	if err := sendSeeds(ctx, s.app, at.GRPC, s.seeds); err != nil {
 		return err
@@ -343,7 +346,8 @@ func (s *serveConfig) announce(ctx context.Context, at Addresses) error {
 	return err
 }
 
-// readyLine formats the ready line, with the database password redacted.
+// readyLine formats the line that a process prints once it has started: the word "ready", followed by its
+// role and addresses as name=value fields. The database password is redacted.
 func readyLine(role string, at Addresses) string {
 	line := "ready"
 	for _, part := range [][2]string{

@@ -195,7 +195,7 @@ func (f *runFlags) addInsecure(cmd *cobra.Command) {
 // address's purpose in error messages.
 type listener struct{ from, addr string }
 
-// The listeners that support TLS and authentication.
+// Values of listener.from for the listeners that support TLS and authentication.
 const (
 	fromHTTP       = "HTTP"
 	fromGRPC       = "gRPC"

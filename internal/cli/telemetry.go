@@ -63,8 +63,8 @@ func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*provider.P
 	return p, nil
 }
 
-// args returns the flags for the child process of a role. A fixed metrics port is offset by role,
-// so that the children do not collide.
+// args returns the telemetry flags for the child process of a role. If the metrics port is not 0, each role
+// adds a different number to it, so that the children do not listen on the same port.
 func (f *telemetryFlags) args(role string) []string {
 	var args []string
 	if host, port, err := net.SplitHostPort(f.metrics); err == nil {

@@ -15,9 +15,10 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 	if v.GetCheckIdempotency() {
 		if first := x.keys.check(p, v); first != nil {
 			if isDirect(&x.env.current.record) {
-				// The visit was submitted directly, so earlier updates from children may still be in the log.
-				// Clearing via keeps it from overtaking them on its way to a parent instance; see
-				// canStayLocal.
+				// The edge sent this visit directly, bypassing the process topic, so updates that child
+				// instances sent to their parents earlier may still be unprocessed in that topic. Clear x.via,
+				// so that a visit to a parent instance goes through the log and cannot overtake those updates;
+				// see canStayLocal.
 				x.via = nil
 			}
 			x.forward(p, first)
@@ -88,8 +89,8 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 		x.env.stats.Restarts++
 		t := protocol.Die(v)
 		x.resolve(p, v, t)
-		// Check at once whether the placeholder can restart: it may have been blocked only by the
-		// locks that were just released.
+		// The transaction has died and released its locks. Queue its restart placeholder, and check at once
+		// whether its turn has come: it may have been blocked only by the locks that were just released.
 		x.scheduleWake(p, x.enqueue(p, &locktable.Waiter{Visit: t.Restart, Key: key, Write: write, Placeholder: true}))
 	case canShed(v) && p.locks.WaiterBytes() > limit:
 		x.shed(p, v, "more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
@@ -141,8 +142,9 @@ func (x *executor) wake(p *partition, s *locktable.Slot) {
 	p.locks.Free(s)
 }
 
-// accessChanged reports whether a waiter has asked for the wrong kind of lock. That happens if it was
-// restored by a program in which one of its commands has become read-only, or no longer is.
+// accessChanged reports whether a waiter has asked for the wrong kind of lock (shared or exclusive). That
+// happens if the waiter was saved by one version of the application and restored by another, in which one of
+// the visit's commands has become read-only or has stopped being read-only.
 func accessChanged(p *partition, w *locktable.Waiter) bool {
 	write, err := p.concern.Commands.writes(w.Visit)
 	return err == nil && write != w.Write

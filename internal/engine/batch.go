@@ -10,7 +10,8 @@ type Batch struct {
 	Effects
 	// Inputs is the number of input records that the batch has consumed.
 	Inputs int
-	// Submissions are the submissions that the batch has processed.
+	// Submissions lists the records that edges sent directly to this worker, bypassing the process topic, and
+	// that the batch has processed.
 	Submissions []*Submission
 	// Offset is the end offset of the journal before this batch is appended. The caller sets it
 	// before calling Marshal.

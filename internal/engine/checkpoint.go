@@ -283,8 +283,9 @@ func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicP
 	return out
 }
 
-// JournalBids returns the bids that move all partitions to another journal. It has the same
-// preconditions as FinalCheckpoints.
+// JournalBids returns one bid per partition, each for a new epoch whose commits go to the journal at j. A
+// worker uses them to switch journals. The last batch must have been a checkpoint batch, and all its effects
+// must have been delivered.
 func (e *Engine) JournalBids(j JournalPosition) []*Bid {
 	if e.violation != nil {
 		return nil

@@ -27,7 +27,8 @@ type Concern struct {
 	Generation uint32
 	// Partitions is the number of partitions in the generation.
 	Partitions int32
-	// Retired is nil for the current generation.
+	// Retired is set if a repartitioning has replaced this generation of the Concern's topics with a newer
+	// one. It is nil for the current generation.
 	Retired *Retirement
 	// Parent is true if another Concern has a relation with this one as its parent. It need not be
 	// set if the child Concern is in the same Config.

@@ -15,19 +15,20 @@ const (
 	recordAfterCrashes = 2
 	// maxVisitAttempts is the number of unfinished attempts after which a visit is dead-lettered.
 	maxVisitAttempts = 2
-	// maxCallAttempts is the corresponding limit for external calls. It is higher by one because
-	// the first attempt runs concurrently with other calls, any of which could have caused the
-	// crash.
+	// maxCallAttempts is the number of unfinished attempts after which an external call is dead-lettered. It
+	// is one higher than maxVisitAttempts because the first attempt runs concurrently with other calls, any of
+	// which could have caused the crash.
 	maxCallAttempts = 3
-	// maxSuspects bounds the suspects of a partition, and so the size of a checkpoint.
+	// maxSuspects limits the number of visits that a partition tracks as possible causes of a crash (see the
+	// suspect type). Checkpoints store these visits, so it also bounds the size of a checkpoint.
 	maxSuspects = 64
 	// stableAfterMs is the time that an owner must survive after catching up before the crash count
 	// is reset.
 	stableAfterMs = 3000
 	// suspectLifeMs is the time after which a suspect is dropped if its visit has not run again.
 	suspectLifeMs = 3_600_000
-	// attemptsPerBatch limits the recorded attempts in one batch. Each is slow, so this keeps
-	// commits frequent.
+	// attemptsPerBatch limits the number of handler attempts that one batch records in checkpoints. Recording
+	// an attempt waits for a write to the state topic, so the limit keeps commits frequent.
 	attemptsPerBatch = 32
 	// suspectCallPauseMs is the delay before a postponed external call is tried again.
 	suspectCallPauseMs = 100
@@ -124,7 +125,8 @@ func needsRecording(p *partition) bool { return p.suspects.crashes >= recordAfte
 
 func (c *crashTracker) adopt(p *partition) { c.recording = c.recording || needsRecording(p) }
 
-// updateRecording stops the recording once no partition needs it.
+// updateRecording stops recording handler attempts in checkpoints once no partition of the engine needs that
+// any more. It never starts the recording.
 func (c *crashTracker) updateRecording() {
 	c.recording = c.recording && slices.ContainsFunc(c.env.sorted, needsRecording)
 }
@@ -257,8 +259,8 @@ func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *susp
 	return nil, false
 }
 
-// recordedCalls returns the number of recorded calls in progress, and whether any of them repeats
-// an attempt that never returned.
+// recordedCalls returns the number of external calls in progress whose attempt was recorded in a checkpoint,
+// and whether any of them repeats an earlier attempt that never returned.
 func (c *crashTracker) recordedCalls() (n int, repeating bool) {
 	for _, p := range c.env.sorted {
 		for _, s := range p.suspects.list {

@@ -34,7 +34,8 @@ type message struct {
 	// submission is the Submission that contained this message. It is set only on the submission's
 	// last message.
 	submission *Submission
-	// declined is set if the submission has to go through the log instead.
+	// declined is set if the message came directly from an edge and the engine will not process it. The edge
+	// then has to append the record to the process topic instead.
 	declined bool
 }
 

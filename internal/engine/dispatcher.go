@@ -36,7 +36,7 @@ type dispatcher struct {
 	declined []*Submission
 	// inner is a buffer for the inner records of a submission.
 	inner []record.Record
-	// fenced is Input.Fenced.
+	// fenced is the set of ids of the edges whose new transactions are rejected. It comes from Input.Fenced.
 	fenced map[uint64]bool
 }
 
@@ -44,9 +44,9 @@ func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission)
 	for i := range records {
 		r := &records[i]
 		p := d.env.partition(r.Topic, r.Partition)
-		// Skip duplicates without decoding them; most are the logged copies of submissions. The
-		// last inner record of an aggregated record is always queued, because it advances the
-		// offset.
+		// Skip duplicates without decoding them. Most are first visits that an edge sent directly, and that
+		// were also appended to the process topic. The last inner record of an aggregated record is always
+		// queued, because it advances the offset.
 		if p == nil || r.Next() == r.Offset && p.inbound.isDuplicate(r) {
 			continue
 		}
@@ -205,7 +205,8 @@ func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done boo
 	return true
 }
 
-// isFenced reports whether v submits a new transaction from a fenced edge.
+// isFenced reports whether v starts a new transaction from an edge whose new transactions must be rejected
+// (see Input.Fenced). Later visits and restarts of that edge's transactions are not affected.
 func (d *dispatcher) isFenced(v *rkcyv1.Visit) bool {
 	if len(d.fenced) == 0 || !d.fenced[v.GetTxn().GetReplyTo().GetEdge()] {
 		return false

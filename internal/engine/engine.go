@@ -49,7 +49,8 @@ type environment struct {
 
 	// nowMs is the time of the current Step, in Unix ms.
 	nowMs int64
-	// configSet is Input.Config.
+	// configSet holds the current instances of the config Concerns, for handlers to read. It comes from
+	// Input.Config.
 	configSet *concern.ConfigSet
 	// current is the message being processed, or nil.
 	current *message

@@ -29,8 +29,8 @@ type inbound struct {
 	requests map[uint64]*requestSet // by writer
 	// evicted is the highest id of an evicted edge.
 	evicted uint64
-	// dirty lists the writers whose state changed since the last flush. 0 denotes the evicted
-	// field.
+	// dirty lists the ids of the writers whose state changed since the last flush. The id 0 is not a writer:
+	// it means that the field inbound.evicted changed.
 	dirty []uint64
 }
 

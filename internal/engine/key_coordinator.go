@@ -34,8 +34,8 @@ const (
 	recentShare = 8
 )
 
-// partitionKeys holds the idempotency records of the keys that a partition coordinates. When a
-// transaction ends, its record moves from running to completed, and from there to the database.
+// partitionKeys holds the idempotency records of the keys that a partition coordinates. When a transaction
+// ends, its record moves from the "running" field to the "completed" field, and from there to the database.
 type partitionKeys struct {
 	running   *idempotency.Running
 	completed *idempotency.Store
@@ -184,7 +184,8 @@ func runningRecord(v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
 	}
 }
 
-// repeat handles a request whose key has a record.
+// repeat handles a request whose idempotency key already has the record rec. A retry receives the stored
+// response, or waits for the original transaction to end. A different request that reuses the key is rejected.
 func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.IdempotencyRecord) {
 	t := v.GetTxn()
 	switch want := t.GetIdempotency(); {
@@ -338,7 +339,8 @@ func (k *keyCoordinator) flush(p *partition) {
 	k.finishBlock(p)
 }
 
-// finishBlock emits the open block of completed records as the partition's next change.
+// finishBlock closes the block in which p collects the idempotency records of completed transactions, and
+// emits it as p's next storage record. It does nothing if the block is empty.
 func (k *keyCoordinator) finishBlock(p *partition) {
 	block := p.keys.completed.Finish(p.changes+1, k.env.nowMs, k.env.cfg.IdempotencyWindow().Milliseconds())
 	if block == nil {

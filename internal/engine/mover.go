@@ -168,8 +168,9 @@ func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Recor
 	return out
 }
 
-// Report returns the last report of the old partitions, given their final positions in order. It
-// must be in the epoch topic before the new generation is published.
+// Report returns the final epoch report of the old partitions, which declares them released. The settled
+// argument holds their final positions, indexed by partition. The report must be in the epoch topic before the
+// new generation is published.
 func (m *Mover) Report(settled []Settled) *rkcyv1.EpochReport {
 	r := &rkcyv1.EpochReport{Closes: true}
 	for i := range m.move.FromPartitions {
@@ -337,7 +338,8 @@ func (m *Mover) errGap(partition int, g *gap) error {
 		m.move.From.Process, partition, g)
 }
 
-// moveBlock distributes the records of an unflushed block over the new partitions.
+// moveBlock redistributes a block of idempotency records that the primary database does not have yet. It
+// builds one new block for each new partition that coordinates any of the keys.
 func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock, readEpoch uint64) error {
 	records, err := idempotency.Entries(block)
 	if err != nil {
@@ -354,8 +356,9 @@ func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock, readEpoch uint64) erro
 			continue
 		}
 		m.numbers[i]++
-		// Reuse the block's original time. Each idempotency key is then indexed as before, so the
-		// old partition's idempotency bounds still cover that key.
+		// Reuse the block's original time, so that the database indexes each idempotency key in the same way
+		// as before. The old partition's IdempotencyBounds, which tell whether a key needs a database lookup,
+		// then remain valid for these keys.
 		r := blockRecord(m.move.To.Storage, i, m.numbers[i], readEpoch, builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
 		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)

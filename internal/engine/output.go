@@ -168,8 +168,8 @@ func (o *output) spare() []byte {
 	return o.buffer
 }
 
-// use removes the bytes that the caller appended to o.spare() from the free buffer, so that they
-// are not overwritten, and returns them.
+// use takes the result of marshaling into the buffer from o.spare(). It advances o.buffer past raw, so that
+// later records do not overwrite those bytes, and returns raw. It panics if err is not nil.
 func (o *output) use(raw []byte, err error) []byte {
 	if len(raw) <= cap(o.buffer) {
 		o.buffer = o.buffer[len(raw):len(raw)]

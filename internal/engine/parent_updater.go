@@ -60,9 +60,10 @@ func (u *parentUpdater) apply(p *partition, r *rkcyv1.Related) {
 	}
 }
 
-// store caches the new state of a parent, to which update r has been applied. It writes a change
-// only once the unwritten updates are as large as the parent; until then it saves each update as a
-// state record.
+// store caches the new state of a parent, to which update r has been applied. Writing the whole parent for
+// every update would be expensive, so store normally saves only r, as a state record. It emits a change of the
+// parent once the updates saved in this way are as large as the parent, or once their total in the partition
+// exceeds the record size limit.
 func (u *parentUpdater) store(p *partition, after *rkcyv1.Instance, r *rkcyv1.Related) {
 	cfg := &u.env.cfg
 	ofParent, total := p.relations.UnwrittenBytesWith(r)

@@ -41,7 +41,7 @@ type partition struct {
 	touched bool
 
 	instances *cache.Table
-	// state is the log that persists the remaining fields of this group.
+	// state is the log that persists the fields below it, from "locks" through "deferred".
 	state     *statelog.Log
 	locks     *locktable.Table
 	timers    *timers.Queue
@@ -99,7 +99,10 @@ func (p *partition) flush(b *Batch, number uint64) {
 	b.parts = append(b.parts, p.position())
 }
 
-// saveState adds the records that the state topic lacks to a checkpoint batch. limit is Config.StateRecords.
+// saveState adds the state records that the state topic lacks to b, a batch that will be followed by a
+// checkpoint. number is the number of that batch. If the topic holds more than limit records
+// (Config.StateRecords), most of them obsolete, or if a snapshot was requested, saveState adds a full snapshot
+// instead.
 func (p *partition) saveState(b *Batch, number uint64, limit int, nowMs int64) {
 	b.positions = append(b.positions, p.position())
 	if p.state.Save(limit, p.stateEmitter(&b.StateRecords, number)) {

@@ -39,8 +39,8 @@ func (l *EpochLog) Add(offset int64, r *rkcyv1.EpochReport) {
 
 // epochReports tracks the reports of an engine.
 type epochReports struct {
-	// log is Input.EpochLog, until the batch being built is finished. It is nil if that batch may
-	// not have a report.
+	// log is the worker's knowledge of the epoch topic, from Input.EpochLog. Setting it permits the batch
+	// being built to end with an epoch report. It is reset to nil when that batch is finished.
 	log *EpochLog
 	// wanted is the read epoch after the one in which the engine last emitted a change.
 	wanted uint64
@@ -120,8 +120,9 @@ func (o *output) sendBarrier(p *partition, offset int64) {
 	o.send(p.tp.Topic, p.tp.Partition, nil, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: offset}}})
 }
 
-// isLocked reports whether the partition waits for a marker or an outcome, either of which can add a
-// change to a closed read epoch.
+// isLocked reports whether the partition holds locks, and so waits for markers, or waits for the outcome of a
+// transaction whose idempotency key it coordinates (see idempotency.IsAwaited). When such a marker or outcome
+// arrives, it can add a change to a read epoch that the worker has already closed.
 func (p *partition) isLocked() bool { return p.locks.Holders() > 0 || p.keys.running.Awaited() > 0 }
 
 // needsReport reports whether the partition has made progress that its last report does not show.
@@ -163,7 +164,8 @@ func TakeoverReport(bids []*Bid) *rkcyv1.EpochReport {
 	return r
 }
 
-// hasSavedLocks is like isLocked, but examines the state records, so it works while the partition is
+// hasSavedLocks reports whether the partition's state records include a lock, or an idempotency record whose
+// outcome is awaited (see idempotency.IsAwaited). Unlike the isLocked method, it works while the partition is
 // being restored.
 func (p *partition) hasSavedLocks() bool {
 	for _, key := range p.state.Keys() {

@@ -27,8 +27,8 @@ type Recovery struct {
 	Coordinator string
 	// ResponsePartitions is the partition count of the response topic.
 	ResponsePartitions int32
-	// Bounds must cover all idempotency records in the database. Without the bounds, a partition would
-	// treat a key that has already been used as new.
+	// Bounds summarizes the idempotency keys in the database, and must cover all of them. A partition skips
+	// the database lookup for a key outside the bounds, so it would treat a used key that they omit as new.
 	Bounds *rkcyv1.IdempotencyBounds
 	// Pending lists the next visits of the pending transactions in the database.
 	Pending []*rkcyv1.SuspendedVisit

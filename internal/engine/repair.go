@@ -14,8 +14,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// isRepair reports whether v runs a valid repair: the only submitted step of an isolated transaction,
-// with a precondition.
+// isRepair reports whether v runs a valid repair, the built-in command with which an operator replaces the
+// state of an instance. A repair must have a precondition, and must be the only step of an isolated
+// transaction.
 func isRepair(v *rkcyv1.Visit) bool {
 	steps := v.GetTxn().GetSteps()
 	return len(steps) == 1 && steps[0].GetCommand() == protocol.CommandRepair && steps[0].GetPrecondition() != nil && !txnplan.IsSaga(v.GetTxn())
@@ -41,9 +42,10 @@ func (r *runner) repair(p *partition, v *rkcyv1.Visit, t *target, out *runResult
 	return nil
 }
 
-// repair replaces an instance without running a handler. The current state, base, may have been loaded
-// from a row that another program wrote, so the unique indexes and parents may not reflect it. Their
-// updates are therefore derived from RepairPayload.Before instead of base.
+// repair replaces the state of an instance with the state in raw, a serialized RepairPayload, without running
+// a handler. The base argument is the instance's current state. It may have been loaded from a row that
+// another program wrote, in which case the unique indexes and the parents have never seen it. Updates for them
+// are therefore computed from RepairPayload.Before, the state that they last saw.
 func (s *CommandSet) repair(out *runResult, ctx concern.Context, base *rkcyv1.Instance, raw []byte, limit int) error {
 	in, key := &rkcyv1.RepairPayload{}, ctx.Key()
 	if err := (payload{value: raw}).decode("payload", protocol.CommandRepair, in); err != nil {

@@ -24,13 +24,14 @@ import (
 // Restorer rebuilds a partition from its state and storage topics. A takeover has these steps:
 //
 //  1. Pass the records of the state partition to AddState.
-//  2. If the Checkpoint names a writer, seal its journal, replay the Tail, and Follow it. Then pass the
-//     new state records to AddState.
+//  2. If the Checkpoint names a journal writer, seal that writer's journal, resend the effects in its Tail,
+//     and advance the checkpoint with Checkpoint.Follow. Then pass the new state records to AddState.
 //  3. Call SetApplied, and pass the storage records after the applied offset to AddChange.
-//  4. Write the checkpoint of a Bid, and Decide the bid.
+//  4. Create a Bid, which is an attempt to take ownership of the partition. Write its checkpoint, and call
+//     Bid.Decide to learn whether it has won.
 //  5. If the bid has won, write its TakeoverReport, and pass the bid to Engine.Adopt.
 //
-// A Restorer is independent of any engine until step 5, which takes no time per instance.
+// A Restorer is independent of any engine until step 5, whose cost does not depend on the number of instances.
 type Restorer struct {
 	p     *partition
 	state *statelog.Reader
@@ -120,7 +121,9 @@ func (r *Restorer) Bid(first Checkpoint) *Bid {
 // AddState applies the next record of the state partition. For each key, the record with the
 // highest sequence number wins, because a former owner's records can arrive late.
 func (r *Restorer) AddState(rec record.Record) error {
-	if r.state.Next() == 0 && !rec.Time.IsZero() { // frequent takeovers must not postpone the next snapshot
+	if r.state.Next() == 0 && !rec.Time.IsZero() {
+		// Use the time of the oldest state record as the time of the last snapshot. If it were the time of the
+		// takeover, frequent takeovers would keep postponing the next snapshot.
 		r.p.checkpoints.snapshotMs = rec.Time.UnixMilli()
 	}
 	r.state.Advance(rec.Offset)

@@ -23,9 +23,10 @@ type outbound struct {
 	counts map[record.TopicPartition]uint64
 }
 
-// assign sets the writer id and sequence number of each message, except forwarded requests, which
-// keep their own. If the engine owns only retired partitions, messages stay unnumbered. That is
-// safe because the other records that it forwards are idempotent.
+// assign sets the writer id and sequence number of each message, except requests forwarded from a retired
+// topic, which keep their own. A retired partition (one replaced by repartitioning) cannot be named as the
+// sender, so if the engine owns no other kind, the messages get no sequence number. That is safe: such an
+// engine only forwards records, and those that are not requests are idempotent.
 func (o *outbound) assign(env *environment, messages []record.Record) {
 	if len(messages) == 0 {
 		return

@@ -15,10 +15,11 @@ import (
 
 // sizeLimits derives the engine's size limits, in bytes, from the size R of the largest transaction record.
 //
-// A batch cannot exceed commit, because the engine counts every record in output.bytes and works in bounded
-// steps. A step runs one visit, commits one lock, ends one waiter, or applies one relation update. It
-// starts only while the batch is below full. Work that remains is resumed in the next batch or sent through
-// the log. The largest step is a last visit:
+// A batch cannot exceed 16 R (the commit method), because the engine counts every record in output.bytes and
+// works in units of bounded size. A unit runs one visit, commits one lock, ends one waiter, or applies one
+// relation update. It starts only while the batch is smaller than R (the full method). Work that remains is
+// resumed in the next batch or sent through the log. The largest unit is the last visit of a transaction,
+// after which the batch holds at most:
 //
 //	the batch so far, and queued local visits               3 R
 //	its change or lock                                      2.25 R

@@ -44,7 +44,8 @@ type Input struct {
 
 	// Config is the current set of config instances for handlers. Pass it with every Step.
 	Config *concern.ConfigSet
-	// Fenced is the set of edges whose new transactions are rejected. Pass it with every Step.
+	// Fenced holds the ids of the edges that were excluded from the platform for not acknowledging a change;
+	// see docs/design/platform-topic.md. The engine rejects their new transactions. Pass it with every Step.
 	Fenced map[uint64]bool
 }
 

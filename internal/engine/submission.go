@@ -72,9 +72,11 @@ func (d *dispatcher) takeDeclined() (declined []*Submission) {
 	return declined
 }
 
-// wouldOvertake reports whether a submitted message could overtake a record in the log that it depends
-// on: an update of a parent, a marker whose effect a read must see, or the outcome for its idempotency
-// key. It is also true for invalid messages, so that their dead letters have an offset.
+// wouldOvertake reports whether running a directly submitted message now could overtake a record that it
+// depends on and that is still unread in the log. Such a record may be a child's update of the parent instance
+// being visited, a marker whose effect a read must see, or the outcome of an earlier transaction with the same
+// idempotency key. wouldOvertake also returns true for an invalid message, which must go through the log so
+// that its dead letter has an offset.
 func (d *dispatcher) wouldOvertake(m *message) bool {
 	p := m.part
 	switch {

@@ -134,8 +134,9 @@ func (x *executor) apply(p *partition, v *rkcyv1.Visit, t *target, result *runRe
 	return nil
 }
 
-// proceed forwards the next visit of a transaction, or ends the transaction. See the resolve method
-// for the meaning of viaLog.
+// proceed forwards the next visit of a transaction, or ends the transaction. If it ends, the markers for the
+// partitions in viaLog go through the log even if this engine owns those partitions, so that they arrive after
+// the messages that were just sent there.
 func (x *executor) proceed(p *partition, v *rkcyv1.Visit, t protocol.Transition, viaLog ...record.TopicPartition) {
 	if t.Next != nil {
 		x.forward(p, t.Next)
@@ -181,9 +182,10 @@ func changeOf(c *Concern, v *rkcyv1.Visit, t *target, result *runResult) *rkcyv1
 // commit. It returns the partitions that the messages go to.
 func (x *executor) sendParentUpdates(updates []*rkcyv1.Related) []record.TopicPartition {
 	if len(updates) > 0 {
-		// The visits in progress were read from the log before these updates were appended, but
-		// they may see this commit. Clear their via fields, so that they cannot bypass the log and
-		// reach a parent ahead of the updates.
+		// The current visit and the queued local visits were read from the log before these updates were
+		// appended to it, but they may see the effects of this commit. They must therefore not bypass the log
+		// and reach a parent ahead of the updates. Clearing the field that permits this shortcut,
+		// executor.via, and its copy in each queued visit prevents that.
 		x.via = nil
 		for i := range x.local {
 			x.local[i].via = nil

@@ -114,8 +114,9 @@ func (i *idempotent) produce(ctx context.Context, m *kafka.Message, sender repor
 	return i.enqueue(m, sender)
 }
 
-// produceFirst queues m as the first record of its partition. If the partition already has a first
-// record, produceFirst returns that record and does not queue m.
+// produceFirst queues m if it is the first record that this producer sends to its partition, and tracks it as
+// a firstRecord. If an earlier record is already in flight or acknowledged there, produceFirst returns that
+// record's firstRecord and does not queue m.
 func (i *idempotent) produceFirst(m *kafka.Message, sender reporter) (earlier *firstRecord, err error) {
 	tp := record.TopicPartition{Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition}
 	i.firstMu.Lock()

@@ -263,9 +263,9 @@ func (a *Admin) LowWatermarks(ctx context.Context, tps []record.TopicPartition) 
 // crashes the process.
 const leaderTimeout = 30 * time.Second
 
-// coordinatorTimeout is like leaderTimeout, for requests to a group coordinator. It is the maximum
-// that the library accepts. If the coordinator is found after the request has expired, the library
-// uses the request after freeing it (rd_kafka_admin_coord_request).
+// coordinatorTimeout is the library's timeout for requests to a group coordinator. Never pass the context's
+// deadline instead: if the coordinator is found after the request has expired, the library uses the request
+// after freeing it (rd_kafka_admin_coord_request). The value is the maximum that the library accepts.
 const coordinatorTimeout = time.Hour
 
 // locate makes the library look up the partition leaders of each topic, unless it has already done

@@ -33,7 +33,8 @@ func newGroupView(cfg Config, group string) (*groupView, error) {
 	return g, nil
 }
 
-// positions retries until the coordinator responds or ctx is done.
+// positions returns the group's committed positions in the given partitions. It retries until the coordinator
+// responds or ctx is done.
 func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	for {
 		got, err := g.c.Committed(toKafkaPartitions(tps), int(min(timeout(ctx), 2*time.Second).Milliseconds()))

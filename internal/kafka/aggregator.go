@@ -101,7 +101,9 @@ func NewAggregator(cfg Config, owner Owner) (*Aggregator, error) {
 	return &Aggregator{p: p, owner: owner, lanes: map[record.TopicPartition]*lane{}}, nil
 }
 
-// Send is like Producer.Send. It implements txnclient.Sender.
+// Send adds a record to the send queue of its partition, and waits until the partition's owner or the brokers
+// have confirmed it. It implements txnclient.Sender: an error without errdetail.OutcomeUnknown means that the
+// record was not written.
 func (p *Aggregator) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
 	if value == nil { // an aggregated record cannot hold a tombstone

@@ -66,8 +66,10 @@ func (p *Producer) Deliver(ctx context.Context, lists ...[]record.Record) *Deliv
 	return d
 }
 
-// sendOrder flattens groups of records, one group per partition. Records that must wait for a
-// partition's first record go to the end, so that all first records are in flight together.
+// sendOrder flattens groups of records, one group per partition, into the order in which to send them. When
+// the producer writes to a partition for the first time, later records must wait until the first is
+// acknowledged (see firstRecord). Those later records go to the end of the result, so that the first records
+// of all such partitions are in flight together.
 func (i *idempotent) sendOrder(groups [][]*record.Record) []*record.Record {
 	var waiting [][]*record.Record
 	for n, g := range groups {
@@ -78,7 +80,8 @@ func (i *idempotent) sendOrder(groups [][]*record.Record) []*record.Record {
 	return slices.Concat(append(groups, waiting...)...)
 }
 
-// queue is like produce, but blocks while the library's queue is full.
+// queue hands a record to the library by calling i.produce, and retries for as long as the library's queue is
+// full and ctx is not done. The record's outcome is reported to sender later.
 func (i *idempotent) queue(ctx context.Context, m *kafka.Message, sender reporter) error {
 	for {
 		err := i.produce(ctx, m, sender)

@@ -37,8 +37,8 @@ func NewFollower(cfg Config) (*Follower, error) {
 // Started reports whether a partition is being read.
 func (f *Follower) Started(tp record.TopicPartition) bool { return f.started[tp] }
 
-// Start starts to read partitions at the given offsets. None of them may be started. If an offset is
-// not in the log, reading starts at the oldest retained record.
+// Start starts to read partitions at the given offsets. The Follower must not already be reading any of them.
+// If an offset is not in the log, reading starts at the oldest retained record.
 func (f *Follower) Start(from map[record.TopicPartition]int64) error {
 	var tps []kafka.TopicPartition
 	for tp, offset := range from {

@@ -20,8 +20,8 @@ func (at Position) Done() int64 {
 	return at.Offset
 }
 
-// AppliedPosition returns the position that a group commits to publish an applied offset, which its
-// database had at the given read epoch.
+// AppliedPosition encodes a database's applied offset, and the read epoch that the database had reached at
+// that offset, as a Position. Storage workers commit it to their consumer group to publish their progress.
 func AppliedPosition(a record.AppliedOffset, readEpoch uint64) Position {
 	return Position{Offset: a.Next, Metadata: fmt.Sprint(a.Number, " ", readEpoch)}
 }

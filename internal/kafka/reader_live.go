@@ -33,8 +33,9 @@ func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]
 	return r.readMany(ctx, from, until, 0, fn)
 }
 
-// FollowMany is like Config.Live but uses the clients of r. If no end offsets are given, it
-// collects records for up to 100 ms before it calls fn.
+// FollowMany calls fn with batches of records from several partitions, using the clients of r. The "from" and
+// "until" maps give the start and end offsets, as for Config.Live. If the "until" map is nil, FollowMany reads
+// until ctx is done, and collects records for up to 100 ms before each call of fn.
 func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
 	if until != nil {
 		return r.readMany(ctx, from, until, 0, fn)

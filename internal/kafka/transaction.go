@@ -16,8 +16,9 @@ import (
 // positions in the same Kafka transaction. Consumers with isolation.level=read_committed see each
 // record once.
 //
-// A Transactor is not safe for concurrent use, and must be closed after an error. The committed
-// positions of a group with AwaitTransactions then show whether the last transaction committed.
+// A Transactor is not safe for concurrent use, and must be closed after an error. To learn whether the last
+// transaction committed, call Group.Committed on a group that has the AwaitTransactions option set: the positions
+// have advanced only if it did.
 type Transactor struct {
 	*idempotent
 }
@@ -81,8 +82,9 @@ func (t *Transactor) commit(ctx context.Context, records []record.Record, g *Gro
 	if err := t.p.SendOffsetsToTransaction(ctx, offsetsOf(at), member); err != nil {
 		return err
 	}
-	// Wait for our own check of the delivery reports. CommitTransaction alone would trust the
-	// library's, which can be false; see ackChecker.
+	// Wait until ackChecker has confirmed from the delivery reports that every record was written.
+	// CommitTransaction alone would trust librdkafka, which can report success for a record that no broker has
+	// stored.
 	if _, err := d.Wait(ctx); err != nil {
 		return err
 	}

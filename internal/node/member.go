@@ -28,8 +28,8 @@ func (r Roles) names() (names []string) {
 	return names
 }
 
-// newMember creates the node's Member, which follows the platform topic and passes each new state
-// to the node's components.
+// newMember creates the member.Member that represents this node in the platform topic. It follows that topic, and
+// passes new pauses and newly published platform versions to the node's components.
 func (n *Node) newMember(router *topology.Router) *member.Member {
 	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr(), Edge: n.edgeID}
 	self.Host, _ = os.Hostname()

@@ -207,9 +207,9 @@ func (c *components) supervise(ctx context.Context, name string, run func(contex
 	c.Go(func() { supervise.Run(ctx, c.logger, name, run) })
 }
 
-// wait waits for all components to stop. The components of an evicted process may hang, so once the
-// channel evicted is closed, wait gives up after the grace period. That period must be long enough
-// for the components' consumer group sessions to expire.
+// wait waits for all components to stop. The evicted channel is closed if the process must stop working (see
+// member.Member.Evicted). Its components may then hang, so wait gives up after the grace period. That period must
+// be long enough for the components' consumer group sessions to expire.
 func (c *components) wait(evicted <-chan struct{}, grace time.Duration) {
 	done := make(chan struct{})
 	go func() {

@@ -134,7 +134,9 @@ func (r *processorRole) start(ctx context.Context, m *member.Member, names topol
 	}
 	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return r.versions.WatchRepartitions(ctx, r.cfg.log(), names) })
 	c.supervise(ctx, "processor", func(ctx context.Context) error {
-		if !await(ctx, configsLoaded) || !await(ctx, m.Announced()) { // by then the member has read all earlier pauses
+		// Once m.Announced is closed, the node has read every pause that was published before it joined, so the
+		// processor does not start a partition that an operator has already paused.
+		if !await(ctx, configsLoaded) || !await(ctx, m.Announced()) {
 			return nil
 		}
 		return r.versions.Run(ctx, r.cfg.Logger, func(ctx context.Context, v *rkcyv1.PlatformVersion) error { return r.run(ctx, m, v) })
@@ -163,7 +165,7 @@ func (r *processorRole) followConfigs(ctx context.Context, names topology.Names,
 	return err
 }
 
-// run runs a processor on the topics of one version until ctx is done.
+// run creates a processor for the topics of the published platform version v, and runs it until ctx is done.
 func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.PlatformVersion) error {
 	for _, c := range v.GetConfig().GetConcerns() {
 		for _, retired := range c.GetRetired() {

@@ -90,7 +90,8 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 	c.Go(func() { n.serveInbox(ctx, router, c) })
 }
 
-// runWriter runs the storage worker of a target, and reports its status through the given readers.
+// runWriter runs the storage worker of a target. It sets the status function of each storageReader in readers to
+// report the worker's status for that reader's Concern.
 func (n *Node) runWriter(ctx context.Context, target string, readers []*storageReader) error {
 	w, err := writer.New(writer.Config{
 		Stream: n.cfg.log(), Published: n.published, Target: n.targets[target], TargetName: target, SessionTimeout: n.cfg.SessionTimeout,
@@ -157,7 +158,9 @@ func (c Config) eventEncoder(concern string) changehandler.Encoder {
 
 // serveInbox serves the inbox of the primary database until ctx is done.
 func (n *Node) serveInbox(ctx context.Context, router *topology.Router, c *components) {
-	if !await(ctx, n.member.Announced()) { // by then the member has read all earlier pauses
+	// Wait until the node has read its own announcement in the platform topic. It then knows every pause that
+	// was published before it joined.
+	if !await(ctx, n.member.Announced()) {
 		return
 	}
 	primary := n.cfg.Platform.Primary().GetName()

@@ -14,10 +14,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// placeBids tries to take ownership of partitions. For each bid, at most one per partition, it appends the
-// checkpoint that begins the partition's next epoch, and sets the bid's Offset and Err. A bid wins if its
-// checkpoint is the first of that epoch in the log. The checkpoint of a failed bid may still have become the
-// partition's current one, but the caller must not use its epoch.
+// placeBids tries to take ownership of partitions. A bid is an attempt to become a partition's owner by appending
+// the checkpoint that begins its next epoch; it wins if that checkpoint is the first of the epoch in the log.
+// placeBids appends the checkpoint of each bid, at most one per partition, and sets the bid's Offset and Err. The
+// checkpoint of a failed bid may still have become the partition's current one, but the caller must not use its
+// epoch.
 func placeBids(ctx context.Context, stream kafka.Config, p *kafka.Producer, bids []*engine.Bid) {
 	records := make([]record.Record, len(bids))
 	for i, b := range bids {

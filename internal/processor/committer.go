@@ -52,7 +52,8 @@ type committer struct {
 	journal *journal.Journal
 	// buffer is reused to marshal batches. It belongs to the goroutine that runs commit.
 	buffer []byte
-	// fast and bulk are the worker's two producers; see member.
+	// fast is the producer for records that a caller waits for: journal records, messages and responses. bulk is
+	// the producer for flushed effects, and has a longer linger time. Both belong to the worker's member struct.
 	fast, bulk *kafka.Producer
 	// report passes the epoch report of a batch to the epoch topic. It must not block.
 	report func(*rkcyv1.EpochReport)
@@ -91,10 +92,11 @@ type committedBatch struct {
 	batch *engine.Batch
 	// from is the journal offset after the batch.
 	from int64
-	// bytes is the batch's share of committer.capacity.
+	// bytes is the size of the batch's journal record, capped at maxUndeliveredBytes. The batch holds that much of
+	// the semaphore committer.capacity until it is delivered.
 	bytes int64
-	// copies are the batch's submissions, to be written to their process partitions; see
-	// engine.Batch.Copies.
+	// copies are the batch's requests that edges submitted directly, bypassing the log. They are appended to their
+	// process partitions afterward, so that readers of the log see them; see engine.Batch.Copies.
 	copies []record.Record
 	// messages tracks the delivery of the batch's messages.
 	messages *kafka.Delivery

@@ -58,8 +58,8 @@ type database struct {
 	allStale bool
 }
 
-// fill transfers the applied offsets, stale keys and offers collected since the last call to the
-// engine's input.
+// fill moves the results of background work since the last call into the engine's input: the applied offsets, the
+// keys of rows that other programs have changed, and the rows that direct reads have loaded and offer for caching.
 func (d *database) fill(in *engine.Input) {
 	d.mu.Lock()
 	in.Applied, in.Stale, in.AllStale = d.applied, d.stale, d.allStale
@@ -167,7 +167,9 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 		}
 		applied := map[record.TopicPartition]uint64{}
 		for tp, at := range positions {
-			d.member.cfg.Loader.Require(at.ReadEpoch()) // must come first: later loads need the changes that the engine evicts
+			// Call Require before the engine learns the applied offset. The engine may then evict the instances whose
+			// changes were applied, so later loads must fail on a database that lacks those changes.
+			d.member.cfg.Loader.Require(at.ReadEpoch())
 			applied[processOf[tp]] = at.AppliedOffset().Number
 		}
 		d.mu.Lock()

@@ -226,7 +226,8 @@ type miss struct {
 	index  int
 	key    string
 	source *servedView
-	// version is the version of the view at the lookup; see engine.Offer.
+	// version is the version of the committed view at the lookup that missed. The engine uses it to avoid caching
+	// a loaded row that may have become out of date in the meantime; see engine.Offer.
 	version uint64
 }
 
@@ -261,7 +262,7 @@ func errNotOwner(concern, key string) *txn.Error {
 	return txn.Errorf(errcode.Unavailable, "this processor does not currently own %s %q; send the read to its owner", concern, key).With(errdetail.NotOwner, "true")
 }
 
-// serveDirect opens an adopted partition to direct reads and submissions.
+// serveDirect opens a partition that the worker has just taken over to direct reads and direct submissions.
 func (w *worker) serveDirect(tp record.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.views.open(tp, &servedView{view: view, worker: w})

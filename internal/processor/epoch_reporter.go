@@ -35,8 +35,9 @@ type epochReporter struct {
 	queued *rkcyv1.EpochReport
 }
 
-// permit returns the value for engine.Input.EpochLog, which is nil until the next report is allowed.
-// It must be called on the worker goroutine.
+// permit returns the worker's current knowledge of the epoch topic, for engine.Input.EpochLog. It returns nil if
+// the last report is more recent than reportInterval, which keeps the engine from producing another report yet. It
+// must be called on the worker goroutine.
 func (r *epochReporter) permit() *engine.EpochLog {
 	if time.Since(r.lastReport) < reportInterval {
 		return nil

@@ -15,8 +15,8 @@ import (
 // earlier, so the session cannot expire during the lease. It is safe for concurrent use.
 type lease struct {
 	mu sync.Mutex
-	// assignment counts the assignments that have ended. A renewal that was requested during an
-	// earlier assignment is ignored.
+	// assignment is the number of the current partition assignment; lease.end increments it. A renewal carries the
+	// number that was current when it was requested, and is ignored if the number has changed since.
 	assignment uint64
 	until      time.Time // expiry, with a monotonic clock reading
 }

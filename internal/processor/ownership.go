@@ -67,8 +67,8 @@ func (w *worker) releaseJournal() {
 	w.pipeline.release()
 }
 
-// onAssigned starts to restore newly assigned partitions. The consumer keeps them paused until they
-// are adopted.
+// onAssigned starts to restore newly assigned partitions. The consumer keeps each of them paused until it has been
+// restored and worker.adopt has started it.
 func (w *worker) onAssigned(tps []record.TopicPartition) {
 	w.cfg.Logger.Info("partitions assigned", "partitions", len(tps))
 	w.member.add(tps)
@@ -180,8 +180,8 @@ func (w *worker) adopt() {
 	}
 	position, err := w.retainedPosition()
 	if err != nil {
-		// The worker has no journal now. A restore acquires a journal only at an earlier step,
-		// which these restores have passed, so start them again.
+		// retainedPosition has released the worker's journal and failed to acquire another. A journal is acquired
+		// during a restore, but the restores of these partitions have already finished, so run them again.
 		w.cfg.Logger.Warn("cannot acquire a journal; restoring the partitions again", "error", err)
 		w.restart()
 		return
@@ -212,8 +212,9 @@ func (w *worker) adopt() {
 	}
 }
 
-// bidFor places a bid for each restored partition and reports the winning ones to the epoch topic.
-// It returns the bids with their outcomes.
+// bidFor tries to become the owner of each restored partition by placing a bid: it appends a checkpoint with the
+// partition's next epoch, which wins if it is the first of that epoch. It reports the partitions that it has won
+// to the epoch topic, and returns the bids with their outcomes.
 func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPosition) []*engine.Bid {
 	bids := make([]*engine.Bid, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}

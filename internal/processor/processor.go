@@ -43,7 +43,8 @@ type Served struct {
 	Definition concern.Definition
 	// Topics are the Concern's current topics.
 	Topics engine.Topics
-	// Generation is the generation of Topics.
+	// Generation identifies the set of topics in Topics. Each repartitioning of the Concern creates a new
+	// generation.
 	Generation uint32
 	// Partitions is the number of partitions of Topics.
 	Partitions int32
@@ -233,7 +234,8 @@ type Processor struct {
 	workers []*worker
 
 	views viewSet
-	// attempts is the engine.Config.Exclusive lock that all workers share.
+	// attempts is shared by all workers as engine.Config.Exclusive. After repeated crashes, an engine holds it
+	// while it runs a handler, so that the next crash of the process can be attributed to a single visit.
 	attempts sync.Mutex
 }
 

@@ -62,7 +62,9 @@ func Recover(
 		bids[i], offsets[tp] = &engine.Bid{Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read}, groupPosition(c)
 		bids[i].First.Announcement = max(c.Announcement, announcement)
 	}
-	if err := group.Commit(offsets); err != nil { // confirms the membership, as in worker.bidFor
+	// A successful offset commit proves that the caller was still a group member after it read the checkpoints,
+	// so the takeover below cannot displace a later owner.
+	if err := group.Commit(offsets); err != nil {
 		return nil, err
 	}
 	placeBids(ctx, stream, producer, bids)

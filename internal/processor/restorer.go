@@ -36,7 +36,8 @@ type restorer struct {
 	tails tailCache
 }
 
-// restoredPartition is the result of a successful restore, ready for a bid.
+// restoredPartition is the result of a successful restore. The worker does not own the partition yet: worker.adopt
+// must first append the checkpoint that begins the partition's next epoch.
 type restoredPartition struct {
 	ctx       context.Context //nolint:containedctx // shows whether the restore was canceled
 	partition record.TopicPartition
@@ -86,9 +87,11 @@ func (rs *restorer) start(tp record.TopicPartition) {
 	}()
 }
 
-// takeOver performs the steps of "Taking over a partition" in docs/design/checkpoints.md, except
-// for the bid, which worker.adopt places. It returns the restored partition and the previous
-// owner's checkpoint, advanced to the end of its journal.
+// takeOver rebuilds a partition from the log. It reads the state partition, seals and replays the previous owner's
+// journal, acquires a journal for this worker, and reads the changes that the primary database lacks. The last
+// step of a takeover, appending the checkpoint with the next epoch, is left to worker.adopt; see "Taking over a
+// partition" in docs/design/checkpoints.md. takeOver returns the restored partition and the previous owner's
+// checkpoint, advanced to the end of its journal.
 func (rs *restorer) takeOver(ctx context.Context, tp record.TopicPartition) (*engine.Restorer, engine.Checkpoint, error) {
 	began := time.Now()
 	served := rs.member.p.served[tp.Topic]
@@ -250,8 +253,8 @@ func (rs *restorer) readChanges(ctx context.Context, reader *kafka.Reader, r *en
 	return err
 }
 
-// checkGenerations returns an error if a repartitioning has replaced the worker's topics, or if the
-// repartitioning named in c could still do so.
+// checkGenerations returns an error if a repartitioning has replaced the worker's topics, or if the repartitioning
+// that is recorded in the checkpoint c could still do so. It checks nothing if c records no repartitioning.
 func (rs *restorer) checkGenerations(ctx context.Context, c engine.Checkpoint) error {
 	if c.Announcement == 0 {
 		return nil

@@ -54,7 +54,8 @@ func restoreCondition(tp record.TopicPartition, err error) engine.Condition {
 	}
 }
 
-// stallSet holds the current conditions of a worker. The zero value is empty. It is safe for
+// stallSet holds the current conditions of a worker. A condition is a reason why a partition makes no progress; it
+// is reported as a Stall once it has lasted for its grace period. The zero value is empty. A stallSet is safe for
 // concurrent use, so it can be read while the worker's goroutine is blocked.
 type stallSet struct {
 	mu      sync.Mutex
@@ -69,7 +70,8 @@ type stallKey struct {
 type observedCondition struct {
 	engine.Condition
 	since time.Time
-	// derived is set if the condition came from setDerived.
+	// derived is set if the condition was computed from the state of the worker and its engine. Such a condition
+	// ends as soon as a call to stallSet.setDerived no longer lists it.
 	derived bool
 }
 

@@ -36,8 +36,9 @@ type recoveredTail struct {
 	done chan struct{}
 }
 
-// read returns the tail that follows c, once its journal is sealed and its effects are
-// acknowledged. It starts the recovery unless another restore already has.
+// read returns the journal tail of the checkpoint c: the commits that the previous owner made after c. It waits
+// until that owner's journal is sealed and the commits' effects have been sent again and acknowledged. It starts
+// this recovery unless the restore of another partition already has.
 func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint) (*recoveredTail, error) {
 	at := c.TailStart()
 	t.mu.Lock()
@@ -66,7 +67,9 @@ func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint)
 	}
 }
 
-// recoverJournal confirms the group membership and then replays the journal that c names into t.
+// recoverJournal reads into t the commits that the previous owner made after the checkpoint c, and sends their
+// effects again; see replayJournal. Because this seals the previous owner's journal, it first confirms that the
+// worker is still a member of the consumer group.
 func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
 	if err := rs.member.confirmMembership(); err != nil {
 		return nil, err

@@ -88,7 +88,8 @@ type stepBatch struct {
 // stepTimes holds the timestamps of one execution of a step.
 type stepTimes struct {
 	command *commandTelemetry
-	// queued is zero if the step did not come through the log.
+	// queued is the timestamp of the log record that carried the step, or zero if the step did not come through
+	// the log. began and ended are the start and end of the step's execution.
 	queued, began, ended time.Time
 	traced               *tracedStep // nil unless the trace is sampled
 }

@@ -192,8 +192,8 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		return err
 	}
 	if w.pipeline.inFlight == nil {
-		// Tick can run handlers, so it is called here but not in drain: a handler that hangs during a rebalance cannot
-		// be abandoned.
+		// Engine.Tick can run command handlers, so it is called here but not in worker.drain. That method runs
+		// during a rebalance, when the worker could not abandon a handler that hangs.
 		w.engine.Tick()
 		w.startCommit(w.checkpointer.due())
 		w.publish()
@@ -201,8 +201,9 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	return nil
 }
 
-// await waits for one event and handles it. If full is set, it accepts no submissions or call
-// results.
+// await waits for one event, such as the result of a poll or of a commit, and handles it. The full argument is
+// true if the worker takes no more input for now; await then accepts no submissions and no results of external
+// calls.
 func (w *worker) await(tick <-chan time.Time, full bool) error {
 	submissions, callResults := w.submissions, w.calls.results
 	if full {

@@ -21,7 +21,7 @@ type Decoder struct {
 // statePartition tracks which records of a state partition are live.
 type statePartition struct {
 	order order.State
-	// owners maps the key of each live record to the transactions that wait on it.
+	// owners maps the key of each live state record to the transactions that have a Wait for that record.
 	owners map[string][]txn.ID
 }
 
@@ -87,7 +87,9 @@ func (d *Decoder) decodeState(topic Topic, r *record.Record, fn func(*Entry)) {
 	})
 }
 
-// eachWait calls fn for each transaction that waits on a state record.
+// eachWait calls fn with the ID and state of each transaction that the state record m keeps track of: the holder
+// of a lock, the transaction of a suspended visit or, for an idempotency record without an outcome, the original
+// transaction and each retry that waits for it.
 func eachWait(m *rkcyv1.StateRecord, fn func(id []byte, state string)) {
 	switch k := m.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:

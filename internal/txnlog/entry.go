@@ -82,8 +82,8 @@ func Decode(kind Kind, r *record.Record) (*Entry, error) {
 		id = m.GetTxnId()
 	case KindResponse:
 		m := &rkcyv1.Response{}
-		// A response with a partition answers a request for that partition's position. It belongs to no
-		// transaction, so skip it.
+		// If the partition field is set, the response answers a request for that partition's position. Such a response
+		// belongs to no transaction, so leave the entry without an ID and a response.
 		if err = proto.Unmarshal(r.Value, m); m.GetPartition() == nil {
 			id, e.Response = m.GetTxnId(), m
 		}

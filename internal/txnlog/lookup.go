@@ -19,7 +19,8 @@ type Lookup struct {
 	next Offsets
 }
 
-// Lookup reads the responses of a transaction that are in the log now.
+// Lookup returns a Lookup for the transaction with the given ID, after reading the responses that the log already
+// contains for it. It does not wait for further responses.
 func (r Reader) Lookup(ctx context.Context, id txn.ID) (*Lookup, error) {
 	s, err := r.Since(ctx, r.Log.Layout().Partitions(KindResponse), id.Time().Add(-ClockSkew))
 	if err != nil {

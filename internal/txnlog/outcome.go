@@ -127,8 +127,8 @@ func (d *Decision) add(r *rkcyv1.Response, rank Rank) {
 	}
 }
 
-// Marker returns the marker for a lock of the given attempt, or nil if it is unknown how that
-// attempt ended.
+// Marker returns the commit or abort marker that releases a lock taken by the given attempt of the transaction, or
+// nil if it is unknown how that attempt ended.
 func (d Decision) Marker(id txn.ID, attempt uint32) *rkcyv1.Marker {
 	switch {
 	case attempt <= d.AbortedThrough:

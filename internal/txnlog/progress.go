@@ -113,7 +113,8 @@ func (p *Progress) learn(v *rkcyv1.Visit) {
 	p.noReplyTo = v.GetTxn().GetReplyTo() == nil
 }
 
-// visitEvents returns events for the steps that ran, or were undone, before the visit e was written.
+// visitEvents handles e, an entry that holds a visit. It returns events for the steps that ran, or were
+// compensated, before that visit was written to the log, and that have not been reported yet.
 func (p *Progress) visitEvents(e *Entry) (out []*edgev1.TransactionEvent) {
 	v := e.Visit
 	if v.GetCheckIdempotency() || v.GetAttempt() < p.attempt {

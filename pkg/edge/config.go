@@ -36,9 +36,9 @@ type Config struct {
 	// MaxInFlight limits concurrent requests across all protocols. Further requests fail with
 	// RESOURCE_EXHAUSTED. Default 4096.
 	MaxInFlight int
-	// Callers sets per-caller limits; see CallerLimit. A caller's share is a percentage, which
-	// applies separately to each of MaxInFlight, MaxWatches and WebSocket.MaxConnections. By
-	// default, callers are not limited.
+	// Callers sets per-caller limits; see platformv1.CallerLimit. An entry can limit a caller to a share of the
+	// server's capacity. The share is a percentage, which applies separately to each of MaxInFlight, MaxWatches and
+	// WebSocket.MaxConnections. By default, callers are not limited.
 	Callers []*platformv1.CallerLimit
 	// Clock is the time source for rate limits. Default time.Now.
 	Clock func() time.Time

@@ -21,8 +21,8 @@ type ChangeHandler = struct {
 	Name string
 	// Message is the type of the Concern's instances.
 	Message protoreflect.FullName
-	// If All is true, a new handler starts at the oldest change in the log. Otherwise it starts at
-	// the first change that is committed after the handler is published.
+	// If All is true, a new handler starts at the oldest change in the log. Otherwise it starts at the first change
+	// that is committed after the handler has been added to the platform's published configuration.
 	All bool
 	// Do handles one serialized change.
 	Do func(context.Context, *rkcyv1.Change) error
@@ -62,8 +62,8 @@ type Change[M proto.Message] struct {
 // delays only later changes to the same instance. Delivery is at least once: after a crash, the
 // function may receive a change again, and can recognize it by its ID.
 //
-// A new change handler receives the changes committed after it is published. Set All on the result
-// to also receive the earlier changes that the log still retains.
+// A new change handler receives the changes committed after it has been added to the platform's published
+// configuration. Set All on the result to also receive the earlier changes that the log still retains.
 func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) error) ChangeHandler {
 	var none M
 	message := none.ProtoReflect().Type()

@@ -16,8 +16,8 @@ type InboxRequest struct {
 	Concern, Key, Command string
 	// Payload is the command's payload in JSON.
 	Payload []byte
-	// Begun is the time of the first attempt to run the command. It is zero if no earlier attempt
-	// can have taken effect.
+	// Begun is the time of the first attempt to run the command whose outcome is still unknown. It is zero if the
+	// command has not been attempted yet, or if all earlier attempts are known to have had no effect.
 	Begun time.Time
 }
 

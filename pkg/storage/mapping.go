@@ -110,8 +110,8 @@ func (m Mapping) Validate() error {
 	return nil
 }
 
-// checkColumns returns the problems with a list of columns. seen holds the names that are already
-// taken.
+// checkColumns returns the problems with a list of columns. The map "seen" holds the column names that are
+// reserved or already in use; checkColumns adds the names of these columns to it.
 func checkColumns(columns []Column, seen map[string]bool) (errs []error) {
 	keys := 0
 	for _, c := range columns {

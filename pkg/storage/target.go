@@ -56,7 +56,7 @@ type Position struct {
 	// all earlier read epochs. Read epochs are ticks of a logical clock: all changes of a transaction
 	// belong to the same read epoch, so the target holds only whole transactions.
 	ReadEpoch uint64
-	// Time is when that read epoch began, by the clock of a processor.
+	// Time is when ReadEpoch began, according to the clock of a processor.
 	Time time.Time
 	// Frontier is the state from which a storage worker resumes. It is opaque to the target.
 	Frontier []byte

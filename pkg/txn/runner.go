@@ -29,8 +29,9 @@ const MaxTimeout = 24 * time.Hour
 // plan is returned as an Error with errcode.Aborted and the detail errdetail.Plan set to
 // "explained". Nothing is written.
 //
-// Read-only transactions do run, because the request's next transaction may depend on their
-// results. Their plans precede the plan of the first transaction that writes.
+// Read-only transactions are both described and run, because the caller may need their results to build its next
+// transaction. Run returns those results normally and saves the plans. For the first transaction that writes, the
+// message of the returned Error lists the saved plans, followed by that transaction's own plan.
 func WithExplain(ctx context.Context) context.Context {
 	return txnctx.WithExplanation(ctx)
 }

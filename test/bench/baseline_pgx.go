@@ -69,8 +69,8 @@ const (
 
 var errShort = errors.New("not enough money")
 
-// trade reads both rows, checks the balances, and writes both rows in one transaction. lock is
-// either empty or " FOR UPDATE".
+// trade reads the rows of the characters lhs and rhs, checks their balances, and writes both rows, all in one
+// transaction. The lock argument is a suffix for the SELECT statements: either empty or " FOR UPDATE".
 func (b *baseline) trade(ctx context.Context, level pgx.TxIsoLevel, lock string, lhs, rhs string, gold, faction int64) error {
 	return pgx.BeginTxFunc(ctx, b.pool, pgx.TxOptions{IsoLevel: level}, func(tx pgx.Tx) error {
 		money := map[string]*[2]int64{lhs: {}, rhs: {}}

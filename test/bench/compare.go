@@ -79,7 +79,7 @@ func compareResults(recorded, run *result, tolerance float64, out io.Writer) err
 // better returns the relative improvement of a ratio, which is negative for a regression.
 func better(old, now ratio) float64 {
 	if old.Less {
-		if old.Value <= 0 || now.Value <= 0 { // memory ratios subtract the cache size from the RSS, so they can be negative
+		if old.Value <= 0 || now.Value <= 0 { // memory ratios (RSS minus cache size) can be negative; report no change
 			return 0
 		}
 		return old.Value/now.Value - 1

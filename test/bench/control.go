@@ -34,7 +34,7 @@ const (
 	opCPUStart = "cpu-start" // write a CPU profile to File until opCPUStop
 	opCPUStop  = "cpu-stop"
 	opMemory   = "memory"   // write the profile of allocations so far to File
-	opSnapshot = "snapshot" // nodes only: check that SQL returns true in a snapshot
+	opSnapshot = "snapshot" // nodes only: check that the query in request.SQL returns true in a database snapshot
 )
 
 // reply is a child's response to a request. A child also sends one unsolicited reply at startup, to

@@ -19,9 +19,9 @@ const directKeys = 100
 // directInFlight is the number of callers for concurrent direct reads.
 const directInFlight = 64
 
-// directOp returns an operation that reads and decodes several characters in one gRPC call, with
-// session consistency. keys is the number of characters per call. The operation fails if a read
-// goes through the log instead of being served from the owner's cache.
+// directOp returns an operation that reads and decodes several characters in one gRPC call, with session
+// (read-your-writes) consistency. The keys argument is the number of characters per call. The operation fails if a
+// read goes through the log instead of being served from the owner's cache.
 func directOp(conn *grpc.ClientConn, characters, keys int) operation {
 	reads := edgev1.NewReadServiceClient(conn)
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
@@ -71,8 +71,9 @@ func (g *gameRun) direct(ctx context.Context) error {
 	return nil
 }
 
-// settled retries op until it succeeds, for up to a minute. Direct reads can fail at first, because
-// a newly started owner may not hold its read lease yet.
+// settled retries op until it succeeds, for up to a minute. Direct reads can fail at first, because a worker
+// serves them only while it holds a lease: a recent offset commit that proves that it still owns its partitions. A
+// newly started worker may not have one yet.
 func settled(ctx context.Context, op operation) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

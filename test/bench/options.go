@@ -37,7 +37,8 @@ type options struct {
 	Instances       []int `json:"instances"`
 	PartitionCounts []int `json:"partition_counts"`
 	Steps           []int `json:"steps"`
-	// Phase is the duration of each phase of the database workload.
+	// Phase is the duration of each phase of the "database" workload, in which PostgreSQL is healthy, then slow,
+	// then down, and then healthy again.
 	Phase time.Duration `json:"phase_ns"`
 	// Kafka holds librdkafka settings for the node and the load generator.
 	Kafka map[string]string `json:"kafka_settings,omitempty"`
@@ -62,8 +63,8 @@ const (
 	wlGRPC  = "grpc"
 	wlSaga  = "saga"
 	wlSteps = "steps"
-	// Selecting wlDirect also runs batched direct reads, whose results are reported as
-	// wlDirectBatch.
+	// wlDirect is the workload of direct reads. Selecting it measures both single-key and batched reads. The
+	// results of the batched reads are reported under the name wlDirectBatch.
 	wlDirect      = "direct"
 	wlDirectBatch = "direct batched"
 	// Each of the following workloads creates its own platform.

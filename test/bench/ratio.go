@@ -207,7 +207,8 @@ func (r *result) judgeBounds(broker string, add func(ratio)) {
 	}
 	var peak uint64
 	for _, c := range r.Cells {
-		// Skip the instances workload, which uses a smaller cache and is judged below.
+		// Find the node's peak memory use. Skip the workload that varies the number of instances (wlInstances): it
+		// uses a smaller cache, so it gets its own memory ratio below.
 		if c.Broker == broker && c.Node != nil && c.Workload != wlInstances {
 			peak = max(peak, c.Node.RSS)
 		}

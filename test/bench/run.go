@@ -288,7 +288,8 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 		{"push", []string{wlPush}, r.push},
 	}
 	for _, part := range parts {
-		// These workloads run only on the first broker.
+		// If the run compares several kinds of broker, the workloads in this list run only on the first kind in
+		// options.Brokers.
 		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlLag, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
 		if !slices.ContainsFunc(part.workloads, r.o.has) || once && kind != r.o.Brokers[0] {
 			continue
@@ -340,7 +341,8 @@ func (r *runner) nodeConfigOf(ctx context.Context, environment, kind, bootstrap 
 	return cfg, err
 }
 
-// with starts a node and a client, calls f, and stops them.
+// with starts a node in a child process and a client for that node, and passes both to f as a gameRun. It stops
+// the client and the node when f returns.
 func (r *runner) with(ctx context.Context, cfg nodeConfig, kind string, f func(g *gameRun) error) (err error) {
 	g := &gameRun{runner: r, kind: kind}
 	if !r.o.LogOnly {
@@ -377,8 +379,8 @@ func (r *runner) beside(ctx context.Context, cfgs []nodeConfig, kind string, f f
 	})
 }
 
-// inTurns calls measure for each node in turn, and repeats that for the configured number of
-// rounds.
+// inTurns calls the measure callback once for each element of runs, and repeats the whole pass a fixed number of
+// times (the constant "rounds"). Alternating between the nodes exposes them equally to background noise.
 func inTurns(runs []*gameRun, measure func(i int, g *gameRun) error) error {
 	for range rounds {
 		for i, g := range runs {
@@ -608,7 +610,8 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 	return n
 }
 
-// storageLag measures the lag of the character storage worker.
+// storageLag measures how far the storage worker's committed offsets are behind the end of the character Concern's
+// storage topic.
 type storageLag struct {
 	admin   *kafka.Admin
 	group   string

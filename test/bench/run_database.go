@@ -92,8 +92,9 @@ func (r *runner) failing(ctx context.Context, kind, bootstrap string) (err error
 	})
 }
 
-// failingLoad runs both loads through all phases. It returns their samples and the end time of each
-// phase.
+// failingLoad runs trades on the platform (the operation "ours") and on the PostgreSQL baseline ("theirs")
+// concurrently, while the proxy makes the database healthy, slow, unreachable and healthy again. It returns the
+// platform's samples in a, the baseline's samples in b, and the end time of each phase in bounds.
 func (r *runner) failingLoad(ctx context.Context, proxy *pgProxy, ours, theirs operation) (a, b []timed, bounds []time.Duration) {
 	began := time.Now()
 	stop := make(chan struct{})

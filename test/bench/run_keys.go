@@ -123,7 +123,8 @@ func (r *runner) keyVolume(ctx context.Context, kind, bootstrap string) error {
 	})
 }
 
-// sendKeyed sends the trades of keyVolume, and returns the node's resident memory after each step.
+// sendKeyed sends the trades of the key-volume workload, each with a new idempotency key, in volumeSteps stages.
+// It returns the node's resident memory after each stage.
 func (g *gameRun) sendKeyed(ctx context.Context) (rss []uint64, err error) {
 	trade, sent := g.keyed(tradeOp(g.client, g.o.Characters)), 0
 	for step := range volumeSteps {

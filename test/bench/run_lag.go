@@ -47,7 +47,7 @@ func (r *runner) lags(ctx context.Context, kind, bootstrap string) error {
 		return err
 	}
 	return r.with(ctx, cfg, kind, func(g *gameRun) (err error) {
-		if err := createCharacters(ctx, g.client, r.o.Characters+1); err != nil { // the last one is for the probes
+		if err := createCharacters(ctx, g.client, r.o.Characters+1); err != nil { // probeLag writes to the extra character
 			return err
 		}
 		if err := g.measureLag(ctx, cfg.DSN, 1); err != nil {
@@ -131,7 +131,7 @@ func (g *gameRun) probeLag(ctx context.Context, conn *pgx.Conn) (lags []time.Dur
 		balance  int64
 		answered time.Time
 	}
-	writes := make(chan write, g.o.Duration/probeInterval+1) // the writes never wait for the queries
+	writes := make(chan write, g.o.Duration/probeInterval+1) // holds every probe write, so polling never blocks the writer
 	both, ctx := errgroup.WithContext(ctx)
 	both.Go(func() error {
 		defer close(writes)

@@ -56,7 +56,7 @@ func (p pushCell) print(out io.Writer) {
 		p.Subscribers, p.Messages, p.alone(), p.Subscribed.Rate, p.Slowdown, slowdownTarget, choose(p.Slowdown <= slowdownTarget, "met", "missed"))
 }
 
-// alone returns the mean rate without subscribers.
+// alone returns the mean write throughput, per second, of the measurements that were taken without subscribers.
 func (p pushCell) alone() (rate float64) {
 	for _, m := range p.Alone {
 		rate += m.Rate / float64(len(p.Alone))

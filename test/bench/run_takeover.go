@@ -19,8 +19,9 @@ import (
 // takeoverCache is the new owner's cache size. It must hold all unflushed changes.
 const takeoverCache = 640 << 20
 
-// takeover measures the time to restore partitions whose instances are not in the database. It also
-// measures reads from the empty player partitions during the restore.
+// takeover measures the time to restore character partitions whose instances exist only in the storage topic, not
+// yet in the database. It also measures how well the same node serves reads during the restore, by reading from
+// the player Concern, whose partitions are empty and therefore restored quickly.
 func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err error) {
 	cfg, err := r.nodeConfig(ctx, "takeover", kind, bootstrap, node.Roles{Processor: true})
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// tunnel measures the cost of the tunnel, by sending the same direct reads to the owner's edge and
-// to an edge in another process.
+// tunnel measures the cost of forwarding a direct read between processes. It sends the same reads to the edge in
+// the process that owns the partitions, and to an edge in another process, which must forward them to the owner
+// through the tunnel.
 func (r *runner) tunnel(ctx context.Context, kind, bootstrap string) error {
 	cfg, err := r.nodeConfig(ctx, "tunnel", kind, bootstrap, node.AllRoles())
 	if err != nil {

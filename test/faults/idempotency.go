@@ -25,8 +25,8 @@ const (
 	// A client repeats one in every repeatOneIn requests, on average, even though it has already
 	// received the response.
 	repeatOneIn = 8
-	// replaySample is roughly how many of the requests that never needed a retry are sent again by
-	// replay.
+	// replaySample is the approximate number of operations that load.replay resends after the faults have ended,
+	// in addition to the operations whose outcome was unknown at some point.
 	replaySample = 200
 )
 

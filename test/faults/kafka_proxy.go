@@ -36,8 +36,8 @@ type verdict int
 
 const (
 	forward verdict = iota
-	// lose drops the request and closes the connection. The test can still send the request to the
-	// broker later by calling deliver.
+	// lose drops the request and closes the connection. To simulate a request that arrives late, the test can
+	// afterwards pass the dropped request to the deliver function, which sends it to the broker.
 	lose
 	// loseAnswer forwards the request, then drops the response and closes the connection.
 	loseAnswer

@@ -86,7 +86,8 @@ func (l *link) close() {
 	l.reset()
 }
 
-// pass blocks until data may be forwarded. It returns false if the link is closed.
+// pass blocks until the link's faults allow a chunk of data to be forwarded. The answer argument gives the
+// direction: true for data from the server, and false for data to it. pass returns false if the link is closed.
 func (l *link) pass(answer bool) bool {
 	waited := false
 	for {

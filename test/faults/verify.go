@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// row is an instance's state in the change feed or the database.
+// row is the state of one instance, as found either in the storage topics (the change feed) or in the database.
 type row struct {
 	entries string
 	version uint64

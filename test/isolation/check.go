@@ -78,7 +78,8 @@ type read struct {
 	op   int32
 	seen []int64
 	base []int64
-	// consistent is true if the read can be used to infer dependencies.
+	// consistent is false if the read is itself anomalous: it saw a duplicate or never-written value, or a list
+	// order that contradicts the longest read. No dependencies are inferred from such a read.
 	consistent bool
 }
 
@@ -188,8 +189,9 @@ func (c *checker) final(o *object, r read) {
 	}
 }
 
-// lostUpdates reports each version that several operations read and then overwrote. versions maps a
-// version to those operations.
+// lostUpdates reports a LostUpdate anomaly for each version of o that several operations read and then overwrote.
+// The "versions" argument maps each version (the length of a list, or the value of a register) to the operations
+// that read and overwrote it.
 func (c *checker) lostUpdates(o *object, versions map[int64][]int32) {
 	for _, ops := range versions {
 		slices.Sort(ops)

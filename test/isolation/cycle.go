@@ -10,8 +10,8 @@ import (
 // anomalies. If it is reached, a G-single anomaly may be reported as G2-item.
 func maxTries(component int) int { return min(200, max(8, 4_000_000/component)) }
 
-// level describes a class of cycles. A cycle of the class consists of one edge of type l.with, and
-// a return path whose edge types are all in l.rest.
+// level describes a class of dependency cycles, such as G0 or G-single. A cycle belongs to the class if one of its
+// edges has the type in the field "with", and all its other edges have types in the bit set "rest".
 type level struct {
 	with, rest edgeType
 }

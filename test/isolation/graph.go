@@ -212,7 +212,7 @@ func (g *graph) components(mask edgeType) (sets [][]int32, in []int32) {
 type finder struct {
 	g     *graph
 	round int32
-	met   []int32 // per node, the number of the last search that reached it; dist and via belong to that search
+	met   []int32 // per node, the number of the last search that reached it and set its entries in f.dist and f.via
 	done  []int32 // per node, the number of the last search that expanded it
 	dist  []int32
 	via   []edge

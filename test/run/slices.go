@@ -39,7 +39,7 @@ type call struct {
 // detector.
 var inMemory = []string{"pkg/txn", "internal/protocol/txnplan", "internal/protocol", "internal/protocol/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/txnlog", "internal/edge/tunnel", "internal/portal/..."}
 
-// platformPackages lists the packages of the race-platform slice.
+// platformPackages lists the packages that the test slice named "race-platform" runs with the race detector.
 var platformPackages = []string{
 	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/control/configset", "internal/portal/...",
 }
@@ -110,7 +110,7 @@ var all = []slice{
 
 func raced(packages ...string) []call { return []call{{packages: packages, flags: []string{"-race"}}} }
 
-// Scenarios of test/faults.
+// Groups of fault scenarios. Each is a regular expression that matches subtest names of TestChaos in test/faults.
 const (
 	leaders   = "leaders|implicit-ack"
 	processes = "kill|failpoints|zombie|shop"

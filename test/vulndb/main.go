@@ -19,7 +19,8 @@ import (
 	"strings"
 )
 
-// pin is a line in the format of go.sum: module, version and checksum.
+// pin identifies the version of golang.org/x/vulndb from which the vulnerability database is built by default. It
+// is one line in the format of go.sum: module, version and checksum.
 //
 //go:embed pin.txt
 var pin string

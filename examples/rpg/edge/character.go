@@ -32,12 +32,15 @@ func (s *service) CreateCharacter(ctx context.Context, in *rpgv1.CreateCharacter
 	return s.withPlayer(ctx, b, character, created)
 }
 
-// addCharacter adds the step that checks the character's player.
+// addCharacter adds a Player.AddCharacter step to b. The step fails if the player of c does not exist or may
+// not have another character.
 func addCharacter(b *txn.Builder, c *rpgv1.Character) *txn.Handle[*rpgv1.Player] {
 	return txn.Add(b, rpgv1.PlayerAddCharacter(c.GetPlayerId(), &rpgv1.CharacterRef{Id: c.GetId()}))
 }
 
-// withPlayer runs a transaction that also visits the character's player.
+// withPlayer runs the transaction in b, which visits both the character c and its player, and returns the
+// result of step. If the player does not exist, it returns FailedPrecondition instead of NotFound, which
+// would suggest that the character is missing.
 func (s *service) withPlayer(
 	ctx context.Context, b *txn.Builder, c *rpgv1.Character, step *txn.Handle[*rpgv1.Character],
 ) (*rpgv1.Character, error) {

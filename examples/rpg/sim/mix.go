@@ -44,8 +44,9 @@ const (
 	requestTrade = "trade"
 )
 
-// plan is a request, derived from the seed and its number. The traded item depends on the current
-// owners.
+// plan describes one request to send. It is derived from the seed and the request's number, so runs are
+// reproducible. It does not say which item to trade, because that depends on who owns the items when the
+// request is sent.
 type plan struct {
 	request  string
 	lhs, rhs int // account indexes; reads and funds use only lhs

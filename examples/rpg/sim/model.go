@@ -24,12 +24,13 @@ type part struct {
 
 func (p part) delta() money { return p.in.minus(p.out) }
 
-// operation is a change that was sent.
+// operation is a fund or trade request that was sent to the edge, together with its expected effects.
 type operation struct {
 	number int
 	what   string
 	parts  []part
-	// item, if not nil, moves from account from to account to.
+	// item is the item that the operation transfers, or nil. The fields from and to are the indexes of the
+	// giving and the receiving account.
 	item     *item
 	from, to int
 }
@@ -42,8 +43,8 @@ type account struct {
 	character *rpgv1.Character // initial state
 	// settled is the expected money, without operations with an unknown outcome.
 	settled money
-	// in and out sum the operations that were started and not rejected. ackIn and ackOut sum the
-	// operations that were acknowledged.
+	// The fields in and out are the total money credited and debited by all operations that were started and not
+	// rejected. ackIn and ackOut are the same totals for only the operations that are known to have succeeded.
 	in, out, ackIn, ackOut money
 }
 
@@ -126,8 +127,8 @@ func (m *model) take(owner int) *item {
 // moment is a snapshot of an account's acknowledged totals.
 type moment struct{ in, out money }
 
-// now returns an account's acknowledged totals. Call it before a request, and pass the result to
-// check with the response.
+// now returns the totals credited to and debited from the account with the given index by acknowledged
+// operations. Call it before sending a request, and pass the result to model.check along with the response.
 func (m *model) now(at int) moment {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -135,7 +136,9 @@ func (m *model) now(at int) moment {
 	return moment{a.ackIn, a.ackOut}
 }
 
-// check records an inconsistency if a response is outside the range of possible values.
+// check records an inconsistency if the character in a response has the wrong ID, name or player, or an
+// impossible balance. The balance must reflect all operations in the snapshot that model.now took before the
+// request, and may reflect any other operation that has been started and not rejected.
 func (m *model) check(at int, before moment, got *rpgv1.Character) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -7,7 +7,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// maxChoices limits the search in choose.
+// maxChoices limits the number of steps that model.choose takes to find out which operations with an unknown
+// outcome took effect. The search can be exponential in the number of operations.
 const maxChoices = 1_000_000
 
 // resolve infers from the final state which operations with an unknown outcome took effect, applies

@@ -37,7 +37,8 @@ func (r *runner) run(ctx context.Context) bool {
 	return true
 }
 
-// connected waits for the connection.
+// connected waits up to Config.Wait for the gRPC connection to the edge to become ready, and reports whether
+// it did.
 func (r *runner) connected(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Wait)
 	defer cancel()
@@ -85,8 +86,9 @@ func (r *runner) read(ctx context.Context, p plan) outcome {
 	return r.readOutcome("character "+id, err)
 }
 
-// readOutcome returns the outcome of a read. A failed read changes nothing, but existing instances
-// must be found.
+// readOutcome returns the outcome of a read that ended with err. The simulation reads only instances that
+// exist, so it records a NotFound error as an inconsistency. Other errors are harmless, because a read
+// changes nothing.
 func (r *runner) readOutcome(what string, err error) outcome {
 	how := outcomeOf(err)
 	if missing(err) {

@@ -25,7 +25,7 @@ func newState() state {
 	return state{players: map[string]*rpgv1.Player{}, characters: map[string]*rpgv1.Character{}}
 }
 
-// view is a state with its source.
+// view is a state together with the name of the place that it was read from, such as a database.
 type view struct {
 	name  string
 	state state

@@ -61,8 +61,8 @@ func latency(l []time.Duration) Latency {
 	return Latency{Count: len(l), P50: at(50), P90: at(90), P99: at(99), Max: at(100)}
 }
 
-// outcomeOf classifies a response. It returns refused only if the operation certainly had no effect
-// and never will.
+// outcomeOf classifies a request by its error. It returns the outcome "refused" only if the operation
+// certainly had no effect and never will.
 func outcomeOf(err error) outcome {
 	if err == nil {
 		return ok

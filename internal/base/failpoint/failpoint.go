@@ -58,7 +58,8 @@ const (
 	// Locks isolates transactions that span several instances. A worker reads this switch when it
 	// takes over a partition.
 	Locks Switch = "locks"
-	// JournalOrder checks that no other writer has acquired or sealed a journal before an append.
+	// JournalOrder checks, after an append is acknowledged, that no other writer acquired or sealed the journal
+	// at an offset before the appended record.
 	JournalOrder Switch = "journal-order"
 	// JournalSeal seals the previous owner's journal during a takeover.
 	JournalSeal Switch = "journal-seal"
@@ -155,7 +156,9 @@ func Armed(name Name) bool {
 	return t != nil && t.points[name] != nil && t.points[name].left.Load() > 0
 }
 
-// Hit marks a failpoint. It calls the function given to Set if this is the nth hit.
+// Hit is called by production code when it reaches the named failpoint. If Set was called for that
+// failpoint, and the number of hits has just reached the count given to Set, Hit calls the function given to
+// Set.
 func Hit(name Name) {
 	t := active.Load()
 	if t == nil {

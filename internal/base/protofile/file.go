@@ -124,8 +124,8 @@ func (f *File) At(path string) Fault {
 	return Fault{File: f.name, Line: lineOf(f.root), Path: path}
 }
 
-// Replaced records that a field's value has been overridden, so that At no longer attributes it to
-// the file.
+// Replaced records that the field at path has been overridden since the file was read, so that File.At no
+// longer reports a line of the file as its position.
 func (f *File) Replaced(path string) {
 	if f != nil {
 		f.lines[path] = 0

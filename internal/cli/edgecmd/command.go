@@ -104,7 +104,8 @@ func (o *options) add(cmd *cobra.Command, cfg Config) *secure {
 	return s
 }
 
-// New returns the command Config.Use, with a subcommand for each unary RPC of the service.
+// New returns a command with a subcommand for each unary RPC of cfg.Service. The command's name is cfg.Use,
+// or "edge" by default.
 func New(cfg Config) *cobra.Command {
 	cfg = cfg.withDefaults()
 	opts := &options{}

@@ -66,7 +66,8 @@ func resolve(md protoreflect.MessageDescriptor, name string) (fieldPath, error) 
 	}
 }
 
-// inside reports whether a field path can continue into the fields of fd.
+// inside reports whether a dotted field path can continue into the fields of fd. That is the case if fd is a
+// singular message field whose type is not one of the well-known google.protobuf types.
 func inside(fd protoreflect.FieldDescriptor) bool {
 	return fd.Message() != nil && !fd.IsList() && !fd.IsMap() && !wellKnown(fd.Message())
 }

@@ -199,8 +199,9 @@ func (h header) GetRequestMetadata(context.Context, ...string) (map[string]strin
 	return h, nil
 }
 
-// RequireTransportSecurity implements credentials.PerRPCCredentials. dial has already checked that
-// the connection is encrypted or on loopback.
+// RequireTransportSecurity implements credentials.PerRPCCredentials. It returns false so that credentials
+// can be sent to a loopback address without TLS. The dial function has already checked that any other
+// connection is encrypted.
 func (h header) RequireTransportSecurity() bool { return false }
 
 func onLoopback(addr string) bool {

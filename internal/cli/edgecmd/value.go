@@ -152,7 +152,8 @@ func (s *setter) argument(arg string) error {
 	if err != nil {
 		return err
 	}
-	// lhs=ID means lhs.character_id=ID.
+	// If a message field is given a value that is not a JSON object, assign the value to that message's only ID
+	// field. For example, lhs=ID is short for lhs.character_id=ID.
 	if fd := path.last(); inside(fd) && !strings.HasPrefix(strings.TrimSpace(value), "{") {
 		id := idField(fd.Message())
 		if id == nil {

@@ -20,7 +20,9 @@ type Definition struct {
 	Validate func(proto.Message) error
 }
 
-// MaxBytes is the maximum serialized size of a set. A message limit below the default reduces it.
+// MaxBytes is the maximum total serialized size of the instances of one config Concern, which are published
+// in a single Kafka record. The effective maximum is lower if the brokers' message size limit is below the
+// default.
 const MaxBytes = txnplan.MaxRecordBytes
 
 // check validates a set of instances and returns all errors. The callback at(i) returns the source

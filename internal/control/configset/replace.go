@@ -34,9 +34,9 @@ type Replacement struct {
 	wanted  *rkcyv1.ConfigVersion
 }
 
-// PrepareReplace validates the instances and compares them with the published set, without changing
-// anything. If an instance is invalid, the error has type protofile.Faults. Other errors are the
-// same as for Read.
+// PrepareReplace validates the instances and compares them with the published set, without changing anything.
+// If an instance is invalid, the error has type protofile.Faults. It also fails if the config topic or the
+// platform topic cannot be read, or if the set is too large for the platform's message size limit.
 func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names, d Definition, instances []proto.Message) (*Replacement, error) {
 	if faults := d.check(instances, numbered); len(faults) > 0 {
 		return nil, faults
@@ -73,7 +73,8 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names,
 	return r, nil
 }
 
-// encode returns an unnumbered version with the given instances.
+// encode returns a ConfigVersion that holds the given instances, serialized and sorted by key. It does not set
+// the version number.
 func (d Definition) encode(instances []proto.Message) (*rkcyv1.ConfigVersion, error) {
 	v := &rkcyv1.ConfigVersion{Concern: d.Name}
 	for _, m := range instances {

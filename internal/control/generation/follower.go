@@ -16,8 +16,9 @@ const (
 	// passedInterval is how often a Follower checks whether its reader has finished a retired
 	// generation.
 	passedInterval = 200 * time.Millisecond
-	// recheckInterval is how often a Follower checks that the brokers still have its reader's offsets
-	// in retired generations.
+	// recheckInterval is how often a Follower checks that the brokers have not expired its change handler's group
+	// offsets in the storage topics of retired generations. Follower.recommit explains why those offsets are
+	// needed.
 	recheckInterval = time.Hour
 	// recommitTimeout limits the time spent restoring the group offsets of a retired generation,
 	// because newer changes are not read in the meantime.

@@ -21,7 +21,8 @@ type Tracker struct {
 	version *rkcyv1.PlatformVersion
 	// repartition is the ID of the repartition in progress, or "".
 	repartition string
-	// leaseEnd is when the processor stops waiting for that repartition.
+	// leaseEnd is when the processor stops waiting for the repartition in progress, even if it has no outcome yet:
+	// registry.RepartitionLease after the Tracker saw the announcement.
 	leaseEnd time.Time
 	changed  chan struct{}
 }
@@ -42,8 +43,8 @@ func (t *Tracker) Version() *rkcyv1.PlatformVersion {
 	return v
 }
 
-// snapshot is like Current, but also returns how much longer the processor must wait for the
-// repartition in progress.
+// snapshot returns the latest version, how much longer the processor must wait for the repartition in progress
+// (0 if there is none), and a channel that is closed when the version changes or a repartition starts or ends.
 func (t *Tracker) snapshot() (v *rkcyv1.PlatformVersion, lease time.Duration, changed <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

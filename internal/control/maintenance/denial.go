@@ -40,9 +40,10 @@ func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
 	}
 }
 
-// checkDeletion reports a stall while the brokers deny this process's DeleteRecords requests, and clears
-// the stall once they allow them. leader and known are the results of isLeader. If a request fails for
-// another reason, the stall is left unchanged. It is not cleared while the leader is unknown.
+// checkDeletion reports a stall while the brokers deny this process's DeleteRecords requests, and clears the
+// stall once they allow them. The leader argument is true if this process is the maintenance leader, and the
+// known argument is false if the leader could not be determined. The stall is left unchanged if a request
+// fails for a reason other than a denial, and is not cleared while the leader is unknown.
 func (w *Worker) checkDeletion(ctx context.Context, leader, known bool) {
 	limited, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

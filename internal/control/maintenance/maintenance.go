@@ -52,7 +52,9 @@ type Config struct {
 	// HistoryGroup is the consumer group that records responses in the history, or "" if there is no
 	// history.
 	HistoryGroup string
-	// Parents are the Concerns that relations refer to.
+	// Parents lists the Concerns that are the parent in a relation. Maintenance does not resolve a committed
+	// transaction that holds a lock in one of them: an update about a child must reach the parent before the
+	// commit marker, and that update may have been lost along with the marker.
 	Parents []string
 	// LockOverdue is the stall reason with which processors report overdue locks.
 	LockOverdue string
@@ -74,8 +76,9 @@ type Operator interface {
 	Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error)
 	// End records its outcome.
 	End(ctx context.Context, op *rkcyv1.Operation, outcome string) error
-	// ResolveLocks releases the locks in the given process partitions that belong to transactions
-	// with a recorded outcome.
+	// ResolveLocks releases the locks in the given process partitions that belong to transactions with a recorded
+	// outcome. It skips a committed transaction that holds a lock in one of the Concerns listed in the parents
+	// argument; see Config.Parents.
 	ResolveLocks(ctx context.Context, partitions []record.TopicPartition, parents []string) error
 }
 
@@ -153,7 +156,8 @@ func (w *Worker) try(ctx context.Context, action string, task func(context.Conte
 	}
 }
 
-// isLeader reports whether this process leads. Both results are false if it cannot tell.
+// isLeader reports whether this process is the maintenance leader. If the live members cannot be listed, the
+// leader is unknown, and both results are false.
 func (w *Worker) isLeader(ctx context.Context) (leader, known bool) {
 	w.try(ctx, "determine the maintenance leader", func(ctx context.Context) error {
 		alive, err := registry.Alive(ctx, w.admin, w.cfg.Router.Names())

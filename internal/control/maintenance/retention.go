@@ -15,9 +15,10 @@ import (
 )
 
 const (
-	// reportMargin is the number of epoch reports that are kept before the slowest database's applied
-	// offset. The last report that a database has consumed is needed to check that the database matches
-	// the log. Reports contain no application data, so keeping them does not delay an erasure.
+	// reportMargin is the number of records in the epoch topic (the workers' epoch reports) that are kept before
+	// the slowest database's applied offset. The last report that a database has consumed is needed to check that
+	// the database matches the log. Reports contain no application data, so keeping them does not delay the
+	// erasure of deleted data from the log.
 	reportMargin = 10_000
 	// retiredGrace is the minimum time for which the topics of a retired generation are kept. Edges
 	// that have not yet seen the new version may still write to them.

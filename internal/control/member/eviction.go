@@ -152,8 +152,8 @@ type lagDetector struct {
 	since time.Time
 }
 
-// check compares the reader's next offset with the end of the topic. It returns an error if the
-// reader has missed its goal for longer than the limit.
+// check takes the offset of the next record that the reader will read, and the topic's current end offset. It
+// returns an error if the reader has still not reached an end offset that was observed more than d.limit ago.
 func (d *lagDetector) check(next, end int64, now time.Time) error {
 	if next >= d.goal {
 		d.goal = 0

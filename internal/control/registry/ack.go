@@ -138,7 +138,7 @@ func FenceMembers(ctx context.Context, log kafka.Config, names topology.Names, v
 	return Append(ctx, log, names, keyFence, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Fence{Fence: f}})
 }
 
-// Keys of the records other than versions.
+// Kafka record keys in the platform topic, one for each type of record. Published versions use platformKey.
 const (
 	keyMember    = "member"
 	keyAck       = "acknowledgement"

@@ -27,7 +27,7 @@ func Announce(ctx context.Context, log kafka.Config, names topology.Names, op *r
 	return appendRecord(ctx, log, names, "operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
 }
 
-// appendRecord is like Append, but returns the offset of the record.
+// appendRecord appends m to the platform topic under the given key, and returns the offset of the record.
 func appendRecord(ctx context.Context, log kafka.Config, names topology.Names, key string, m *rkcyv1.PlatformRecord) (int64, error) {
 	value, err := proto.Marshal(m)
 	if err != nil {

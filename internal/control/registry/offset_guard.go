@@ -28,8 +28,9 @@ type OffsetGuard struct {
 	Names topology.Names
 	// State returns the latest state that the process has read. It may lag, or return nil.
 	State func() *State
-	// Reader names the reader as the pause and resume commands do: by Source for a source, and by Target
-	// otherwise. Resuming this scope makes the guard accept offsets that have been reset.
+	// Reader identifies the guarded reader, in the form that the pause and resume commands use: the Source field
+	// is set for a source, and the Target field for any other reader. After an operator resumes this scope, the
+	// guard accepts offsets that have been reset.
 	Reader *rkcyv1.PauseScope
 	Group  string
 }

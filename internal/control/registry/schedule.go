@@ -113,7 +113,8 @@ func (s *State) applySchedules(v *rkcyv1.PlatformVersion) {
 	s.schedules = all
 }
 
-// addManualRun opens a manually requested run, unless a run is already open. An edge leases it later.
+// addManualRun records a run of a schedule that an operator has requested, unless the schedule already has an
+// unfinished run. The run starts later, when an edge takes the lease on it.
 func (s *State) addManualRun(op *rkcyv1.Operation) {
 	s.updateSchedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) {
 		if OpenRun(x) == nil {

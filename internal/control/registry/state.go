@@ -247,7 +247,8 @@ func (s *State) removeMember(member string) {
 	maps.DeleteFunc(s.acks, func(k ackKey, _ *rkcyv1.Acknowledgement) bool { return k.member == member })
 }
 
-// Actions of the operations that change the platform's behavior.
+// Values of Operation.Action for the operations that change the platform's behavior, in addition to being
+// recorded in the audit log.
 const (
 	ActionPause  = "pause"
 	ActionResume = "resume"

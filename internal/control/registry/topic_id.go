@@ -58,7 +58,8 @@ func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 	}
 }
 
-// CheckTopics returns a FailedPrecondition error if RecreatedTopics finds a topic.
+// CheckTopics returns a FailedPrecondition error if a topic that other topics depend on (see
+// topology.IsIrreplaceable) has been deleted and created again since the given version was published.
 func CheckTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) error {
 	topics, err := RecreatedTopics(ctx, admin, version)
 	if err != nil || len(topics) == 0 {
@@ -67,9 +68,10 @@ func CheckTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Platfo
 	return txn.Errorf(errcode.FailedPrecondition, "topic %s was deleted and created again, so it lacks records that the other topics depend on; %s", topics[0], storage.RecoverRemedy)
 }
 
-// RecreatedTopics returns the irreplaceable topics that have been deleted and created again since a
-// version was published, in order. Offsets cannot show that reliably, because the new topic grows.
-// RecreatedTopics skips the topics that are missing or that the client may not see.
+// RecreatedTopics returns the sorted names of the irreplaceable topics (see topology.IsIrreplaceable) that
+// have been deleted and created again since a version was published. It compares topic IDs, because offsets
+// are not reliable evidence: the new topic can grow past the old one's offsets. It skips the topics that are
+// missing or that the client is not authorized to see.
 func RecreatedTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) ([]string, error) {
 	published := version.GetTopicIds()
 	if len(published) == 0 {
@@ -83,9 +85,9 @@ func RecreatedTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Pl
 	if err != nil {
 		return nil, Unavailable(err)
 	}
-	// If the platform topic has a new ID too but still contains this version, the whole log was copied
-	// to another cluster, and all IDs are expected to differ.
-	// Without the ID of that topic, such a copy cannot be ruled out.
+	// If the platform topic has a new ID but still contains this version, the whole log was copied to another
+	// cluster, where every topic has a new ID, so report no topic as recreated. Do the same if the platform
+	// topic's ID is unknown, because such a copy cannot be ruled out then.
 	if own := topology.NewNames(version.GetConfig()).PlatformTopic(); ids[own] == "" || ids[own] != published[own] {
 		return nil, nil
 	}

@@ -57,7 +57,8 @@ func ReadPast(ctx context.Context, log kafka.Config, names topology.Names, least
 	return readState(ctx, log, names, least)
 }
 
-// readState is like ReadPast, but requires the topic to exist.
+// readState returns the state of the platform topic, which must exist. It reads to the end of the topic, and
+// at least up to the given offset.
 func readState(ctx context.Context, log kafka.Config, names topology.Names, least int64) (*State, error) {
 	log = log.WithDefaults()
 	reader, err := kafka.NewReader(log)

@@ -82,7 +82,8 @@ type Change struct {
 	start         time.Time
 }
 
-// Assigned implements kafka.Listener. Nothing is read through the group.
+// Assigned implements kafka.Listener. It only records the assignment: a Change joins the processors' consumer
+// group to take the partitions away from the processors, and consumes no records through that group.
 func (r *Change) Assigned(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		r.owned[tp] = true

@@ -304,8 +304,8 @@ func (s *sizeScan) tail(ctx context.Context, at engine.JournalPosition) (*engine
 	return t, nil
 }
 
-// checkVisit returns an error if a visit in tp is too large to continue, or belongs to a running saga.
-// called is true if the visit may have made an external call.
+// checkVisit returns an error if a visit found in tp is too large to continue under the new message limit, or
+// belongs to a running saga. The parameter named called is true if the visit may have made an external call.
 func (s *sizeScan) checkVisit(tp record.TopicPartition, v *rkcyv1.Visit, called bool) error {
 	// Reject a running saga whatever its size. It may already have written an instance that is too large for
 	// the new limit, and its compensation could then not write that instance again.

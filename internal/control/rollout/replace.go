@@ -47,8 +47,10 @@ func PrepareRemoval(ctx context.Context, log kafka.Config, names topology.Names)
 	return r, nil
 }
 
-// PrepareDeletion is like PrepareRemoval, but accepts any platform, even one that is not published.
-// The caller may remove entries from Topics and Groups to keep them.
+// PrepareDeletion plans the deletion of a platform's topics and consumer groups without changing anything.
+// Unlike PrepareRemoval, it accepts any platform, even one that is not published or not marked for
+// development. The caller may remove entries from the result's Topics and Groups to exclude them from the
+// deletion.
 func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names) (*Removal, error) {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {

@@ -187,8 +187,9 @@ func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, cur
 // driftTimeout limits the time that an update waits for the settings of the topics.
 const driftTimeout = 5 * time.Second
 
-// restoreSettings adds the actions that correct the Drift of a published platform. It adds none if the
-// settings cannot be read; status then reports any drift later.
+// restoreSettings adds actions to the update that reset topic settings which differ from the published
+// configuration, typically after a manual change; see Drift. It adds none if the settings cannot be read, in
+// which case the "status" command reports any differences later.
 func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error {
 	if u.Current == nil {
 		return nil

@@ -18,7 +18,8 @@ const (
 	maxResponseRetention = 7 * quantity.Day
 )
 
-// sourceRetention is the retention of redriven source records.
+// sourceRetention is the retention of the source topic, which holds the dead-lettered records of sources that
+// an operator has redriven.
 const sourceRetention = 7 * quantity.Day
 
 // Brokers delete only whole segments, and never the active one, so a partition can exceed its

@@ -30,7 +30,8 @@ const (
 	KindStorage Kind = "storage"
 	// KindDeadLetter topics hold records that could not be processed.
 	KindDeadLetter Kind = "dead-letter"
-	// KindResponse is the topic of transaction outcomes, with one partition per edge slot.
+	// KindResponse is the topic of transaction outcomes. The edge.slots setting of the platform file is its
+	// partition count; if there are more edges than partitions, some edges share a partition.
 	KindResponse Kind = "response"
 	// KindSource is the topic of redriven source records.
 	KindSource Kind = "source"
@@ -144,8 +145,8 @@ func (n Names) HandlerGroup(concern, handler string) string {
 	return n.Prefix() + ".storage." + concern + "." + handler
 }
 
-// ReaderGroup returns the HandlerGroup of a reader that is a change handler of c, and otherwise its
-// TargetGroup.
+// ReaderGroup returns the consumer group in which the named reader consumes the storage topic of c. The name
+// is that of one of c's change handlers, or else is taken to be that of a storage target.
 func (n Names) ReaderGroup(c *rkcyv1.ConcernConfig, reader string) string {
 	if ChangeHandlerOf(c, reader) != nil {
 		return n.HandlerGroup(c.GetName(), reader)

@@ -39,7 +39,8 @@ func Retry(try func() error) error {
 	}
 }
 
-// Call calls a gRPC method, and retries it as Retry does.
+// Call calls a gRPC method, and repeats the call for up to a minute while it fails because loading an instance
+// from the database timed out; see IsSlowLoad.
 func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (out Out, err error) {
 	err = Retry(func() (err error) { out, err = call(ctx, in); return err })
 	return out, err
@@ -101,7 +102,8 @@ func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions 
 	return n, nil
 }
 
-// OpenLock is a lock or a suspended visit that a state topic shows as live.
+// OpenLock is a lock that has not been released, or a visit that is still waiting (for a lock, a timer, an
+// external call or an operator), according to a state topic.
 type OpenLock struct {
 	TxnID txn.ID
 	// Description has the position, the version and the content of the state record.

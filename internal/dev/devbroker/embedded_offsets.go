@@ -22,7 +22,8 @@ import (
 // snapshotFile is the name of a partition's snapshot, which kfake writes on a clean shutdown.
 const snapshotFile = "snapshot.json"
 
-// saveEndOffsets makes the broker write a snapshot before DeleteRecords empties a partition.
+// saveEndOffsets installs a hook that writes a partition's snapshot file just before a DeleteRecords request
+// empties the partition, so that its end offset survives even if the broker is killed.
 func saveEndOffsets(cluster *kfake.Cluster, dir string) {
 	cluster.ControlKey(int16(kmsg.DeleteRecords), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		request, ok := r.(*kmsg.DeleteRecordsRequest)

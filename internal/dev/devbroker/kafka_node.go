@@ -135,8 +135,8 @@ func (n *node) format(ctx context.Context, clusterID string) error {
 	return nil
 }
 
-// start runs the process. On Linux it dies with its parent unless it is
-// detached.
+// start starts the broker process. On Linux, the broker is killed when the current process exits, unless
+// n.detached is set.
 func (n *node) start() error {
 	console, err := os.OpenFile(n.consoleLog(), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 // Pooler is a PgBouncer in front of one database. It is not safe for concurrent use.
 type Pooler struct {
 	t testing.TB
-	// runner runs the program from the pooler's directory, as an unprivileged user.
+	// runner is a Server that is never started. It only supplies the directory and the unprivileged user with
+	// which the pgbouncer program is run.
 	runner  *Server
 	program string
 	// database is the DSN of the database, and addr the pooler's own host:port.

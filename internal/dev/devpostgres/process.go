@@ -31,7 +31,8 @@ type process struct {
 	err     error         // exit status; valid once done is closed
 }
 
-// command returns a command that runs a PostgreSQL program as the owner.
+// command returns a command that runs a PostgreSQL program. If this process is root, the program runs as the
+// unprivileged user s.owner.
 func (s *Server) command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(s.binaries.dir, program), args...) //nolint:gosec // path from findBinaries
 	cmd.Dir = s.dir

@@ -73,7 +73,7 @@ func serves(pid int, dataDir string) bool {
 	}
 	cwd, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid))
 	if err != nil {
-		return true // cannot tell, so assume that it is
+		return true // the working directory is unreadable, so assume that the process is the server
 	}
 	return cwd == dataDir
 }

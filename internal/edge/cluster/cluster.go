@@ -234,7 +234,7 @@ func (c *Cluster) Told() map[string][]byte {
 }
 
 func nodeOf(n *memberlist.Node) Node {
-	m, _ := parseMeta(n.Meta) // guard has already validated the metadata
+	m, _ := parseMeta(n.Meta) // guard.NotifyAlive has already validated the metadata
 	return Node{
 		ID: n.Name, Role: m.Role, ReplicaSets: m.ReplicaSets, Tunnel: m.Tunnel, HTTP: m.HTTP, GRPC: m.GRPC,
 		Addr: net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),

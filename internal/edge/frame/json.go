@@ -305,8 +305,9 @@ func (c Codec) Response(data []byte) (*edgev1.BatchResponse, error) {
 
 var protoPrefix = regexp.MustCompile(`^proto:[\s\x{a0}]*(syntax error )?(\(line \d+:\d+\): )?`)
 
-// plain strictly decodes a message that has no body. It strips positions from errors, because they
-// refer to the re-encoded remainder of the frame and not to the client's input.
+// plain decodes JSON that contains no inline body into m, and rejects unknown fields. It strips line and
+// column numbers from errors, because the caller may have removed the bodies from the frame and re-encoded the
+// rest, so the numbers would not match the client's input.
 func plain(data []byte, m proto.Message) error {
 	if err := protojson.Unmarshal(data, m); err != nil {
 		return errors.New(strings.ReplaceAll(protoPrefix.ReplaceAllString(err.Error(), ""), "\u00a0", " "))

@@ -135,7 +135,8 @@ func (r *batchRun) work(ctx context.Context) {
 	}
 }
 
-// admissionError returns the error for the remaining items if no more may be started, and nil otherwise.
+// admissionError returns nil if the batch may start another item. Otherwise it returns the error status with
+// which the items that have not started are rejected.
 func (r *batchRun) admissionError(ctx context.Context) *status.Status {
 	switch {
 	case ctx.Err() == nil:

@@ -18,7 +18,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Call runs a request that originates in the platform. See edge.Server.Call.
+// Call runs a request that the platform itself makes, for example for a schedule, with the same interceptors
+// and limits as a client's request. See edge.Server.Call for the arguments and results.
 func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, e *edgev1.Envelope) (txnIDs string, again bool, err error) {
 	c := s.calls
 	ctx = auth.WithPrincipal(ctx, caller)

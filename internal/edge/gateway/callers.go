@@ -40,7 +40,7 @@ type callers struct {
 	mu       sync.Mutex
 	limits   map[string]*platformv1.CallerLimit
 	known    map[string]*caller
-	sweepAt  int               // size of known at which idle callers are evicted
+	sweepAt  int               // number of entries in the known map at which idle callers are evicted
 	rejected map[string]uint64 // rejected requests, by limit name
 }
 
@@ -52,8 +52,8 @@ type caller struct {
 	requests, rejected decayingCounter
 }
 
-// pool is a fixed number of slots that all callers share: for requests in flight, WebSockets or
-// watches. callers.mu guards its counters.
+// pool is a fixed number of slots that all callers share. A slot permits one request in flight, one WebSocket
+// or one watch (a long-lived server stream), depending on the pool. callers.mu guards the counters.
 type pool struct {
 	what  string
 	max   int
@@ -80,7 +80,8 @@ func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers
 	return c
 }
 
-// limit replaces the limits. It does not reset the callers' usage.
+// limit replaces the per-caller limits with the given list, and applies them to the callers that are already
+// being tracked. It does not reset the callers' usage.
 func (c *callers) limit(list []*platformv1.CallerLimit) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -292,7 +293,7 @@ func (s *Gateway) Callers(n int) []CallerUse {
 	return out[:min(n, len(out))]
 }
 
-// LimitCallers replaces Config.Callers.
+// LimitCallers replaces the per-caller limits, initially Config.Callers, while the gateway is running.
 func (s *Gateway) LimitCallers(limits []*platformv1.CallerLimit) { s.calls.limit.callers.limit(limits) }
 
 // accountOf returns the name that a request is charged to: the caller's tenant, else its principal,

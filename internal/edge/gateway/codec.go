@@ -15,9 +15,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
-// codec wraps gRPC's protobuf codec so that a malformed request fails with InvalidArgument instead
-// of Internal. gRPC sends its own status when a codec returns an error, so Unmarshal stores the
-// error in the request instead.
+// codec wraps gRPC's protobuf codec so that a malformed request fails with InvalidArgument instead of
+// Internal. gRPC responds with Internal whenever a codec returns an error, so Unmarshal returns nil and stores
+// the error in request.decodeErr instead.
 type codec struct{ encoding.CodecV2 }
 
 // request is the value that remoteStream passes to gRPC for decoding.

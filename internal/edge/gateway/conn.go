@@ -28,7 +28,7 @@ type conn struct {
 	ws     *websocket.Conn
 	origin origin
 	kind   websocket.MessageType
-	caller string // account that its requests are charged to
+	caller string // name under which the per-caller limits count this connection's requests
 	room   chan struct{}
 	wake   chan struct{} // wakes the writer
 	// credentialsValid reports whether the client's credentials are still valid.
@@ -106,8 +106,8 @@ func (c *conn) read(ctx context.Context, written <-chan struct{}) {
 	}
 }
 
-// take handles one incoming frame. The frame holds a token in c.room, which is released when its
-// response is written.
+// take handles one incoming frame. The caller has acquired a token of the c.room semaphore for the frame; the
+// token is released when the frame's response has been written.
 func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte) {
 	if kind != c.kind {
 		c.reject("", newStatus(codes.InvalidArgument, "", nil, "a %v message is not valid with the subprotocol %s", kind, c.origin.codec))
@@ -220,7 +220,7 @@ func (c *conn) reject(id string, st *status.Status) {
 	c.send(errorFrame(id, st), c.releaseToken)
 }
 
-// respond queues the response to a request and removes the request from pending.
+// respond queues the response to a request and removes the request from the c.pending map.
 func (c *conn) respond(id string, f *edgev1.ServerFrame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

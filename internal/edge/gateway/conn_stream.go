@@ -17,7 +17,8 @@ type outgoing struct {
 	written func()
 }
 
-// releaseToken releases the token that a frame holds in c.room.
+// releaseToken releases one token of the c.room semaphore, which limits the number of incoming frames that
+// await a response. This lets the reader goroutine accept another frame.
 func (c *conn) releaseToken() { <-c.room }
 
 // stream starts a watch, which is a server-streaming call without a deadline. A watch holds neither a
@@ -66,7 +67,7 @@ func checkStreamID(id string) *status.Status {
 	return checkRequestID(id)
 }
 
-// finished queues the final frame of a stream and removes the stream from pending.
+// finished queues the final frame of a stream and removes the stream from the c.pending map.
 func (c *conn) finished(id string, f *edgev1.ServerFrame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

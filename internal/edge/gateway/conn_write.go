@@ -8,8 +8,9 @@ import (
 	"github.com/coder/websocket"
 )
 
-// write is the writer goroutine. It sends queued frames and pings. It closes the connection when
-// finish is called, the idle timeout elapses, the credentials expire, or a drain has completed.
+// write is the writer goroutine. It sends queued frames and pings. It closes the connection when conn.finish
+// is called, the idle timeout elapses, the credentials expire, or the server is shutting down and the
+// connection's requests have completed.
 func (c *conn) write(ctx context.Context) {
 	cfg := c.server.cfg.WebSocket
 	ping := time.NewTicker(cfg.PingInterval)

@@ -26,10 +26,11 @@ const preflightAge = 10 * time.Minute
 type origins struct {
 	pages  []string // allowed origins besides the edge's own; "*" allows any
 	logger *slog.Logger
-	// local is set if the server listens on loopback without authentication, which enables the Host
-	// check. Run sets it before serving.
+	// local is set if the server listens on loopback without authentication, which enables the check of the Host
+	// header. Gateway.Serve sets it before serving.
 	local bool
-	// hosts lists the names that the Host check accepts in addition to local ones.
+	// hosts lists the names that are accepted in the Host header in addition to local host names such as
+	// localhost.
 	hosts []string
 	// warnUnknownHost logs only the first request that fails the Host check.
 	warnUnknownHost sync.Once

@@ -43,8 +43,8 @@ func httpOrigin(protocol string, codec frame.Codec, r *http.Request) origin {
 	return o
 }
 
-// metadataOf converts the forwarded headers to gRPC metadata. Per-request headers, such as
-// Idempotency-Key, are included only if the all parameter is true.
+// metadataOf converts the Authorization header and the headers listed in forwardedHeaders to gRPC metadata.
+// Per-request headers, such as Idempotency-Key, are included only if the parameter named all is true.
 func metadataOf(h http.Header, all bool) metadata.MD {
 	md := metadata.MD{}
 	if auth := h.Values("Authorization"); len(auth) > 0 {

@@ -146,8 +146,9 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	return p, nil
 }
 
-// require adds the request's precondition to b. It does so for each transaction of the request up
-// to and including the first one that may write.
+// require adds the precondition in the request's If-Match and If-None-Match headers to the transaction that b
+// builds. If a request runs several transactions, the precondition applies to each of them up to and including
+// the first one that may write, since that write can change the version that the headers refer to.
 func (o *requestOptions) require(b *txn.Builder) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -32,8 +32,9 @@ type Gateway struct {
 	sockets *sockets
 	grpc    *grpc.Server
 	health  *health.Server
-	// builtin limits the health and reflection streams. They need no credentials, so they have a
-	// separate pool, of the same size as the pool for watches.
+	// builtin limits the number of open gRPC health and reflection streams. Because anyone can open them without
+	// credentials, they use a separate pool of slots, of the same size as the pool for the application's watches
+	// (long-lived server streams).
 	builtin *watches
 
 	draining chan struct{} // closed when built-in streams and WebSockets must finish
@@ -144,7 +145,8 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
-		// A connection that never completes its handshake delays the drain by this long.
+		// Time limit for a new connection's handshake. A graceful shutdown waits for handshakes, so a client that
+		// never completes one delays the shutdown by this long.
 		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.ChainStreamInterceptor(outer),
@@ -175,8 +177,8 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	web := &http.Server{
 		Handler:           s,
 		ReadHeaderTimeout: 10 * time.Second,
-		// These timeouts also cover requests that are rejected before their body is read, because
-		// net/http still drains the body. httpHandler.bounded overrides them.
+		// These timeouts limit requests that are rejected before their body is read, because net/http still drains the
+		// body. For an admitted request, the method httpHandler.bounded sets its own deadlines instead.
 		ReadTimeout:    s.calls.cfg.DefaultTimeout,
 		WriteTimeout:   s.calls.cfg.DefaultTimeout + writeGrace,
 		MaxHeaderBytes: maxHeaderBytes,

@@ -33,12 +33,12 @@ type calls struct {
 	access      *accessLog
 }
 
-// intercept builds the interceptor chains of a method, outermost first. Even unary methods use
-// stream interceptors, because these run before the request is read. Interceptors that need the
-// request run after them; see unary.
+// intercept builds the two interceptor chains of a method, outermost first: one for gRPC clients and one for
+// in-process calls from the HTTP layer. Even unary methods use stream interceptors, because these run before
+// the request is read. Interceptors that need the decoded request run after them; see calls.unary.
 //
-// The in-process chain is shorter, because the HTTP layer has already authenticated the client,
-// taken a slot and set a deadline, and it writes the access log itself.
+// The in-process chain is shorter, because the HTTP layer has already authenticated the client, counted the
+// request against the in-flight limit and set a deadline, and it writes the access log itself.
 func (c *calls) intercept(m *method) {
 	inProcess := []grpc.StreamServerInterceptor{c.telemetry.intercept, c.errorMapper.recover, c.identity.authorize, c.limit.intercept}
 	overGRPC := []grpc.StreamServerInterceptor{

@@ -62,7 +62,9 @@ func (l *limiter) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamSer
 	return next(srv, stream)
 }
 
-// interceptClient is like intercept, but first takes a slot for the request.
+// interceptClient is the interceptor that applies the request limits to a gRPC client. It takes an in-flight
+// slot for the request, or rejects the request if a limit is reached, and counts the method as running until
+// it returns.
 func (l *limiter) interceptClient(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	own, st := l.callers.enter(l.pool, accountOf(stream.Context(), connectionOf(stream.Context())))
 	if st != nil {

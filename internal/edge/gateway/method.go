@@ -42,7 +42,8 @@ type method struct {
 
 	// overGRPC calls the method through the interceptors for gRPC; see calls.intercept.
 	overGRPC grpc.StreamHandler
-	// inProcess does the same for HTTP requests and envelopes.
+	// inProcess calls the method through the interceptors for requests that do not arrive as gRPC calls: HTTP
+	// requests, and envelopes (single requests within a batch or on a WebSocket).
 	inProcess grpc.StreamHandler
 }
 
@@ -163,7 +164,8 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 	}
 }
 
-// find returns the unary method that an envelope names.
+// find returns the unary method with the given full name, for a request within a batch or on a WebSocket (an
+// envelope). It returns an error status if the method is unknown, is a stream, or is the Batch method itself.
 func (t methodTable) find(name string) (*method, *status.Status) {
 	name = "/" + strings.TrimPrefix(name, "/")
 	if name == edgev1.BatchService_Batch_FullMethodName {

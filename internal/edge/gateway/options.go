@@ -110,8 +110,8 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 	ctx = txnctx.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnclient.ExplainedBy(ctx, err)
-	// The handler may have replaced errAccepted with another error, so use the state in o, not the
-	// value of err, to detect a transaction that continues asynchronously.
+	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
+	// handler may have replaced that error with another, so the value of err cannot be relied on.
 	if o.reportApplied(ctx) && err != nil {
 		return m.output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
 	}

@@ -19,14 +19,15 @@ import (
 // SocketPath is the HTTP path of the WebSocket endpoint.
 const SocketPath = "/v1/ws"
 
-// sockets serves WebSockets and tracks them for the drain, because http.Server does not track
-// hijacked connections.
+// sockets serves WebSockets. It tracks the open connections so that a graceful shutdown (the drain) can wait
+// for them, because http.Server does not track hijacked connections.
 type sockets struct {
 	*calls
 	pool     *pool
 	origins  *origins
 	draining <-chan struct{}
-	// work is canceled when the drain times out. Serve sets it before serving.
+	// work is canceled when the graceful shutdown times out, which cancels the contexts of all open
+	// connections. Serve sets it before it accepts connections.
 	work context.Context //nolint:containedctx // connections outlive their requests
 
 	mu     sync.Mutex

@@ -145,8 +145,8 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 	return err
 }
 
-// timedStream detects a client that has stopped reading. If a send blocks for longer than the
-// patience field allows, it closes the slow channel.
+// timedStream detects a client that has stopped reading. If a send blocks for longer than sendTimeout, it
+// closes the channel in its slow field.
 type timedStream struct {
 	grpc.ServerStream
 	sendTimeout time.Duration

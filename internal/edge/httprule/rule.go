@@ -95,7 +95,8 @@ func (r *Rule) AnswerIn(out proto.Message) proto.Message {
 	return m.Mutable(fd).Message().Interface()
 }
 
-// AnswerBody is like AnswerIn for a response that is encoded as JSON.
+// AnswerBody returns the part of a JSON-encoded response that is sent as the HTTP body: the field that the
+// rule's response_body option names, or the whole response if the option is not set.
 func (r *Rule) AnswerBody(answer []byte) ([]byte, error) {
 	if r.responseBody == "" {
 		return answer, nil

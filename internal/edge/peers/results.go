@@ -84,9 +84,10 @@ func (r *Results) edges() (ids []string) {
 	return ids
 }
 
-// Wait waits for a transaction to finish. It first waits on the local cache and on the other edges.
-// It calls fromLog as soon as none of them knows the transaction, or after hedgeDelay. If fromLog
-// returns first, Wait returns a nil response and its error.
+// Wait waits for a transaction to finish and returns its final response. It first waits on the local result
+// cache and on those of the other edges. As soon as none of the caches knows the transaction, or after
+// hedgeDelay, it also calls the fromLog callback, which should look for the outcome in the log. If fromLog
+// returns before a cache has the response, Wait returns a nil response and fromLog's error.
 func (r *Results) Wait(ctx context.Context, id txn.ID, fromLog func(context.Context) error) (*rkcyv1.Response, error) {
 	type outcome struct {
 		response *rkcyv1.Response

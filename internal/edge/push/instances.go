@@ -215,8 +215,9 @@ func (h *instances) change(concern string, r *record.Record) *change {
 	return c
 }
 
-// prepare stores the number of missed changes in the events. It must be called before they are
-// shared with subscribers.
+// prepare copies c.missed, the number of earlier changes that c superseded before they were published, into
+// both of c's events (with and without the value). It must be called before the events are shared with
+// subscribers.
 func (c *change) prepare() {
 	for _, p := range []*gateway.Prepared{c.full, c.brief} {
 		if e, ok := p.Message().(*edgev1.InstanceEvent); ok {

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// maxHops limits the owners that are tried for a key.
+	// maxHops limits the attempts to read a key directly from its owner. An attempt is repeated if the node
+	// rejects the read, for example because the partition has moved to another node.
 	maxHops = 3
 	// hopDelay is the average delay before a read that an owner rejected is retried. It gives
 	// gossip time to announce the new owner.

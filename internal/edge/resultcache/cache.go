@@ -130,8 +130,10 @@ func (r *Cache) evict() {
 	}
 }
 
-// admit reports whether a response of the given rank should be cached. It records the rank of a
-// response that is not final.
+// admit reports whether a response should be cached. A transaction can have several responses, of which the
+// one with the highest rank is its outcome (see txnlog.Rank), so only a final response that outranks all known
+// ones is cached. For a response that is not final, admit only records the rank, if the transaction is known
+// to be running.
 func (r *Cache) admit(id txn.ID, rank txnlog.Rank) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -171,7 +173,9 @@ func responseOf(raw []byte, id txn.ID) *rkcyv1.Response {
 	return response
 }
 
-// Result implements the Result method of tunnel.Handler.
+// Result returns a transaction's final response, or nil if it is not cached. If the transaction is still
+// running, Result invokes the known callback and then, if wait is true, waits for the response. It implements
+// the Result method of tunnel.Handler.
 func (r *Cache) Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error) {
 	if found := r.Find(id); found != nil {
 		return found, nil

@@ -12,8 +12,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// directTimeout is how long an owner may take to commit a record. After that, the record is also
-// written to the log.
+// directTimeout is how long a partition's owner may take to commit a first visit that was sent to it directly.
+// After that, the edge also writes the visit's record to the process topic.
 const directTimeout = time.Second
 
 // Owners gives access to the processors that own partitions.

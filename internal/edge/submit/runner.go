@@ -49,7 +49,8 @@ func (r *Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return c.Run(ctx, b)
 }
 
-// RunFor supports asynchronous requests; see txnclient.Client.RunFor.
+// RunFor submits a transaction and waits for its outcome for at most the given duration. The result is nil if
+// the transaction is still running by then. See txnclient.Client.RunFor.
 func (r *Runner) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	c, err := r.Client()
 	if err != nil {

@@ -54,8 +54,9 @@ const (
 	keepaliveTime = 10 * time.Second
 	// minBackoff and maxBackoff bound the backoff after a call times out.
 	minBackoff, maxBackoff = 250 * time.Millisecond, 8 * time.Second
-	// maxMessageBytes exceeds the largest possible response message: a nearly full chunk plus an
-	// instance of the maximum size.
+	// maxMessageBytes is the size limit of a gRPC message from another node. The server splits a response into
+	// messages of about chunkBytes, so the largest possible one is nearly chunkBytes plus an instance of the
+	// maximum size. The limit is above that.
 	maxMessageBytes = 16 << 20
 )
 

@@ -19,7 +19,8 @@ import (
 const (
 	// EntryOverhead is the estimated memory for an instance besides its key and value, in bytes.
 	EntryOverhead = 256
-	// childOverhead is the corresponding estimate for each copy of a child that a parent stores.
+	// childOverhead is the estimated memory for each copy of a child instance that its parent stores, besides
+	// the copy's data, in bytes.
 	childOverhead = 128
 )
 

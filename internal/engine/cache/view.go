@@ -9,10 +9,12 @@ import (
 )
 
 const (
-	// MaxSession is the maximum number of transaction ids that a client's session can list.
+	// MaxSession is the maximum number of transaction ids in a session: the list of its own recent
+	// transactions that a client sends with a direct read, so that the read waits for their writes.
 	MaxSession = 64
-	// sessionSpan is the longest expected delay between a transaction's response and the arrival of
-	// its marker.
+	// sessionSpan is the longest expected delay between a transaction's response and the arrival of its
+	// marker. If the ids in a full session span at least this long, Lookup assumes that older transactions,
+	// which the session no longer lists, have no write intents left.
 	sessionSpan = time.Minute
 )
 

@@ -45,11 +45,13 @@ type Collector struct {
 	pending map[string]*entry
 	// first is the read epoch that the database had when the Collector was created.
 	first uint64
-	// bytes is the size of the changes in all queues and lists of postponed changes.
+	// bytes is the total size of the changes that wait for a later cut, in feed.queue and feed.postponed of
+	// all feeds.
 	bytes int
 	// cutBytes is the size of the changes in the current cut, including overwritten ones.
 	cutBytes int
-	// maxPostponed is the size of the postponed changes above which the Collector overflows.
+	// maxPostponed limits postponedBytes, the total size of the changes in feed.postponed of all feeds. Above
+	// the limit, the Collector drops further postponed changes to save memory; see Overflowed.
 	maxPostponed, postponedBytes int
 	overflowed                   bool
 }
@@ -66,9 +68,11 @@ type feed struct {
 	gap bool
 	// limit is the sequence number up to which changes may belong to the current cut.
 	limit uint64
-	// queue lists the changes beyond the limit.
+	// queue lists the changes that have been read but whose sequence numbers are above f.limit, so that they
+	// cannot belong to the current cut.
 	queue []*entry
-	// postponed lists the changes within the limit that belong to a later read epoch.
+	// postponed lists the changes whose sequence numbers are at most f.limit, but whose read epoch is too late
+	// for the current cut.
 	postponed []*entry
 	// blocks lists the idempotency records in the current cut.
 	blocks []*rkcyv1.Change
@@ -210,7 +214,8 @@ func (c *Collector) Begin(at *Frontier) {
 	}
 }
 
-// classify adds a change within its partition's limit to the current cut, or postpones it.
+// classify adds a change to the current cut, or postpones it if its read epoch is too late for that cut. The
+// change's sequence number must not be above e.feed.limit.
 func (c *Collector) classify(e *entry) {
 	f := e.feed
 	switch {

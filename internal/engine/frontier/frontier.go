@@ -240,8 +240,9 @@ func (f *Frontier) recordClosed(closed uint64) {
 	}
 }
 
-// closedBefore returns the read epoch that all partitions had closed with the reports before an
-// offset, or 0 if that is unknown or no longer matters.
+// closedBefore returns the read epoch that all partitions had closed, according to the reports before the
+// given offset of the epoch topic: no partition decides any more transactions in an earlier read epoch. It
+// returns 0 if the retained history of closed read epochs does not go back that far.
 func (f *Frontier) closedBefore(offset int64) uint64 {
 	for _, c := range slices.Backward(f.state.GetClosed()) {
 		if c.GetOffset() <= offset {

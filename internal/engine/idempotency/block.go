@@ -96,7 +96,8 @@ func (b *Builder) Finish(nowMs, windowMs int64) *rkcyv1.IdempotencyBlock {
 	return block
 }
 
-// Extend widens b to cover other.
+// Extend merges other into b. Both summarize the timestamps of a set of idempotency keys; afterwards, b
+// summarizes the keys of both sets.
 func Extend(b, other *rkcyv1.IdempotencyBounds) {
 	b.Filtered = b.GetFiltered() || other.GetFiltered()
 	b.HorizonMs = max(b.GetHorizonMs(), other.GetHorizonMs())

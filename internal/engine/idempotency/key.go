@@ -60,7 +60,8 @@ func Timestamp(key string) (ms int64, ok bool) {
 // no entry per key.
 func timeTerm(ms int64) int64 { return ms >> termShift }
 
-// termShift is the base-2 logarithm of the length of that interval in ms.
+// termShift is the base-2 logarithm of the length, in ms, of the time interval whose keys share one index
+// term.
 const termShift = 5
 
 // Probe returns the index terms and key hashes with which to query the database for keys. A row can

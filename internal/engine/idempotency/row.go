@@ -133,7 +133,8 @@ func (s *Search) Read(blocks []byte) error {
 	return readRow(blocks, func(d Digest) bool { return s.wanted[d] }, func(en *rkcyv1.IdempotencyRecord) { s.Found[en.GetKey()] = en })
 }
 
-// readRow calls read for each of the Blocks of a row.
+// readRow decodes blocks, the Blocks field of a Row, and calls the found callback for each record whose digest
+// satisfies the wanted predicate.
 func readRow(blocks []byte, wanted func(Digest) bool, found func(*rkcyv1.IdempotencyRecord)) error {
 	for len(blocks) > 0 {
 		raw, n := protowire.ConsumeBytes(blocks)

@@ -23,8 +23,8 @@ type Store struct {
 	index  map[Digest]uint64 // block ids
 	bytes  int64
 
-	// These bounds summarize the key timestamps of all finished blocks, and of the evicted blocks
-	// only.
+	// The all field summarizes the key timestamps of every finished block, whether or not it is still in
+	// memory. The evicted field summarizes only those of the blocks that are no longer in memory.
 	all, evicted *rkcyv1.IdempotencyBounds
 	// filter contains the key hashes of the evicted blocks. It is nil until the database has been
 	// scanned for the keys of earlier owners.

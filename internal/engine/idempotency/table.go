@@ -18,7 +18,8 @@ type tableRow struct {
 	written    time.Time
 }
 
-// Insert stores the blocks among the changes of a partition.
+// Insert stores as rows the blocks of idempotency records that a partition's changes contain. It ignores all
+// other changes.
 func (t *Table) Insert(generation uint32, partition int32, changes []*rkcyv1.Change, now time.Time) error {
 	rows, err := Rows(changes)
 	for _, r := range rows {
@@ -44,7 +45,9 @@ func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.Idempot
 	return search.Found, nil
 }
 
-// Scan calls add with the terms of every row that can contain keys of a partition.
+// Scan calls the add callback with the index terms (Row.Terms) of every row that can contain idempotency keys
+// of the given partition. That includes all rows of other generations, in which keys were partitioned
+// differently.
 func (t *Table) Scan(generation uint32, partition int32, add func(terms []int64)) {
 	for _, r := range t.rows {
 		if r.generation != generation || r.partition == partition {

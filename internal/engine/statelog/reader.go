@@ -16,7 +16,8 @@ type Reader struct {
 	snapshots map[uint64]*snapshot
 	// next is the offset after the last record.
 	next int64
-	// truncated is set if records were deleted and no complete snapshot has followed yet.
+	// truncated is set if Kafka deleted records of the partition before the reader saw them, and no complete
+	// snapshot has been read since then to make up for them.
 	truncated bool
 }
 

@@ -27,7 +27,8 @@ type Timer struct {
 	// Sequence orders timers that are due at the same time.
 	Sequence uint64
 	Visit    *rkcyv1.Visit
-	// Key is the key of the instance, or the coordinator key if the visit checks an idempotency key.
+	// Key is the key of the visit's instance. If the visit checks an idempotency key, Key is instead the
+	// routing key that selects the coordinator partition; see protocol.CoordinatorKey.
 	Key string
 	// DueMs is when the visit resumes, in Unix ms. Change it with Queue.Schedule.
 	DueMs int64
@@ -42,11 +43,11 @@ type Timer struct {
 	// version.
 	Err    error
 	Origin origin.Origin
-	// Calling is set while this owner's call is in progress. Version is the version of the instance
-	// that was passed to the call.
+	// Calling is set while an external call that the partition's current owner started for this visit is in
+	// progress. Version is the version of the instance that was passed to that call.
 	Calling bool
 	Version uint64
-	// Inherited is set if a previous owner may have made the call.
+	// Inherited is set if a previous owner of the partition may already have made this visit's external call.
 	Inherited bool
 	// Returned is set once the partition's current owner has made the external call and the call has
 	// returned. Until then, an inherited call may be what crashed the previous owner.

@@ -49,7 +49,8 @@ func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]re
 	return &Publisher{cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{}, committed: map[record.TopicPartition]kafka.Position{}}
 }
 
-// Status is like Worker.Status, but it counts the events sent, and always returns the zero time.
+// Status returns the number of events sent, and a description of the current failure or "". The third result
+// is always the zero time; it exists only to match the signature of Worker.Status.
 func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 	if f := p.failing.Load(); f != nil {
 		failing = *f

@@ -51,7 +51,8 @@ type Config struct {
 	Skip           func(id string) bool
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
-	// Guard rejects offsets of Group that were lost or reset.
+	// Guard detects that the committed offsets of Group were lost, or were reset by a tool. A partition whose
+	// offset it rejects is not started.
 	Guard *registry.OffsetGuard
 }
 
@@ -282,8 +283,9 @@ func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Gro
 	return starts, nil
 }
 
-// begin is like locate, and also records in the platform topic that the handler has started the partitions.
-// From then on, Config.Guard treats a missing offset in them as lost rather than as a first start.
+// begin returns the start position of each partition, as found by the locate method, and records in the
+// platform topic that the handler has started the partitions. From then on, Config.Guard treats a missing
+// offset in them as lost rather than as a first start.
 func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
 	starts, err := c.locate(ctx, admin, group, tps)
 	if err != nil {

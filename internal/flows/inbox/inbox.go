@@ -26,8 +26,9 @@ import (
 const (
 	// pollInterval is the interval between queries while the inbox is empty.
 	pollInterval = 250 * time.Millisecond
-	// roundTimeout limits how long a round keeps starting transactions, and also how long it waits
-	// for each of them. The next round resumes the unfinished transactions.
+	// roundTimeout limits a round, which is one cycle of reading rows from the inbox, running their
+	// transactions and writing the outcomes back. A round starts transactions for at most this long, and waits
+	// at most this long for each of them. The next round resumes the unfinished transactions.
 	roundTimeout = time.Second
 	// maxConcurrent limits the transactions that run at once.
 	maxConcurrent = 100
@@ -75,7 +76,8 @@ func Run(ctx context.Context, cfg Config) {
 	}
 }
 
-// poll runs one round, and returns the number of requests that it finished.
+// poll runs one round: it reads requests from the inbox table, runs them, and writes their outcomes back. It
+// returns the number of requests that it finished.
 func (in *inbox) poll(ctx context.Context) int {
 	finished, err := in.cfg.Table.Serve(ctx, func(round context.Context, requests []storage.InboxRequest) []storage.InboxResponse {
 		if in.client == nil {
@@ -178,8 +180,8 @@ func postpone(requests []storage.InboxRequest) (out []storage.InboxResponse) {
 // runTransaction runs requests as one transaction. It returns no responses if the outcome is not
 // known yet.
 func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxRequest) []storage.InboxResponse {
-	// Stop retrying shortly before the idempotency key expires. The margin allows for the time that
-	// the command takes to reach its idempotency record.
+	// Stop retrying shortly before the idempotency key expires. The margin allows for the time that the
+	// transaction takes to reach the partition that checks its key.
 	window := in.cfg.IdempotencyWindow()
 	if start := requests[0].Begun; !start.IsZero() && time.Since(start) > window-window/24 {
 		return in.fail(requests, txn.Errorf(errcode.DeadlineExceeded,

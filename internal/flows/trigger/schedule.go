@@ -20,8 +20,8 @@ import (
 const (
 	// scheduleInterval is the interval between checks of the schedules and sources.
 	scheduleInterval = 250 * time.Millisecond
-	// standbyDelay is how long an edge waits before requesting a due run, to let the oldest edge
-	// take it first.
+	// standbyDelay is how long every edge but the oldest waits before it requests the lease of a scheduled run
+	// that is due. The delay lets the oldest edge get the lease first.
 	standbyDelay = 2 * time.Second
 	// leaseTimeout is how long an edge waits for its lease request to appear in the platform topic
 	// before it sends the request again.

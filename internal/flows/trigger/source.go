@@ -105,7 +105,7 @@ type source struct {
 	admin    *kafka.Admin
 	// assigned lists the partitions that have not been started.
 	assigned []record.TopicPartition
-	// full is true while the started partitions are paused.
+	// full is true while reading is paused because too many records are unfinished; see maxInFlight.
 	full bool
 	// guard detects lost or reset group offsets in the topic that the source is configured to read. It does not
 	// cover the redrive topic; see locate.
@@ -428,8 +428,8 @@ func (s *source) call(t *job) {
 		s.runner.Logger.Error("cannot encode a dead letter; the source record is lost", "source", s.GetName(), "record", key, "error", err)
 		return
 	}
-	// The writer ID depends only on the record, so readers drop a dead letter that is written
-	// twice.
+	// Derive the writer ID from the source record alone. If this dead letter is written twice, both copies
+	// then have the same writer ID and sequence number, and readers drop the second.
 	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
 	rec := record.Record{
 		Topic: s.names.DeadLetterTopic(s.runner.deadLetterConcern()), Key: letter.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,

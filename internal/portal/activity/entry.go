@@ -29,10 +29,11 @@ type entry struct {
 	saga      bool
 	// request and caller identify the request that submitted the transaction, and its sender.
 	request, caller string
-	resumed         bool // the transaction stopped waiting after memory.before, so its response cannot be missed
+	resumed         bool // a wait ended after the time memory.before, so the response is in the range that is read
 	places          []txnlog.Location
 	lost            bool // some locations were dropped because of maxPlaces
-	// frozen is the transaction's state when the entry was copied for a trace.
+	// frozen is the state that a trace reports for the transaction, such as txnlog.StateUnknown. It is set only in
+	// the private entry from which ServiceConfig.trace builds a trace, never in the journal's index.
 	frozen string
 }
 

@@ -206,8 +206,8 @@ func (j *Journal) catchUpRange(ctx context.Context, log txnlog.Log, layout *txnl
 	return s, cut, nil
 }
 
-// lookupAhead is the number of offsets per partition that lookup scans for a transaction that is
-// not in the history.
+// lookupAhead is the number of offsets per partition that Journal.lookup scans for a transaction that is not in
+// the history, and whose end time is therefore unknown.
 const lookupAhead = 5_000
 
 // lookupMargin widens the time range that lookup scans, both before the transaction's start and
@@ -232,7 +232,9 @@ func (j *Journal) lookup(ctx context.Context, id txn.ID, reader txnlog.Reader, p
 	return m.entries[id], err
 }
 
-// lookupRange returns the range that lookup scans.
+// lookupRange returns the offsets to scan for the records of a transaction. If the transaction is in the history,
+// they cover its lifetime, plus lookupMargin on both sides, in the partitions that can have its records. Otherwise
+// they are up to lookupAhead offsets of every partition, starting shortly before the timestamp in id.
 func (j *Journal) lookupRange(ctx context.Context, id txn.ID, reader txnlog.Reader, layout *txnlog.Layout, past *history.Ended) (txnlog.Range, error) {
 	if past.State == "" {
 		s, err := reader.Since(ctx, layout.Partitions(), id.Time().Add(-txnlog.ClockSkew))

@@ -69,7 +69,9 @@ func (m *memory) take(r record.Record) {
 	m.decoder.Decode(&r, func(in *txnlog.Entry) {
 		m.count(in)
 		if e := m.entryFor(in); e != nil {
-			if in.Released == nil || len(r.Value) == 0 { // a record that ends a wait is kept only if it is a tombstone
+			// Remember the record's location, so that a trace can reread it. If the entry only says that a wait
+			// (such as a lock) has ended, do so only if the record is a tombstone.
+			if in.Released == nil || len(r.Value) == 0 {
 				e.addPlace(in.Location)
 			}
 			m.apply(e, in)
@@ -77,8 +79,9 @@ func (m *memory) take(r record.Record) {
 	})
 }
 
-// count adds a log entry to the throughput counters. If older responses in its partition were
-// skipped, it also advances m.before.
+// count adds a log entry to the throughput counters. If the entry is the first response read from a partition
+// whose older responses were skipped, count also advances m.before, the time from which all responses have been
+// read, to the time of that response.
 func (m *memory) count(in *txnlog.Entry) {
 	switch topic := m.layout.Topic(in.Topic); {
 	case topic.Kind == txnlog.KindProcess:
@@ -131,7 +134,8 @@ func (m *memory) apply(e *entry, in *txnlog.Entry) {
 	m.mark(e)
 }
 
-// visit copies the summary of a transaction from a visit, unless e already has as many steps.
+// visit fills in e's steps, mode, request, caller and submit time from the transaction that v carries. It does
+// nothing unless that transaction has more steps than e knows of; processors can add steps along the way.
 func (m *memory) visit(e *entry, v *rkcyv1.Visit) {
 	if n := len(v.GetTxn().GetSteps()); n > e.stepCount {
 		e.stepCount, e.steps = n, make([]step, 0, min(n, maxSteps))
@@ -156,7 +160,8 @@ func (m *memory) lost(e *entry) bool {
 	return e.Outcome.Response == nil && e.submitted.Before(m.before) && len(e.Waits) == 0 && !e.resumed
 }
 
-// stateOf returns an entry's state, or txnlog.StateUnknown if it is lost.
+// stateOf returns the state of a transaction. It returns txnlog.StateUnknown if the transaction has probably
+// finished, but its response is older than the range that was read; see memory.lost.
 func (m *memory) stateOf(e *entry) string {
 	if m.lost(e) {
 		return txnlog.StateUnknown
@@ -164,8 +169,8 @@ func (m *memory) stateOf(e *entry) string {
 	return e.State()
 }
 
-// forget evicts entries down to the limit once it is exceeded by 10%. It evicts the oldest finished
-// entries first, and then the oldest of any state.
+// forget evicts entries once their number exceeds m.max (Config.MaxTransactions) by 10%, until it is back at that
+// limit. It evicts the oldest finished entries first, and then the oldest of any state.
 func (m *memory) forget() {
 	if len(m.entries) <= m.max+m.max/10 {
 		return

@@ -247,7 +247,8 @@ type waitMode struct {
 	never bool
 	// If the until channel is not nil, the wait ends when it delivers a value.
 	until <-chan time.Time
-	// accept marks the transaction as accepted, so that processors retry it throughout an outage.
+	// accept marks the transaction as accepted work: no caller is expected to retry it, so processors retry it
+	// throughout an outage instead of failing it.
 	accept bool
 }
 

@@ -26,8 +26,10 @@ func writes(t *rkcyv1.Transaction) bool {
 	})
 }
 
-// exchangeKeyed is like exchange, but for a transaction whose request has an idempotency key. See
-// txnctx.Request for the rules.
+// exchangeKeyed submits a transaction whose request has an idempotency key, and returns its response, or nil if
+// the wait specified by w ends first. It attaches an idempotency record to t, runs the request's write
+// transactions one at a time, and fails if a retry has diverged from the original request. See txnctx.Request for
+// the rules.
 func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
 	var err error
 	if !writes(t) {
@@ -138,7 +140,8 @@ func stop(request *txnctx.Request, err *txn.Error) error {
 	return err
 }
 
-// keyReused reports whether the coordinator rejected a key that belongs to another request.
+// keyReused reports whether r rejects a transaction because its idempotency key was already used for a different
+// request.
 func keyReused(r *rkcyv1.Response) bool {
 	return r.GetError().GetDetails()[errdetail.Field] == "idempotency_key" && len(r.GetOriginalTxnId()) == 0
 }

@@ -44,8 +44,8 @@ type Request struct {
 	// failed is the signature of the first transaction that failed at the current position without
 	// a known record, or nil.
 	failed []byte
-	// unverified is the record of the previous position if the client did not wait for its
-	// response, and nil otherwise.
+	// unverified is the idempotency record of the previous write transaction if the client did not wait for that
+	// transaction's response, and nil otherwise. It must be compared with the stored record before the next write.
 	unverified *rkcyv1.Idempotency
 	// substituted lists the original responses that were replayed to this request although the
 	// payloads of its transactions differed.
@@ -60,7 +60,9 @@ func newRequest(key, branch string, fingerprint []byte) *Request {
 	return &Request{key: key, branch: branch, fingerprint: fingerprint, turn: make(chan struct{}, 1)}
 }
 
-// WithKey gives a request an idempotency key, which the caller has validated.
+// WithKey returns a context for a request with the given idempotency key, which the caller has validated. The
+// fingerprint identifies the request's content, so that reuse of the key for a different request can be detected.
+// If it is nil, a fingerprint is computed from each transaction.
 func WithKey(ctx context.Context, key string, fingerprint []byte) context.Context {
 	return context.WithValue(ctx, requestKey{}, newRequest(key, "", fingerprint))
 }
@@ -147,7 +149,8 @@ func (r *Request) Lock(ctx context.Context) bool {
 // Unlock lets the next transaction write.
 func (r *Request) Unlock() { <-r.turn }
 
-// Write returns the idempotency record of the current position, with the signature of t.
+// Write returns the idempotency record for t as the request's next write transaction. The record's key depends on
+// t's position among the request's writes, and its signature is a hash of t.
 func (r *Request) Write(t *rkcyv1.Transaction) (*rkcyv1.Idempotency, error) {
 	r.mu.Lock()
 	shape, content, err := r.digest(t)

@@ -95,7 +95,8 @@ const SnapshotKey = "s"
 // sequence number of a record is its version stamp. The zero value is ready to use.
 type State struct {
 	newest Newest
-	// floor is the stamp of the last complete snapshot.
+	// floor is the version stamp of the last complete snapshot, or 0 if there is none. Records with a lower stamp
+	// are obsolete and are rejected.
 	floor uint64
 	// parts tracks the incomplete snapshots, by stamp.
 	parts map[uint64]*part
@@ -106,9 +107,10 @@ type part struct {
 	seen    map[string]bool
 }
 
-// Replace passes r to s.Take, and updates the caller's map, which is indexed by record key: it
-// deletes the entries that r makes obsolete. It reports whether r was accepted, in which case the
-// caller should store its value.
+// Replace applies the state record r to live, the caller's map of current values by record key. It filters r
+// through s, and deletes the entries that r makes obsolete: the entry for r's own key and, if r completes a
+// snapshot, those that the snapshot lacks. It reports whether r is the newest record for its key, in which case
+// the caller should store its value.
 func Replace[T any](s *State, live map[string]T, r *record.Record) bool {
 	accepted, ended := s.Take(r)
 	if accepted {

@@ -39,7 +39,8 @@ func (r *reader) text(of proto.Message, known ...string) string {
 // The zero value is ready to use. It is not safe for concurrent use.
 type Names [256]string
 
-// name is like text but interns the value. It suits fields with few distinct values.
+// name returns the current field as a string, and interns it in the names table to avoid allocating it again. It
+// suits fields with few distinct values.
 func (r *reader) name(of proto.Message, names *Names) string {
 	hash := uint8(0)
 	for _, b := range r.bytes[:min(len(r.bytes), maxName)] {
@@ -149,7 +150,8 @@ func AppendTxn(response, txn []byte) []byte {
 	return protowire.AppendBytes(protowire.AppendVarint(response, responseTxn), txn)
 }
 
-// Response is like Change, for a record of the response topic.
+// Response decodes a record of the response topic, with the same result as proto.Unmarshal. The result aliases
+// raw, which must not be modified afterward.
 func Response(raw []byte) (*rkcyv1.Response, error) {
 	var results []rkcyv1.StepResult
 	out, r := &rkcyv1.Response{}, reader{rest: raw}

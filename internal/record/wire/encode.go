@@ -101,7 +101,8 @@ func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	return w.Bytes, w.err
 }
 
-// AppendResponse is like AppendChange, for a record of the response topic.
+// AppendResponse appends the encoding of r, a record of the response topic, to the given buffer. The bytes and
+// errors are the same as proto.Marshal's.
 func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	w := Writer{Bytes: to}
 	if w.unusual(r, r.Error != nil || r.Partition != nil || r.AbortedLocks || r.Changes != 0 || r.EndedMs != 0 || len(r.OriginalTxnId)+len(r.Signature)+len(r.Txn) > 0) {
@@ -122,9 +123,9 @@ func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	return w.Bytes, w.err
 }
 
-// AppendFirstVisit appends the ProcessRecord that starts a transaction. If the transaction has an
-// idempotency key, the record checks and stores the key. Errors are the same as
-// proto.Marshal's.
+// AppendFirstVisit appends the ProcessRecord that starts a transaction. If the transaction has an idempotency key,
+// the visit is flagged so that the processor checks and stores the key before it runs any step. Errors are the
+// same as proto.Marshal's.
 func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, readEpoch uint64) ([]byte, error) {
 	w := Writer{Bytes: to}
 	visit := w.Begin(1)

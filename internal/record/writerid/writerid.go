@@ -4,7 +4,7 @@
 //
 //	x0  a partition: messages are accepted in order
 //	01  an edge: each request is accepted once, in any order
-//	11  a redrive: like an edge, but never forgotten
+//	11  a redrive: each request is accepted once, in any order, and the deduplication state is never evicted
 package writerid
 
 import (

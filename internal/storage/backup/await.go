@@ -27,7 +27,8 @@ const (
 	maxPositionRequests = 64
 )
 
-// Client sends position requests; see txnclient.Client.
+// Client sends position requests, which ask the owner of a process partition how many changes it has committed.
+// txnclient.Client implements it.
 type Client interface {
 	Position(ctx context.Context, topic string, partition int32, keys ...string) (*rkcyv1.Response, error)
 }

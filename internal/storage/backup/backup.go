@@ -170,7 +170,8 @@ func (b *Backup) ConfigFile(concern string) string {
 	return b.path(configFile(concern))
 }
 
-// Pending returns the next visits of the pending transactions in the backup.
+// Pending returns the next visit of each pending transaction in the backup. A pending transaction is a delayed
+// transaction or a saga that had not ended; see docs/design/pending.md.
 func (b *Backup) Pending(ctx context.Context) ([]*rkcyv1.SuspendedVisit, error) {
 	return pg.DumpedPending(ctx, b.path(dumpFile), b.manifest.DumpVersion)
 }
@@ -186,6 +187,7 @@ func (b *Backup) Restore(ctx context.Context, target *pg.Target) error {
 	return pg.Restore(ctx, target, b.path(dumpFile), b.manifest.DumpVersion)
 }
 
-// MigrationWarning applies to a restored database that lacks migrations and will be written from the log.
+// MigrationWarning is shown to the operator when a restored database lacks some schema migrations, and the changes
+// made since the backup will be replayed into it from the log.
 const MigrationWarning = "if a missing migration updates rows, prefer a backup from after it, " +
 	"because the log overwrites the rows that changed between the backup and the original migration with unmigrated values"

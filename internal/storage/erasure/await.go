@@ -73,8 +73,9 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 		// Once a database has applied a deletion, the updates for the instance's parents are in the
 		// process topics. Wait until they are processed, and then search the state topics.
 		readers, state,
-		// awaitState reads the partitions one by one, so it misses a saga that moves to a partition
-		// that has already been read. Such a saga has a Pending record in the databases.
+		// awaitState reads the partitions one by one, so it misses a saga that moves to a partition that has
+		// already been read. Every unfinished saga that waits is also stored in the databases as a pending
+		// transaction, so check there too.
 		readers, pending,
 		// The transactions that were awaited above have written more records, and may have recreated an
 		// instance, so check the deletions again.
@@ -197,7 +198,8 @@ func (p *platform) awaitEnds(ctx context.Context, readings []reading, until time
 	return nil
 }
 
-// checkRetired returns an obstacle if a retired generation still has records to be read.
+// checkRetired returns an obstacle error if a retired generation (the topics that a Concern used before a
+// repartitioning) still has records that have not been consumed or forwarded.
 func (p *platform) checkRetired(ctx context.Context) error {
 	progress, err := generation.NewProgress(ctx, p.admin, p.published, p.state)
 	if err != nil {
@@ -221,8 +223,8 @@ func (p *platform) checkRetired(ctx context.Context) error {
 	return nil
 }
 
-// awaitState waits until no live state record names one of the instances. Such a record would never
-// expire, because every snapshot copies it.
+// awaitState waits until no live record in the state topics names one of the instances to erase. Such a record
+// would never expire, because every snapshot of its state partition writes it again.
 func (p *platform) awaitState(ctx context.Context, r Request, until time.Time) error {
 	reader, err := kafka.NewReader(p.Log)
 	if err != nil {

@@ -140,7 +140,8 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 		return nil, err
 	}
 	var mention *rkcyv1.Operation
-	earlier := lastAwaited(p.state.Operations) // also wait for the audit entries that earlier erasures wait for, as Check does
+	// Check waits for the audit entries that contain keys of earlier erasures too, so include them.
+	earlier := lastAwaited(p.state.Operations)
 	for _, op := range p.state.Operations {
 		// Find the last audit entry that mentions a key. Skip the subject and outcome of earlier
 		// erasures: they never contain keys, but a count in them could match a numeric key.
@@ -214,13 +215,15 @@ func (r Request) appearsIn(text string) bool {
 	})
 }
 
-// remove removes the copies in the databases, and counts them in result.
+// remove erases the instances' data from the transaction history, the idempotency records and the inbox of every
+// storage target, and counts the affected entries in result. In a dry run it only counts them.
 func (p *platform) remove(ctx context.Context, r Request, result *Result) error {
 	instances, unseen := make([]history.Instance, len(r.Keys)), map[string]bool{}
 	for i, key := range r.Keys {
 		instances[i], unseen[key] = history.Instance{Concern: r.Concern, Key: key}, true
 	}
-	// A secondary target has a history if it began as a copy of the primary.
+	// Search the transaction history of every target, not only the primary's: a secondary target has a history too
+	// if it began as a copy of the primary.
 	ids, idempotencyKeys := map[txn.ID]bool{}, map[string]bool{}
 	err := p.eachTarget(func(_ string, t *pg.Target) error {
 		return history.NewTable(t.Pool()).Naming(ctx, instances, func(id txn.ID, named *rkcyv1.Transaction) {

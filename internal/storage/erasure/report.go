@@ -226,7 +226,9 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string
 			lifetimes[topic] = topology.ResponseRetention
 		case topology.KindPlatform:
 			lifetimes[topic] = registry.SnapshotInterval
-		// This topic outlives the last source, but topology.Topics then omits it, so expiring has no entry.
+		// The source topic still exists after the last source has been removed from the configuration.
+		// topology.Topics then omits it, so the expiring map has no entry for it, and its lifetime is computed
+		// from its retention.
 		case topology.KindSource:
 			lifetimes[topic] = cmp.Or(expiring[topic], 2*period(topology.RetentionMs(config, topic)))
 		default:

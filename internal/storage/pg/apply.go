@@ -53,12 +53,13 @@ type batchChange struct {
 	change    *rkcyv1.Change
 }
 
-// fail wraps err as a permanent error that fails the whole update. Compare reject, which affects only one row.
+// fail wraps err as a permanent error that fails the whole update. To blame only one row, use batchChange.reject.
 func (l batchChange) fail(err error) error {
 	return fmt.Errorf("%w: change of %s %q: %w", storage.ErrPermanent, l.partition.Concern, l.change.GetKey(), err)
 }
 
-// reject returns an error that blames this change alone, so that its row is set aside.
+// reject wraps err in errRejected, which blames this change alone. The change is then stored in the table of
+// rejected rows, and the rest of the update is applied.
 func (l batchChange) reject(err error) error {
 	return fmt.Errorf("%w: change of %s %q: %w", errRejected, l.partition.Concern, l.change.GetKey(), err)
 }
@@ -83,8 +84,9 @@ func (t *Target) Apply(ctx context.Context, u storage.Update) error {
 	return err
 }
 
-// apply writes an update in one transaction. If sift is false, it writes the rows in bulk, and
-// fails if the database rejects a row. Otherwise it finds such rows and sets them aside.
+// apply writes an update in one transaction. If the argument sift is false, it writes the rows in bulk, and fails
+// if the database rejects a row. Otherwise it isolates such rows, stores their changes in the table of rejected
+// rows, and writes all others.
 func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {

@@ -64,7 +64,9 @@ func (b *bulkWriter) write(ctx context.Context, changes []batchChange) error {
 	return g.Wait()
 }
 
-// encode produces the requests for runs, in the same order of tables as queueRows.
+// encode builds and submits the database requests that write the changes. Each element of runs holds the changes
+// of one Concern, and the probe with the same index, if not nil, shows which of its instances already have a row.
+// Inserts and updates follow the order of runs; deletes come last, in the reverse order.
 func (b *bulkWriter) encode(ctx context.Context, runs [][]batchChange, probes []*probe) error {
 	for i, run := range runs {
 		t := b.tables[run[0].partition.Concern]

@@ -73,7 +73,8 @@ func (t *table) queueProbe(work *pgx.Batch, changes []batchChange) *probe {
 	return p
 }
 
-// split separates the changes that should be copied from all others. A nil probe copies none.
+// split divides changes into those that insert a new row and can be written with COPY (added), and all others.
+// added is empty if p is nil, if row-level security rules out COPY, or if there are too few new rows.
 func (p *probe) split(changes []batchChange) (others, added []batchChange) {
 	if p == nil || p.rowSecurity || len(changes)-len(p.stored) < minBulkRows {
 		return changes, nil

@@ -35,7 +35,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	}
 	var up, down strings.Builder
 	for _, m := range t.cfg.Mappings {
-		var empty []any // column values of an empty instance; nil for existing tables, whose composite keys cannot be empty
+		var empty []any // column values of an empty instance; nil for imported tables, whose composite keys cannot be empty
 		if !m.Existing {
 			if empty, err = m.Encode(m.New()); err != nil {
 				return "", fmt.Errorf("postgres: mapping of %s: %w", m.Concern, err)

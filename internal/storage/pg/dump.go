@@ -60,7 +60,8 @@ func Dump(ctx context.Context, t *Target, file string) (at storage.Position, ver
 	return at, version, runClient(ctx, t.cfg.DSN, path, "--format=custom", "--no-subscriptions", "--snapshot="+snapshot, "--file="+file)
 }
 
-// DumpedPending is like ReadPending, but reads a file that the given major version of pg_dump has written.
+// DumpedPending returns the next visit of each pending transaction (a delayed transaction or an unfinished saga)
+// in a dump file. version is the major version of the pg_dump that wrote the file.
 func DumpedPending(ctx context.Context, file string, version int) (pending []*rkcyv1.SuspendedVisit, err error) {
 	path, _, err := pgbin.Find(ctx, "pg_restore", version)
 	if err != nil {
@@ -106,7 +107,8 @@ func CheckRestore(ctx context.Context, t *Target, version int) error {
 	return err
 }
 
-// prepareRestore implements CheckRestore, and returns the path of pg_restore.
+// prepareRestore checks that a dump written by the given major version of pg_dump can be restored to the target,
+// and returns the path of the pg_restore program to use.
 func prepareRestore(ctx context.Context, t *Target, version int) (string, error) {
 	if err := CheckEmpty(ctx, t); err != nil {
 		return "", err
@@ -128,7 +130,8 @@ func Restore(ctx context.Context, t *Target, file string, version int) error {
 	if err := runClient(ctx, t.cfg.DSN, path, "--single-transaction", "--no-owner", "--no-privileges", "--no-tablespaces", "--", file); err != nil {
 		return err
 	}
-	// The transaction IDs in changedTable mean nothing on another server, and a dump has no statistics.
+	// Empty changedTable, because its PostgreSQL transaction IDs mean nothing on another server. Then run ANALYZE,
+	// because a dump contains no planner statistics.
 	for _, sql := range []string{"DELETE FROM " + changedTable, "ANALYZE"} {
 		if _, err := t.pool.Exec(ctx, sql); err != nil {
 			return fmt.Errorf("postgres: the database is restored, but %s has failed; run that statement yourself: %w", sql, Describe(err))

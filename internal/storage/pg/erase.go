@@ -59,8 +59,9 @@ func (e Eraser) Before(ctx context.Context, at time.Time) (records, commands boo
 	return records, commands, nil
 }
 
-// EditOutcomes applies idempotency.EditOutcomes to the rows that may have records of the given keys, so
-// edit is also called for records of other keys.
+// EditOutcomes rewrites the responses that are stored in the idempotency records of the given keys. It calls edit
+// for each record; a non-nil result replaces the record's response. One table row holds many records, and the
+// search for rows is approximate, so edit is also called for records of other keys.
 func (e Eraser) EditOutcomes(ctx context.Context, keys []string, edit func(*rkcyv1.IdempotencyRecord) *rkcyv1.Response) error {
 	var ids []int64
 	for some := range slices.Chunk(keys, eraseBatch) {

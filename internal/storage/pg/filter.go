@@ -45,8 +45,9 @@ func (t *table) kept(p pgtype.Path) (storage.Column, error) {
 	return t.mapping.Columns[at], nil
 }
 
-// indexed returns the SQL expression for the field that matches the index used by lists. The
-// argument is true if the field is compared for equality.
+// indexed returns the SQL expression for the field in the form in which an index contains it, so that the planner
+// can use the index. compared must be true if the field is compared for equality. A top-level field is then the
+// plain column; in all other cases, the expression replaces NULL with the type's zero value, if there is one.
 func (f field) indexed(compared bool) string {
 	if compared && f.Whole() {
 		return f.Bare

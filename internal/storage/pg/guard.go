@@ -12,7 +12,9 @@ import (
 )
 
 const (
-	// ownGuard names the function and the triggers that guard the tables that are not imported.
+	// ownGuard is the name of the trigger function, and of the triggers, that reject other programs' writes to the
+	// tables that were created for the platform. Imported tables, which predate the platform, use guardFunction
+	// instead.
 	ownGuard = "rkcy_write_guard"
 	// migrationClient is the application_name of migration sessions, whose writes ownGuard allows.
 	// Migrations do not use guardSetting, because a connection pooler does not preserve it across
@@ -57,7 +59,9 @@ func guardedEvents(m storage.Mapping, mappings []storage.Mapping) string {
 		return "TRUNCATE"
 	}
 	events := "TRUNCATE OR DELETE OR UPDATE"
-	if shared || m.Existing { // PostgreSQL refuses to drop or retype a column that a trigger names
+	// Name the columns only in these cases, because PostgreSQL cannot drop or retype a column that a trigger
+	// names.
+	if shared || m.Existing {
 		var own []string
 		for _, c := range m.Columns {
 			if !c.ReadOnly {

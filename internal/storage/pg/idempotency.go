@@ -92,10 +92,11 @@ func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Durati
 	return found, since, nil
 }
 
-// ScanKeys supplies the data from which a processor rebuilds a partition's Bloom filter of
-// idempotency keys. It passes each row's index terms to the add function, which must not retain
-// them. It reads only rows that contain hashed keys and belong to the given partition or to another
-// generation.
+// ScanKeys supplies the data from which a processor rebuilds a partition's Bloom filter of idempotency keys. It
+// calls add with the index terms of each row, that is, the values under which the row is indexed; add must not
+// retain them. It reads only the rows that have keys without a UUIDv7 timestamp, which are indexed by their hash.
+// Of these, it reads the rows of the given partition, and all rows of other generations, whose partition count may
+// differ.
 func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error {
 	work := &pgx.Batch{}
 	t.queueCheck(work)

@@ -113,7 +113,8 @@ func Pending(ctx context.Context, dsn string, migrations fs.FS) (pending []strin
 	err = withProviders(ctx, dsn, migrations, nil, func(pool *pgxpool.Pool, providers []*goose.Provider) error {
 		tables := []string{platformVersions, applicationVersions}
 		for i, p := range providers {
-			// Status would create the version table, and Pending must not modify the database.
+			// Check for the version table first. If it is missing, goose's Provider.Status would create it, and
+			// this function must not modify the database.
 			var there bool
 			if err := pool.QueryRow(ctx, "SELECT to_regclass($1) IS NOT NULL", tables[i]).Scan(&there); err != nil {
 				return err

@@ -55,7 +55,8 @@ func queuePending(work *pgx.Batch, batches []storage.Batch) error {
 	return nil
 }
 
-// ReadPending returns the next visits of a database's pending transactions, ordered by ID.
+// ReadPending returns the next visit of each pending transaction (a delayed transaction or an unfinished saga)
+// that is stored in a database, ordered by transaction ID.
 func ReadPending(ctx context.Context, t *Target) (pending []*rkcyv1.SuspendedVisit, err error) {
 	rows, err := t.pool.Query(ctx, selectPending)
 	if err == nil {

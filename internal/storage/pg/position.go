@@ -117,9 +117,9 @@ func (t *Target) Require(readEpoch uint64) {
 	}
 }
 
-// queueCheck adds a statement that fails if the database does not meet the conditions of Bind and
-// Require. It must precede the reads that it protects, in the same batch or transaction: those
-// then run on the same server, and see a state that is at least as recent.
+// queueCheck adds a statement that fails if the database cannot be used with the log passed to Target.Bind, or has
+// not reached the read epoch passed to Target.Require. It must precede the reads that it protects, in the same
+// batch or transaction. Those reads then run on the same server, and see a state that is at least as recent.
 func (t *Target) queueCheck(work *pgx.Batch) {
 	log, required := t.log.Load(), t.required.Load()
 	work.Queue(selectBinding).QueryRow(func(row pgx.Row) error {

@@ -161,7 +161,8 @@ func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.
 	return nil
 }
 
-// setPosition runs replacePosition.
+// setPosition stores the log, read epoch and Diverged field of to in the database's position, by compare-and-set.
+// It returns storage.ErrStale if the stored log ID or read epoch differs from that in from.
 func setPosition(ctx context.Context, tx pgx.Tx, from, to storage.Position) error {
 	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.ReadEpoch, to.Diverged, from.Log.ID, from.ReadEpoch)
 	if err == nil && tag.RowsAffected() != 1 {

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// copiesTable is a temporary table that sorts the copies by parent, so that they need not fit in
-	// memory.
+	// copiesTable is a temporary table that is used to rebuild the copies that parent instances keep of their
+	// children. It groups these copies by parent, so that they need not fit in memory.
 	copiesTable  = "rkcy_copies"
 	createCopies = `CREATE TEMPORARY TABLE ` + copiesTable + ` (concern text, parent text, child_concern text, child text, value bytea) ON COMMIT DROP`
 	indexCopies  = `CREATE INDEX ON ` + copiesTable + ` (concern, parent)`

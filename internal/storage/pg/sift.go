@@ -71,7 +71,7 @@ func (s *sieve) separate(ctx context.Context, groups [][]batchChange) (rejected 
 			return nil, err
 		}
 	}
-	var left []rejection // the rows that may succeed with others
+	var left []rejection // the failed rows that may succeed once other rows have been written
 	for progress := true; progress; {
 		before := len(left)
 		left = nil
@@ -197,7 +197,7 @@ func dependsOnOtherRows(err error) bool {
 	}
 	const dataException, limitExceeded, notNull, check = "22", "54", "23502", "23514"
 	return !strings.HasPrefix(e.Code, dataException) && !strings.HasPrefix(e.Code, limitExceeded) && e.Code != notNull &&
-		(e.Code != check || e.ConstraintName == "") // a trigger may raise this code too
+		(e.Code != check || e.ConstraintName == "") // without a constraint name, the error may come from a trigger
 }
 
 // sameViolation reports whether two errors are about the same constraint and the same values.

@@ -74,8 +74,8 @@ func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error
 	return err
 }
 
-// Reserved returns the values that an instance owns. The snapshot must be of a unique index, and the
-// whole index is scanned.
+// Reserved returns the values of a unique field that are reserved for the instance with the key owner. The
+// snapshot must be of that field's index table, which is scanned in full.
 func (s *Snapshot) Reserved(ctx context.Context, owner string) ([]string, error) {
 	var values []string
 	err := s.tx.QueryRow(ctx, "SELECT array_agg(value) FROM "+nameOf(s.table.mapping)+" WHERE owner = $1", owner).Scan(&values)

@@ -26,7 +26,8 @@ type Target struct {
 	scans   scans
 	// order caches the result of writeOrder.
 	order atomic.Pointer[[]string]
-	// log and required are the arguments of Bind and Require.
+	// log is the log to which the database must belong (see Target.Bind). required is the lowest read epoch at
+	// which the database may be read (see Target.Require).
 	log      atomic.Pointer[storage.Log]
 	required atomic.Uint64
 }

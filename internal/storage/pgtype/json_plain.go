@@ -58,8 +58,8 @@ func (ps plans) of(m protoreflect.MessageDescriptor) *plan {
 	if p := ps[m.FullName()]; p != nil {
 		return p
 	}
-	// Assume that a recursive type is plain until all its fields have been examined. If it is not,
-	// propagate corrects the types that relied on the assumption.
+	// Assume that a recursive type can be encoded without protojson (plan.plain) until all its fields have been
+	// examined. If it cannot, plans.propagate later corrects the types that relied on the assumption.
 	p := &plan{plain: m.FullName().Parent() != "google.protobuf" && m.ExtensionRanges().Len() == 0}
 	ps[m.FullName()] = p
 	for i := range m.Fields().Len() {
@@ -70,7 +70,7 @@ func (ps plans) of(m protoreflect.MessageDescriptor) *plan {
 	return p
 }
 
-// propagate marks a type as not plain if any type nested in it is not plain.
+// propagate clears plan.plain for every type that contains, at any depth, a type that needs protojson.
 func (ps plans) propagate() {
 	for again := true; again; {
 		again = false

@@ -46,7 +46,7 @@ type Database struct {
 	// Published returns the current configuration, and a channel that is closed when it changes.
 	Published func() (*rkcyv1.PlatformConfig, <-chan struct{})
 
-	// applied shares the reads of the database's position.
+	// applied coalesces concurrent reads of the database's position, so that waiting callers share one query.
 	applied shared[storage.Position]
 
 	mu sync.Mutex

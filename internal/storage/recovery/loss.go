@@ -127,7 +127,8 @@ func (f *lossFinder) unknown(format string, args ...any) {
 	f.out.Unknown = append(f.out.Unknown, fmt.Sprintf(format, args...))
 }
 
-// count reports a loss, unless n is 0.
+// count adds an entry to Losses.Known that consists of the formatted description and the number n of lost items.
+// It does nothing if n is 0.
 func (f *lossFinder) count(n int64, format string, args ...any) {
 	if n > 0 {
 		f.out.Known = append(f.out.Known, fmt.Sprintf("%s: %d", fmt.Sprintf(format, args...), n))
@@ -147,7 +148,9 @@ type offsetRange struct {
 	low, end map[record.TopicPartition]int64
 }
 
-// rangeOf returns the offsets of a topic. If that fails, it reports the topic's contents as unknown.
+// rangeOf returns the first and the end offset of each partition of a topic. If that fails, it adds an entry to
+// Losses.Unknown and returns false. contents describes the topic's records in that entry, for example "dead
+// letters".
 func (f *lossFinder) rangeOf(ctx context.Context, topic string, partitions int32, contents string) (r offsetRange, ok bool) {
 	if f.topics[topic] < int(partitions) {
 		f.unknown("topic %s is missing or has no leader, so its %s cannot be listed", topic, contents)
@@ -168,7 +171,7 @@ func (f *lossFinder) rangeOf(ctx context.Context, topic string, partitions int32
 	return r, true
 }
 
-// read calls fn for the records of a partition in [from, end). It reports a failure as unknown.
+// read calls fn for the records of a partition in [from, end). If that fails, it adds an entry to Losses.Unknown.
 func (f *lossFinder) read(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) {
 	if from >= end {
 		return

@@ -75,7 +75,7 @@ func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion
 	switch until := p.cfg.Until; {
 	case !p.cfg.Replay:
 		return nil
-	case p.Start.Diverged == unfinished: // the log may be gone
+	case p.Start.Diverged == unfinished: // an earlier recovery was interrupted, and may have deleted the old log
 		if !until.IsZero() && p.Start.Time.After(until) {
 			return txn.Errorf(errcode.FailedPrecondition, "an interrupted recovery has left the database at %s, which is past %s; omit --until to finish that recovery",
 				writer.Moment(p.Start), until.Format(time.RFC3339Nano))
@@ -131,7 +131,8 @@ func (p *Plan) preparePrimary(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		// The replay resumes at the offsets in the manifest.
+		// The replay was planned from the position in the backup's manifest, so the restored database must be at
+		// exactly that position.
 		if want := p.Start; at.Log != want.Log || at.ReadEpoch != want.ReadEpoch || !bytes.Equal(at.Frontier, want.Frontier) || !maps.Equal(at.Applied, want.Applied) {
 			return txn.Errorf(errcode.FailedPrecondition, "the position of the restored database, read epoch %d of %v, differs from that in the manifest of the backup", at.ReadEpoch, at.Log)
 		}

@@ -79,7 +79,8 @@ type Plan struct {
 	Start storage.Position
 	// Restores is true if the primary database is empty, and receives the backup.
 	Restores bool
-	// Replay leads from Start to From. It is nil if the old log is not replayed.
+	// Replay is the planned replay of the old log, which advances the primary database from position Plan.Start to
+	// position Plan.From. It is nil if the old log is not replayed.
 	Replay *writer.Replay
 	// From is the position of the primary database from which the new log starts.
 	From storage.Position
@@ -465,7 +466,9 @@ func (p *Plan) write(ctx context.Context, records []record.Record) error {
 	return nil
 }
 
-// rebind binds the detached databases to the new log. The primary's transaction is the commit point.
+// rebind binds the databases in p.Rebound to the new log. They must be at the position given by detached, in which
+// they are marked as diverged. The primary comes last, and its database transaction is the commit point of the
+// recovery.
 func (p *Plan) rebind(ctx context.Context, detached storage.Position) error {
 	for _, name := range p.Rebound {
 		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, pg.Discard{Inbox: p.cfg.Clone, Pending: p.discards()}); err != nil {

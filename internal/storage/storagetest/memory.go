@@ -35,7 +35,8 @@ type Memory struct {
 	mu       sync.Mutex
 	rows     map[string]map[string]memoryRow
 	position storage.Position
-	// bound and required are the arguments of Bind and Require.
+	// bound is the log to which the target must belong (see Memory.Bind). required is the lowest read epoch at
+	// which loads succeed (see Memory.Require).
 	bound    *storage.Log
 	required uint64
 	log      []*rkcyv1.Change
@@ -227,8 +228,8 @@ func (m *Memory) Require(readEpoch uint64) {
 	m.required = max(m.required, readEpoch)
 }
 
-// check returns an error if the target does not meet the conditions of Bind and Require. The caller
-// must hold m.mu.
+// check returns an error if the target cannot be used with the log passed to Memory.Bind, or has not reached the
+// read epoch passed to Memory.Require. The caller must hold m.mu.
 func (m *Memory) check() error {
 	if m.bound != nil && m.position.Check(*m.bound) != nil || m.position.ReadEpoch < m.required {
 		return txn.Errorf(errcode.Unavailable, "the database does not match the log")

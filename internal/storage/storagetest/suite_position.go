@@ -58,7 +58,7 @@ func (s *suite) position() {
 	u.To.Applied = offsets{part(First, 0): {Next: 10, Number: 4}, part(First, 1): {Next: 9, Number: 3}, newer: {Number: 2}}
 	s.update(u)
 	s.wantPosition(u.To)
-	// An update can move offsets alone.
+	// An update can advance the applied offsets without advancing the read epoch.
 	u = step(7, 7)
 	u.To.Applied = offsets{part(First, 0): {Next: 25, Number: 7}, part(Second, 0): {Next: 1, Number: 1}}
 	s.update(u)

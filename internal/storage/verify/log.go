@@ -28,8 +28,9 @@ const (
 	pollPause = 50 * time.Millisecond
 )
 
-// selection is a subset of the instances of a Concern: a single instance if key is set, and otherwise
-// the instances that would be in partition index of a topic with count partitions.
+// selection is a subset of the instances of a Concern. If key is set, it is that single instance. Otherwise the
+// keys are hashed into s.count buckets, as Kafka keys are hashed into partitions, and the subset is bucket number
+// s.index.
 type selection struct {
 	key          string
 	index, count int32
@@ -124,7 +125,8 @@ func (c *logCut) lookup(key string) (instance *rkcyv1.Instance, known bool) {
 	return nil, c.complete
 }
 
-// hasGaps reports whether lookup may not know the state of some instance.
+// hasGaps reports whether the log may have lost the last change of some selected instance, because a generation
+// was deleted or a partition lacks some of its changes.
 func (c *logCut) hasGaps() bool {
 	return !c.complete || slices.ContainsFunc(slices.Concat(c.generations...), func(p *partitionCut) bool { return p != nil && p.floor > 1 })
 }

@@ -238,7 +238,8 @@ func (p *pass) readCache(ctx context.Context, partition int32) error {
 	return nil
 }
 
-// readLater looks up the changes that the suspects of a partition have had since the snapshot.
+// readLater searches the log for changes made after the snapshot to the instances in p.suspects[partition]. Such a
+// change can explain why a cached instance differs from the snapshot.
 func (p *pass) readLater(ctx context.Context, partition int32) error {
 	until := map[string]uint64{}
 	for _, o := range p.suspects[partition] {

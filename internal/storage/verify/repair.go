@@ -111,7 +111,8 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 	return r, nil
 }
 
-// checkIndex returns an error unless a unique index agrees with r.State. Without the previous state, a
+// checkIndex returns an error unless the value that a unique index reserves for the instance matches r.State, the
+// state to be written. It is needed if the log lacks the instance's last change: without the previous state, the
 // repair cannot update the index.
 func (r *Repair) checkIndex(ctx context.Context, index storage.Mapping) error {
 	var reserved []string

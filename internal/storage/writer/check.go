@@ -136,7 +136,8 @@ func checkRetired(ctx context.Context, admin *kafka.Admin, tps []record.TopicPar
 	return checkRange(ctx, admin, tps, next)
 }
 
-// checkRange returns an error if a partition cannot be read from the offset with the same index.
+// checkRange returns an error if, for any i, the offset next[i] lies outside the range that partition tps[i]
+// retains. The error wraps errShort if the offset is past the end, and ErrTrimmed if it has been deleted.
 func checkRange(ctx context.Context, admin *kafka.Admin, tps []record.TopicPartition, next []int64) error {
 	low, err := admin.LowWatermarks(ctx, tps)
 	if err != nil {

@@ -22,8 +22,9 @@ type Guard struct {
 	Target    storage.Target
 
 	position atomic.Pointer[storage.Position]
-	// checked is true once the position has been compared with the records in the log. After that,
-	// the storage worker repeats the comparison, and marks the database if it fails.
+	// checked is true once the position has been compared with the records in the log. The Guard does that only
+	// once. Later comparisons are left to the storage worker, which marks the database as diverged if the log has
+	// lost records.
 	checked bool
 }
 

@@ -203,8 +203,8 @@ func (r *replayer) close() {
 	r.reader.Close()
 }
 
-// check is like Check, but accepts a log that lacks storage topics or the changes of retired
-// generations, which only some cuts need.
+// check returns an error if the log cannot be replayed from the database's position. Unlike the function Check, it
+// accepts a log that lacks storage topics or the changes of retired generations, because only some cuts need them.
 func (r *replayer) check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
 	defer cancel()

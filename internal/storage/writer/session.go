@@ -48,14 +48,15 @@ type session struct {
 	// checker is the client for the periodic checks of the log.
 	checker *kafka.Reader
 
-	// reports lists the records of the epoch topic that the frontier has not consumed yet.
+	// reports lists the records of the epoch topic that s.frontier has not consumed yet. In these records, the
+	// workers report which read epochs are complete; the frontier computes the cuts from them.
 	reports   []record.Record
 	frontier  *frontier.Frontier
 	collector *frontier.Collector
 	follower  *kafka.Follower
 	// partitions maps the storage partitions that the session knows to their names in the target.
 	partitions map[record.TopicPartition]storage.Partition
-	// polled is a buffer for the follower.
+	// polled is a reusable buffer for the storage records that s.follower returns.
 	polled []record.Record
 	// readErr is the error of readAhead. The session cannot collect another cut after it.
 	readErr error
@@ -63,8 +64,8 @@ type session struct {
 	// replay, where such damage matters only to the cuts that need the rest of the partition.
 	unreadable map[storage.Partition]error
 
-	// cut is the position that the cut being collected leads to, or nil if there is none. The
-	// frontier stands at this cut.
+	// cut is the position that the target will have once the cut that is being collected has been applied, or nil
+	// if no cut is being collected. s.frontier has consumed the reports up to exactly this position.
 	cut *storage.Position
 	// horizon is the offset in the epoch topic up to which reports are added to the current cut. The
 	// cut ends earlier if it fills a batch.
@@ -107,7 +108,7 @@ func (s *session) topicPartition(p storage.Partition) record.TopicPartition {
 // wait returns how long the writer may wait for the next report.
 func (s *session) wait() time.Duration {
 	switch {
-	case s.update != nil: // the target has failed
+	case s.update != nil: // the last attempt to write this update failed, and it awaits a retry
 		return pollWait
 	case len(s.reports) > 0, len(s.collector.Missing()) > 0:
 		return 0
@@ -218,7 +219,8 @@ func (s *session) follow(ctx context.Context) error {
 			}
 		} else if !s.follower.Started(tp) {
 			from[tp] = read.Next
-			if _, known := s.partitions[tp]; !known && p.Generation < current.Generation(p.Concern) { // Check covers the current generation
+			// The function Check already verifies the offsets of the current generation.
+			if _, known := s.partitions[tp]; !known && p.Generation < current.Generation(p.Concern) {
 				unchecked = append(unchecked, tp)
 			}
 			s.partitions[tp] = p
@@ -278,7 +280,7 @@ func (s *session) readAhead() (stop func()) {
 	}
 }
 
-// collect passes s.polled to the collector.
+// collect passes the storage records in s.polled to s.collector, which gathers the changes of each cut.
 func (s *session) collect() error {
 	p := s.partitions[record.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
 	needed := slices.Contains(s.collector.Missing(), p)

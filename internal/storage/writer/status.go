@@ -74,7 +74,8 @@ func (b *statusBoard) count(before map[storage.Partition]storage.AppliedOffset, 
 	}
 }
 
-// publish updates the failures and ages for Status.
+// publish copies the writer's current failures, and the timestamp of each Concern's oldest unwritten change, to
+// w.status, where Writer.Status reads them from other goroutines.
 func (w *Writer) publish() {
 	stopped := w.blockage.reason
 	var oldest map[string]time.Time

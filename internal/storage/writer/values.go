@@ -70,7 +70,8 @@ func (w *Writer) isIdle() bool {
 	return s.update == nil && s.cut == nil && s.frontier.ReadEpoch() == s.position.ReadEpoch && s.frontier.Next() >= w.endOfReports
 }
 
-// noteCaughtUp lets watchValues proceed once the session has caught up.
+// noteCaughtUp stores the session's position in w.caughtUp when the target first catches up with the log. It then
+// wakes the watchValues goroutine, which may now backfill the unique indexes.
 func (w *Writer) noteCaughtUp() {
 	if w.caughtUp.Load() != nil || !w.isIdle() {
 		return
@@ -82,9 +83,9 @@ func (w *Writer) noteCaughtUp() {
 	}
 }
 
-// watchValues keeps the index tables complete while the session has caught up. It repeats the check,
-// because a database can lose the result of a backfill and keep its position. It runs on its own
-// goroutine until ctx ends, so that neither a slow nor a failing backfill stops the writer.
+// watchValues backfills the index tables of unique fields whenever the target has caught up with the log. It
+// checks them periodically, because a database can lose the result of a backfill and keep its position. It runs on
+// its own goroutine until ctx ends, so that neither a slow nor a failing backfill stops the writer.
 func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
 	var failure backoff
 	tick := time.NewTicker(positionInterval)

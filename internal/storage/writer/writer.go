@@ -133,7 +133,9 @@ type Writer struct {
 	endOfReports int64
 	// reading is true while the group fetches the epoch topic.
 	reading bool
-	// outage tracks the failures of the target, and blockage those that retrying may not fix.
+	// outage tracks transient failures of the target, such as an unreachable database. blockage tracks all other
+	// failures, which retrying may not fix, such as an unreadable log or an update that the target rejects as a
+	// whole.
 	outage, blockage backoff
 	// nextPosition and nextCheck are the times of the next periodic checks.
 	nextPosition, nextCheck time.Time
@@ -378,7 +380,8 @@ func (w *Writer) apply(ctx context.Context, u *storage.Update) error {
 	return err
 }
 
-// handle reacts to the result of work.
+// handle processes the error, if any, that Writer.work returned. Depending on its cause, it ends the session,
+// marks the database as diverged, or records the failure so that the next attempt is delayed.
 func (w *Writer) handle(ctx context.Context, err error) {
 	_, ofTarget := errors.AsType[targetError](err)
 	switch {

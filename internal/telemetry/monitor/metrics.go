@@ -16,9 +16,9 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Observe registers the metrics of the platform and of the node's processor, readers and flows. It
-// returns the function to pass to i.Start. The function argument provides the current time for the
-// metrics of schedules.
+// Observe registers the metrics of the platform and of the node's processor, storage workers, change handlers,
+// schedules and sources. Pass the returned function to i.Start: it takes the snapshot of the processor's status
+// that one collection of metrics reads. The parameter "now" is the clock for the metrics of schedules.
 func (m *Monitor) Observe(i *telemetry.Instruments, now func() time.Time) (refresh func()) {
 	i.Observe("rkcy.platform.partitions", func(s telemetry.Sample) {
 		for _, c := range m.cfg.Router.Config().GetConcerns() {

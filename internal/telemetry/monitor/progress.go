@@ -39,12 +39,13 @@ type groupPartition struct {
 
 type waitingPosition struct {
 	offset int64
-	// repeats counts the later samples that had the same offset.
+	// repeats is the number of consecutive samples, after the first, in which the committed offset was unchanged.
 	repeats int
 	since   time.Time
 }
 
-// watchedGroup is a consumer group on one topic. target is empty for the processors.
+// watchedGroup is a consumer group whose progress on one topic is monitored. Its target field names the storage
+// target or change handler that the group belongs to, and is empty for the processors' group.
 type watchedGroup struct {
 	concern, target, group, topic string
 }
@@ -90,7 +91,7 @@ func (w *Progress) Sample(ctx context.Context, admin *kafka.Admin) (stalls []*rk
 	for _, g := range w.groups() {
 		tps := w.unpaused(g)
 		offsets, err := backlogged(ctx, admin, g.group, tps)
-		if err != nil { // restart the count; the status command reports broker and topic errors
+		if err != nil { // forget this group's earlier samples; the status command reports broker and topic errors
 			w.cfg.Logger.Debug("cannot read offsets to check progress", "group", g.group, "error", err)
 			continue
 		}

@@ -137,8 +137,9 @@ func (c *collector) unique(concern *concernModel) {
 	}
 }
 
-// values validates and reserves u.index, the name of the Concern and table that record which values
-// of u are in use.
+// The values method checks u.index, the name of the Concern and table that record which values of a unique field
+// or constraint are in use. If the name is valid and unused, the method reserves it and adds u to concern.unique.
+// Otherwise it records an error at the .proto element d.
 func (c *collector) values(concern *concernModel, u uniqueModel, d protoreflect.Descriptor, hint string) {
 	switch {
 	case !validConcern.MatchString(u.index) || !validIdentifier.MatchString(u.index):

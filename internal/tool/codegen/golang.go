@@ -74,7 +74,8 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 			p.config()
 			continue
 		}
-		// Set this only now, because it adds an import that a config Concern would leave unused.
+		// Set p.step only for Concerns that are not config Concerns. Qualifying the name imports package txn, which the
+		// code for a config Concern would leave unused.
 		p.step = g.QualifiedGoIdent(txnPackage.Ident("TypedStep"))
 		p.provided()
 		for _, cmd := range c.commands {
@@ -154,8 +155,8 @@ func (p *goPrinter) command(cmd commandModel) {
 	p.P("}")
 }
 
-// within returns the source text of the External method call that marks a step as an external call.
-// It returns "" if the command makes no external calls.
+// The within method returns the source text ".External(d)", which marks a generated step as an external call that
+// is retried for up to the duration d. It returns "" if the command makes no external calls.
 func (p *goPrinter) within(cmd commandModel) string {
 	switch {
 	case cmd.outside == nil:

@@ -131,7 +131,9 @@ func (r *removal) service(s protoreflect.ServiceDescriptor) {
 	}
 }
 
-// message compares the old and new definitions of a stored message.
+// The message method compares the old and new definitions of a stored message, and of the messages and enums in
+// its fields. It records an error for each field that was removed without reserving its number, each incompatible
+// change of type, and each reserved number that is no longer reserved.
 func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 	if r.seen[old.FullName()] || old.IsPlaceholder() || now.IsPlaceholder() {
 		return

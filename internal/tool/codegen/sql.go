@@ -16,7 +16,8 @@ type sqlColumn struct {
 	index        bool
 }
 
-// relatedColumn is added to the table of every Concern that has children.
+// relatedColumn stores the copies that a parent instance keeps of its children. It is added to the table of every
+// Concern that has children.
 var relatedColumn = sqlColumn{name: "rkcy_related", typ: pgtype.Bytea}
 
 // indexColumns are the columns of a table that records which values of a unique field are in use.

@@ -33,7 +33,8 @@ type Config struct {
 	// Tables lists the tables to import, in SQL syntax. If it is empty, Run writes no file.
 	Tables []string
 	Choices
-	// StorageRole is the database role of the storage workers. It is passed to pg.Guards.
+	// StorageRole is a database role used only by the storage workers. Guard still allows this role to write the
+	// imported columns. If it is empty, the guard prevents mistakes but can be bypassed deliberately; see pg.Guards.
 	StorageRole string
 	// Verify makes Run check that every row survives a round trip through its mapping. See
 	// pg.Target.Verify.

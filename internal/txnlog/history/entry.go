@@ -32,8 +32,9 @@ const (
 	termOriginal = "o" // the transaction whose response a retry has received
 )
 
-// slow returns the duration thresholds. A transaction is indexed under each threshold that its
-// duration reaches.
+// The slow function returns the thresholds by which transaction durations are indexed, so that a search with a
+// minimum duration (Query.Least) can use the index. A transaction gets a search term for each threshold that it
+// reaches.
 func slow() []time.Duration {
 	return []time.Duration{time.Second, 10 * time.Second, time.Minute, 10 * time.Minute}
 }

@@ -20,8 +20,9 @@ import (
 // termsPerQuery limits the terms that one query of an erasure searches for.
 const termsPerQuery = 1000
 
-// Naming calls fn for each recorded transaction that has a step on any of the instances. Unlike Search,
-// it includes superseded responses, so fn may be called more than once for a transaction.
+// Naming calls fn for each recorded transaction that has a step on any of the instances. Unlike Search, it does
+// not skip the responses that another response with the same transaction ID has superseded, so fn may be called
+// more than once for a transaction.
 func (t *Table) Naming(ctx context.Context, instances []Instance, fn func(txn.ID, *rkcyv1.Transaction)) error {
 	for some := range slices.Chunk(instances, termsPerQuery) {
 		terms := termsOf(some, func(i Instance) int64 { return term(termInstance, i.Concern, i.Key) })
@@ -122,7 +123,8 @@ func eraseRow(ctx context.Context, tx pgx.Tx, row int64, wanted map[int64]bool) 
 	return err
 }
 
-// erased returns the entry that replaces a stored response.
+// The erased function returns the entry that Erase stores in place of a serialized response. The entry has no
+// steps, results, caller or error text.
 func erased(response []byte) (pendingEntry, error) {
 	r, own, err := decode(response)
 	if err != nil {

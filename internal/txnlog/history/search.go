@@ -74,8 +74,8 @@ type Ended struct {
 	Txn *rkcyv1.Transaction
 }
 
-// terms returns the search terms for q. A matching transaction has every term in the first result,
-// and at least one term from each group.
+// The terms method returns the search terms for q, as a list of required terms and a list of groups of
+// alternatives. A matching transaction has every required term, and at least one term from each group.
 func (q Query) terms() (all []int64, groups [][]int64) {
 	if q.Request != "" {
 		all = append(all, term(termRequest, strings.ToLower(q.Request)))
@@ -154,9 +154,10 @@ type rowAt struct {
 	id   int64
 }
 
-// rows chooses a scan strategy by fetching up to maxSortedRows+1 candidates. The planner's estimates are
-// often wrong here, because a term that looks unique, such as an instance's, occurs in every row
-// that involves the instance.
+// The rows method returns an iterator over the table rows that have the given search terms. It fetches up to
+// maxSortedRows+1 candidates to choose between sorting them in memory and scanning the table in time order. The
+// choice is not left to PostgreSQL's planner, whose estimates are often wrong here: a term that looks unique, such
+// as an instance's, occurs in every row that involves the instance.
 func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64) (*rows, error) {
 	r := &rows{table: t, query: q}
 	r.where, r.args = having(all, groups)

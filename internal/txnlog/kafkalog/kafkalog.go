@@ -32,8 +32,8 @@ type Log struct {
 	admin *kafka.Admin
 
 	mu sync.Mutex
-	// layout is derived from the published field. It is cached until the router's configuration
-	// changes.
+	// layout caches the result of Layout, and l.published is the configuration that it was computed from. Both are
+	// replaced when the router's configuration changes.
 	layout    *txnlog.Layout
 	published *rkcyv1.PlatformConfig
 }

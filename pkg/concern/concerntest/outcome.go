@@ -250,13 +250,15 @@ func (o *Outcome[R]) About(field string) *Outcome[R] {
 	return o
 }
 
-// Takes asserts that the command reserved value in the index of a unique field.
+// Takes asserts that the command reserved the given value of a unique field. The index argument is the name of the
+// Concern that records which values of that field are in use (concern.Unique.Index).
 func (o *Outcome[R]) Takes(index, value string) *Outcome[R] {
 	o.t.Helper()
 	return o.unique(index, value, "take", func(c Change) bool { return c.Before == nil && c.After != nil })
 }
 
-// Releases asserts that the command released value in the index of a unique field.
+// Releases asserts that the command released the given value of a unique field. The index argument is the name of
+// the Concern that records which values of that field are in use (concern.Unique.Index).
 func (o *Outcome[R]) Releases(index, value string) *Outcome[R] {
 	o.t.Helper()
 	return o.unique(index, value, "release", func(c Change) bool { return c.Before != nil && c.After == nil })

@@ -27,7 +27,7 @@ type Config struct {
 	// Concerns lists the Concerns under test. The index Concerns for unique fields are added
 	// automatically.
 	Concerns []concern.Definition
-	// Now is the initial time of the clock. Default Epoch.
+	// Now is the initial time of the clock. The default is the result of Epoch().
 	Now time.Time
 	// Impure runs each handler only once, without the purity check. Use it for test handlers that
 	// keep state, for example to fail on the first call.
@@ -95,8 +95,9 @@ func (r *Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return r.client.Run(ctx, b)
 }
 
-// RunFor lets an edge use the Runner for asynchronous requests; see txnclient.Client.RunFor. The
-// transaction has run to completion even if RunFor returns no result.
+// RunFor submits a transaction and waits up to the given duration for its outcome. It returns the transaction's
+// ID, and a nil result if it stopped waiting first. An edge calls it for asynchronous requests. Unlike a real
+// platform, the Runner has run the transaction to completion even if the result is nil.
 func (r *Runner) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	return r.client.RunFor(ctx, b, wait)
 }
@@ -241,9 +242,9 @@ func (r *Runner) Instances(name string) map[string]proto.Message {
 	return out
 }
 
-// Changes returns the changes committed since the previous call. Changes to one instance are in
-// order; within a transaction, the instance visited last comes first. If only a parent's children
-// changed, its Before and After are equal.
+// Changes returns the changes committed since the previous call. Changes to one instance are in order; within a
+// transaction, the instance visited last comes first. A parent instance also has a Change when only its copies of
+// its children changed; Before and After are then equal.
 func (r *Runner) Changes() []Change {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -167,7 +167,7 @@ func (t *tokens) close() {
 	}
 }
 
-// The method of validates a token and returns the principal that it identifies.
+// The "of" method validates a JWT and returns the principal that the token identifies.
 func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	if len(token) > maxToken {
 		return Principal{}, unauthenticated("the token is longer than %d bytes", maxToken)

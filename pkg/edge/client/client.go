@@ -120,7 +120,8 @@ func (c *Client) connection(addr string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// lost fails over from addr to the next edge, unless another call has already done so.
+// The lost method switches the client to the next edge after the edge at addr has become unavailable. It does
+// nothing if another call has already switched.
 func (c *Client) lost(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -180,9 +181,10 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	return conn.NewStream(ctx, desc, method, opts...)
 }
 
-// withRetries calls the function do until it succeeds or a retry would not help. That function
-// reports whether it made progress, which resets the attempt count. A request that is not
-// repeatable is retried only if the edge reports that it had no effect.
+// withRetries calls the callback "do" with the connection to the current edge, until it succeeds or a retry would
+// not help. The callback's boolean result reports whether it made progress, which resets the attempt count. Unless
+// the request is safe to send twice (repeatable is true), it is retried only if the edge reports that it had no
+// effect.
 func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error)) error {
 	for attempt := 1; ; attempt++ {
 		conn, addr, err := c.current()
@@ -216,8 +218,8 @@ func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc
 	}
 }
 
-// retry reports whether err carries RetryInfo, meaning that the request had no effect, and returns
-// the minimum delay.
+// The retry function reports whether err has a google.rpc.RetryInfo detail, which an edge adds if the request had
+// no effect. It also returns the minimum delay that the edge requests before the next attempt.
 func retry(err error) (wait time.Duration, requested bool) {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.RetryInfo); ok {

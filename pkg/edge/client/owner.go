@@ -10,7 +10,8 @@ import (
 // maxHops limits the redirects that a read follows before it falls back to the edge.
 const maxHops = 3
 
-// These keys appear in the error details of a redirect.
+// These keys appear in the error details of a redirect, with which a node responds to a read of an instance that
+// it does not own. notOwner marks the error as a redirect, and ownerGRPC holds the owner's gRPC address.
 const (
 	ownerGRPC = "owner_grpc"
 	notOwner  = "not_owner"

@@ -16,7 +16,8 @@ import (
 // reflect all acknowledged transactions.
 const sessionLength = 64
 
-// session holds the IDs of the client's most recent transactions.
+// session holds the IDs of the client's most recent transactions. Read and List send these IDs with their
+// requests, so that the results reflect the client's own writes.
 type session struct {
 	mu  sync.Mutex
 	ids []string
@@ -54,7 +55,8 @@ func (c *Client) Session() []string {
 	return slices.Clone(c.session.ids)
 }
 
-// Join adds the transactions of another session, so that later reads reflect them.
+// Join adds transaction IDs, as returned by another client's Session method, to this client's session, so that its
+// later reads reflect those transactions.
 func (c *Client) Join(ids ...string) {
 	for _, id := range ids {
 		c.session.add(id)

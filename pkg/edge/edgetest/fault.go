@@ -44,9 +44,8 @@ func LoseResponse() Fault {
 	}
 }
 
-// Block returns a fault that blocks each transaction until the first channel is closed or the
-// request's context ends. If the second channel is not nil, it receives a value as each transaction
-// arrives.
+// Block returns a fault that blocks each transaction until the channel "until" is closed or the request's context
+// ends. If the channel "reached" is not nil, it receives a value as each transaction arrives.
 func Block(until <-chan struct{}, reached chan<- struct{}) Fault {
 	return func(ctx context.Context, _ *txn.Builder, run Next) (*txn.Result, error) {
 		if reached != nil {
@@ -110,8 +109,9 @@ func (f *faults) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return f.before(ctx, b, func(ctx context.Context) (*txn.Result, error) { return f.runner.Run(ctx, b) })
 }
 
-// RunFor supports asynchronous requests; see txnclient.Client.RunFor. If the underlying runner has
-// no RunFor method, the transaction runs to completion.
+// RunFor applies the injected faults to the transaction of an asynchronous request. It waits up to the given
+// duration for the outcome, and returns a nil result if the transaction is still running by then. If the
+// underlying runner has no RunFor method, the transaction runs to completion instead.
 func (f *faults) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (result *txn.Result, id txn.ID, err error) {
 	runner, ok := f.runner.(interface {
 		RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error)
@@ -136,7 +136,7 @@ func (f *faults) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 	return result, id, err
 }
 
-// before passes a transaction through the injected faults, oldest first, and then to the run
+// The "before" method passes a transaction through the injected faults, oldest first, and then to the run
 // function.
 func (f *faults) before(ctx context.Context, b *txn.Builder, run Next) (*txn.Result, error) {
 	f.mu.Lock()

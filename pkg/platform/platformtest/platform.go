@@ -284,8 +284,9 @@ func (o output) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// await polls the done function until it no longer returns a reason to wait. It fails the test if
-// that takes longer than Config.Timeout.
+// await calls the done callback repeatedly until it returns an empty string. A non-empty string says why the test
+// must keep waiting. await fails the test if the callback returns an error, or if Config.Timeout passes. The
+// "what" argument names the wait in the failure message.
 func (p *Platform) await(what string, done func(ctx context.Context) (why string, err error)) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)

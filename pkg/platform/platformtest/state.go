@@ -66,7 +66,9 @@ func (p *Platform) unsent() string {
 	return ""
 }
 
-// unread describes any consumer lag and running schedules, and returns the topics' end offsets.
+// unread returns a description of the outstanding work: records that a consumer group has not processed yet, and
+// schedules that are running or due. The description is "" if there is none. unread also returns the end offsets
+// of the process, storage and source topics.
 func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[record.TopicPartition]int64, error) {
 	names := p.router.Names()
 	groups := map[string][]record.TopicPartition{}

@@ -21,7 +21,8 @@ type memory struct{ *storagetest.Memory }
 // CheckSchema implements node.Target.
 func (memory) CheckSchema(context.Context) error { return nil }
 
-// CompleteValues implements node.Target. No other program writes rows, so it does nothing.
+// CompleteValues implements node.Target. A real target backfills the index tables of unique fields from existing
+// rows. The in-memory target has no rows that another program wrote, so there is nothing to backfill.
 func (memory) CompleteValues(context.Context, storage.Position) error { return nil }
 
 // List implements node.Target.

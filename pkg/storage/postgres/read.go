@@ -49,7 +49,8 @@ func (noReader) Read(context.Context, storage.Consistency, func(Tx) error) error
 	return txn.Errorf(errcode.Unimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
 }
 
-// chooseStep is the increase in Choose's maximum backoff per attempt.
+// chooseStep scales the random delay before Choose retries a transaction whose precondition failed. The upper
+// bound of the delay grows by chooseStep with each attempt, for the first 20 attempts.
 const chooseStep = 5 * time.Millisecond
 
 // Choose runs a transaction on instances selected by a query, such as the cheapest free seat. The

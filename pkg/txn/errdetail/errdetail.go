@@ -45,9 +45,9 @@ const (
 
 // Keys in the error of a direct read that reached the wrong node.
 const (
-	// NotOwner is "true" if the node does not own the instance, cannot confirm that it still does,
-	// or cannot provide the requested session consistency. The client should look up the owner
-	// again, or read through the log.
+	// NotOwner is "true" if the node does not own the instance, cannot confirm that it still does, or cannot
+	// guarantee that the read reflects the client's earlier writes (session consistency). The client should look
+	// up the owner again, or run the read as a transaction through the log.
 	NotOwner = "not_owner"
 	// Owner is the ID of the node that announces, through gossip, that it owns the instance's partition.
 	Owner = "owner"

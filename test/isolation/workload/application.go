@@ -139,7 +139,7 @@ func (s site) processor(log kafka.Config) processor.Config {
 	cfg := processor.Config{
 		Stream: log, Group: s.Prefix + ".process", TargetGroup: s.Prefix + ".storage", ResponseTopic: s.responses(), EpochTopic: s.epochs(), Router: s,
 		Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session, Cooperative: s.Cooperative, Logger: log.Logger,
-		// Keep this small, so that state snapshots are frequent.
+		// Keep this limit low, so that processors often replace the records of a state partition with a snapshot.
 		StateRecords: 500,
 	}
 	for _, name := range concerns {

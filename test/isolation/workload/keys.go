@@ -80,7 +80,8 @@ func (k *keys) object(s *slot) isolation.Object {
 	return s.object
 }
 
-// next returns an unused value.
+// next returns a value for a step to write. No value is returned twice, so the checker can tell which write a read
+// saw.
 func (k *keys) next() int64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -88,7 +89,8 @@ func (k *keys) next() int64 {
 	return k.value
 }
 
-// wrote counts a write, and replaces the instance after perKey writes.
+// wrote counts a write to the instance in slot s. After perKey writes, it puts a newly created instance in the
+// slot.
 func (k *keys) wrote(ctx context.Context, s *slot) error {
 	k.mu.Lock()
 	s.writes++

@@ -73,7 +73,9 @@ type Stats struct {
 // longest is the maximum duration of the load, as a multiple of Config.Duration.
 const longest = 6
 
-// enough blocks until the load has met the conditions described at Config.Duration.
+// enough blocks until the load may stop: c.Duration has passed, at least c.Least operations have succeeded, and
+// the "disturbed" channel is closed, which signals that each kind of fault has occurred. It returns early if ctx
+// is done.
 func (c Config) enough(ctx context.Context, r *isolation.Recorder, disturbed <-chan struct{}) {
 	for wait := c.Duration; ; wait = c.Duration / 10 {
 		select {
