@@ -350,8 +350,8 @@ func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postpo
 	}
 }
 
-// awaitPredecessor waits for the outcome of the transaction with the given ID, which was started by
-// the redrive of a dead letter older than r. If r must be postponed, it returns the reason.
+// awaitPredecessor waits for transaction id to end. That transaction is the redrive of earlier, a dead
+// letter older than r. If r must be postponed, awaitPredecessor returns the reason.
 func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter, id txn.ID) (postponed *txn.Error, err error) {
 	state, _, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
 	switch old := time.Since(time.UnixMilli(earlier.updateMs)) > maxDeadline+itemTimeout; {

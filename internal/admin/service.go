@@ -69,8 +69,8 @@ type Database struct {
 	// Address is the database's address without the password. If it is empty, the status also hides
 	// connection errors, which could reveal the address.
 	Address string
-	// Check returns the target's position and its entries for PlatformStatus.problems, or an error if
-	// the database is unreachable. If it is nil, the database is not checked.
+	// Check returns the target's position and any problems to list in PlatformStatus.problems. It returns
+	// an error if the database is unreachable. If Check is nil, the database is not checked.
 	Check func(ctx context.Context, published *rkcyv1.PlatformConfig) (storage.Position, []string, error)
 }
 

@@ -338,8 +338,8 @@ func backupResultOf(b *backup.Backup, target string) backupResult {
 	return r
 }
 
-// printBackup prints r as JSON if asJSON is true. Otherwise it prints r's warnings, followed by the
-// line last.
+// printBackup prints r as JSON if asJSON is true. Otherwise it prints r's warnings, and then prints the
+// string last as the final line.
 func printBackup(out io.Writer, asJSON bool, r backupResult, last string) error {
 	return write(out, asJSON, r, func(w io.Writer) {
 		for _, text := range r.Warnings {

@@ -197,7 +197,8 @@ func (c *crashTracker) endAttempt() {
 	}
 }
 
-// abandonAttempt counts the running attempt, whose handler has timed out.
+// abandonAttempt is called when the running handler times out. It counts the attempt as unfinished,
+// unless the attempt was already recorded when it began.
 func (c *crashTracker) abandonAttempt() {
 	if a := c.attempt; a.recorded {
 		c.env.cfg.Exclusive.Unlock()

@@ -86,9 +86,9 @@ func (o *output) report() *rkcyv1.EpochReport {
 	if wanted > o.readEpoch {
 		o.observeReadEpoch(uint64(log.Next)) //nolint:gosec // an offset is not negative
 	}
-	// A read epoch cannot exceed the end offset of the epoch topic, so the engine may still be below the
-	// wanted epoch. Report anyway: appending the report raises the end offset, so that the next report can
-	// reach that epoch.
+	// The engine may not have reached the wanted read epoch yet, because a read epoch cannot exceed the end
+	// offset of the epoch topic. Report anyway: each report raises that offset, which lets the engine advance
+	// further next time.
 	due := wanted > s.last.GetReadEpoch()
 	var reported []*partition
 	for _, p := range o.env.sorted {

@@ -90,8 +90,8 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 	c.Go(func() { n.serveInbox(ctx, router, c) })
 }
 
-// runWriter runs the storage worker of a target. It sets the status function of each storageReader in readers to
-// report the worker's status for that reader's Concern.
+// runWriter runs the storage worker of a target. Each element of readers reports the worker's status for
+// one Concern.
 func (n *Node) runWriter(ctx context.Context, target string, readers []*storageReader) error {
 	w, err := writer.New(writer.Config{
 		Stream: n.cfg.log(), Published: n.published, Target: n.targets[target], TargetName: target, SessionTimeout: n.cfg.SessionTimeout,

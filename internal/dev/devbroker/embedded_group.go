@@ -35,7 +35,8 @@ const (
 	// longSession is the shortest session timeout that kfake sees. kfake counts it from a member's last
 	// heartbeat even while the member waits for a rebalance, so it must be well above rebalanceTimeout.
 	longSession = 2 * rebalanceTimeout
-	// joinEnd limits the time for which a disconnect is hidden from kfake.
+	// joinEnd is how long to wait for a pending JoinGroup response before letting kfake see that the
+	// client has disconnected.
 	joinEnd = 5 * time.Minute
 )
 

@@ -19,7 +19,8 @@ const (
 	callersInterval = 5 * time.Second
 )
 
-// Local supplies the state that a node advertises and the members that it joins.
+// Local supplies what a node needs for gossip: its own state to advertise, and the list of members to
+// contact in order to join the cluster.
 type Local struct {
 	// Members returns the members in the platform topic, oldest first.
 	Members func() []*rkcyv1.Member

@@ -133,8 +133,8 @@ func (t *Table) Undelivered(parent string) (out []*rkcyv1.Related) {
 // AddUnwritten records an update that was applied to its parent in memory only.
 func (t *Table) AddUnwritten(r *rkcyv1.Related) { t.add(r, true) }
 
-// UnwrittenBytesWith returns the total size of the unwritten updates of r's parent if r were added,
-// and an upper bound for the corresponding total over all parents.
+// UnwrittenBytesWith returns how many bytes of unwritten updates there would be after adding r: the exact
+// size for r's parent, and an upper bound for all parents together.
 func (t *Table) UnwrittenBytesWith(r *rkcyv1.Related) (parent, total int) {
 	n := proto.Size(r)
 	if u := t.unwritten[r.GetParent()]; u != nil {

@@ -36,8 +36,8 @@ type Config struct {
 	Partitions int32
 	// Concern is the name of the Concern. It appears in log and error messages.
 	Concern string
-	// Primary is the consumer group of the primary's storage workers. A new handler derives the
-	// sequence number at its first offset from that group's position.
+	// Primary is the consumer group of the storage workers that write to the primary database. A new
+	// handler uses that group's committed position to work out the sequence number at which it starts.
 	Primary string
 	// Since is the time at which the handler was published. A new handler starts with the first
 	// change after that time.

@@ -196,9 +196,9 @@ func (r *Request) Pass(unverified *rkcyv1.Idempotency) {
 // Unverified returns the record whose signature must be checked with Matches before the next write, or nil.
 func (r *Request) Unverified() *rkcyv1.Idempotency { return r.unverified }
 
-// Matches reports whether a retried request repeats the transaction that the original request ran.
-// The argument record identifies the retry's transaction, and original is the stored response of the
-// original transaction. They match if they use the same commands and instances, even if their payloads differ.
+// Matches reports whether a retry runs the same transaction as the original request. It compares the
+// signature in record, which comes from the retry, with the one in original, the stored response. They
+// match if they use the same commands and instances, even if their payloads differ.
 func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response) bool {
 	if !sameShape(record.GetSignature(), original.GetSignature()) {
 		return false

@@ -60,8 +60,9 @@ type Report struct {
 	Deadline time.Time
 }
 
-// The outcome of a successful erasure in the audit log begins with outcomeDone. If earlier entries contain a
-// key, it ends with outcomeMention and the ID of the last such entry.
+// These strings form the outcome that a successful erasure writes to the audit log. The outcome begins with
+// outcomeDone. If earlier audit entries contain an erased key, it ends with outcomeMention and the ID of the
+// last such entry, which must expire before the erasure is complete.
 const (
 	outcomeDone    = "done"
 	outcomeMention = "; waits for audit entry "
@@ -182,8 +183,8 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 	return r, err
 }
 
-// topicLifetimes returns the longest time for which a record stays readable in each of the existing topics
-// that can hold application data, not counting slack.
+// topicLifetimes returns, for each existing topic that can hold application data, how long a record can
+// stay readable. The durations do not include the safety margin (see slack).
 func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string]time.Duration {
 	period := func(ms int64) time.Duration {
 		if ms <= 0 {

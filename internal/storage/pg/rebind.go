@@ -22,8 +22,8 @@ AND usesysid IS NOT NULL AND coalesce(backend_type, 'client backend') = 'client 
 	// state of other roles' sessions may be hidden, in which case those sessions count as active.
 	countActiveClients = countClients + `
 AND (state = 'idle' AND state_change < $1 AND client_addr IS NOT DISTINCT FROM inet_client_addr()) IS NOT TRUE`
-	// quietPeriod is the time for which a pooler's sessions must stay idle to count as unused. Every
-	// process that uses a database reads its position once a second.
+	// quietPeriod is how long a connection pooler's sessions must stay idle before they count as unused. A
+	// process that uses the database cannot stay idle that long, because it reads the position every second.
 	quietPeriod = 5 * time.Second
 
 	// replacePosition is a compare-and-set on the log ID and the read epoch.

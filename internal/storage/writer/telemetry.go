@@ -32,7 +32,7 @@ type backlog struct {
 const maxTimes = 1024
 
 type timedChange struct {
-	// last is the sequence number of the last change that has this time.
+	// last is the sequence number of the last change that shares this entry's timestamp.
 	last uint64
 	time time.Time
 }
