@@ -45,7 +45,7 @@ func TestEntriesReturnsOnlyOwnRecords(t *testing.T) {
 	l, id, other := newLog(), txn.NewID(), txn.NewID()
 	for _, owner := range []txn.ID{other, id, id} {
 		l.append(process, "k", 0, visitRecord(owner))
-		l.append(storage, "k", 0, &rkcyv1.Change{TxnId: owner[:], After: &rkcyv1.Instance{Value: id[:]}})
+		l.append(storage, "k", 0, &rkcyv1.Change{Key: "k", TxnId: owner[:], After: &rkcyv1.Instance{Value: id[:]}})
 		l.respond(owner, committed)
 	}
 	for _, kind := range []txnlog.Kind{txnlog.KindProcess, txnlog.KindStorage, txnlog.KindResponse} {

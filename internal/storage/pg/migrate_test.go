@@ -79,8 +79,8 @@ func TestConcurrentMigrate(t *testing.T) {
 	if err := g.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if got := slices.Concat(ran...); len(got) != 10 {
-		t.Errorf("ran %q, want each of ten once", ran)
+	if got := slices.Concat(ran...); len(got) != 11 {
+		t.Errorf("ran %q, want each of the 11 migrations once", ran)
 	}
 }
 

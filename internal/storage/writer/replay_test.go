@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -160,8 +161,12 @@ func TestReplaySalvagesCutsBeforeInvalidChange(t *testing.T) {
 
 func TestReplayTreatsRecreatedTopicAsDeleted(t *testing.T) {
 	r := newRig(t, 1)
-	var err error
-	if r.topicIDs, err = r.admin.TopicIDs(t.Context(), []string{r.topic, r.epochs.Topic}); err != nil {
+	platform := topology.NewNames(r.published).PlatformTopic() // its unchanged ID shows that the log was not copied to another cluster
+	_, err := r.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: platform, Partitions: 1, Replication: 1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r.topicIDs, err = r.admin.TopicIDs(t.Context(), []string{platform, r.topic, r.epochs.Topic}); err != nil {
 		t.Fatal(err)
 	}
 	recreate := func(topic string) {
