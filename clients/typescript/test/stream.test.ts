@@ -133,7 +133,7 @@ test("an application's stream has credentials, and is not reopened", async (t) =
 
 const row = (kind: List, key: string, balance: number) => ({ kind, key, position: `${key}${balance}`, instance: account(balance) });
 
-test("a live list publishes only complete states, also while it resumes", async (t) => {
+test("a live list publishes only complete states, even while it resumes", async (t) => {
   const { client, calls } = await setup(t);
   const list = client.liveList(AccountSchema, { owner: "alice" });
   const seen = new Queue<string>();
