@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -22,60 +23,26 @@ const (
 // endUserLookups is a semaphore with maxEndUserLookups slots, of which each user gets at most maxLookupsPerUser. The
 // zero value is ready to use.
 type endUserLookups struct {
-	mu    sync.Mutex
+	once  sync.Once
 	slots chan struct{}
-	// users has an entry for each user who holds or awaits a slot.
-	users map[txn.Caller]*userLookups
-}
-
-// userLookups is the semaphore of one user.
-type userLookups struct {
-	slots chan struct{}
-	// requests counts the requests that hold or await a slot. endUserLookups.mu guards it.
-	requests int
+	users semaphore.Keyed[txn.Caller]
 }
 
 // enter waits for a slot for the end user in ctx. If it succeeds, the caller must call leave.
 func (l *endUserLookups) enter(ctx context.Context) (leave func(), err error) {
-	own, forget := l.user(access.CallerFrom(ctx))
-	select {
-	case own <- struct{}{}:
+	l.once.Do(func() { l.slots, l.users.Slots = make(chan struct{}, maxEndUserLookups), maxLookupsPerUser })
+	if release, err := l.users.Acquire(ctx, access.CallerFrom(ctx)); err == nil {
 		select {
 		case l.slots <- struct{}{}:
 			return func() {
 				<-l.slots
-				<-own
-				forget()
+				release()
 			}, nil
 		case <-ctx.Done():
-			<-own
+			release()
 		}
-	case <-ctx.Done():
 	}
-	forget()
 	return nil, txn.Errorf(errcode.Unavailable, "too many transactions are being looked up for end users; try again later")
-}
-
-// user returns the slots of c, which exist until forget is called.
-func (l *endUserLookups) user(c txn.Caller) (slots chan struct{}, forget func()) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.users == nil {
-		l.slots, l.users = make(chan struct{}, maxEndUserLookups), map[txn.Caller]*userLookups{}
-	}
-	u := l.users[c]
-	if u == nil {
-		u = &userLookups{slots: make(chan struct{}, maxLookupsPerUser)}
-		l.users[c] = u
-	}
-	u.requests++
-	return u.slots, func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if u.requests--; u.requests == 0 {
-			delete(l.users, c)
-		}
-	}
 }
 
 // ownCall returns the call of a transaction, whose current state is t. It returns the same error for a transaction that

@@ -34,11 +34,19 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 		if len(held) != maxEndUserLookups {
 			t.Errorf("%d lookups are running, want %d", len(held), maxEndUserLookups)
 		}
+		for range maxLookupsPerUser {
+			enter("bob") // gets one of the user's slots, but none of the shared slots
+		}
 		for _, leave := range held {
 			leave()
 		}
-		if len(l.users) > 0 || len(l.slots) > 0 {
-			t.Errorf("%d users and %d slots remain", len(l.users), len(l.slots))
+		if len(l.slots) > 0 {
+			t.Errorf("%d slots are still held", len(l.slots))
+		}
+		for range maxLookupsPerUser {
+			if !enter("mallory") || !enter("bob") {
+				t.Fatal("a lookup that has ended or timed out still holds one of its user's slots")
+			}
 		}
 	})
 }

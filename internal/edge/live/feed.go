@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
@@ -28,6 +29,8 @@ const (
 	pausePerList = 500 * time.Microsecond
 	// maxPause limits that pause.
 	maxPause = time.Second
+	// turnsPerUser is the number of an end user's lists that may be waiting for a feed, or loading, at the same time.
+	turnsPerUser = 4
 )
 
 // feed follows one generation of a Concern's storage topic, and keeps its lists up to date. It has two goroutines:
@@ -43,8 +46,8 @@ type feed struct {
 	end context.CancelCauseFunc
 	// waiting passes new lists to run.
 	waiting chan *list
-	// turns limits each end user's share of waiting.
-	turns turns
+	// turns keeps an end user who starts many lists from filling the queue of waiting lists.
+	turns semaphore.Keyed[txn.Caller]
 	// progress is signaled after each batch of records.
 	progress chan struct{}
 
@@ -80,6 +83,7 @@ func newFeed(h *Hub, c *rkcyv1.ConcernConfig, topic string, newInstance func() p
 	f := &feed{
 		hub: h, concern: c, topic: topic, newInstance: newInstance, waiting: make(chan *list), progress: make(chan struct{}, 1),
 		cursors: make([]cursor, c.GetPartitions()), tail: newTail(c.GetPartitions(), h.cfg.TailBytes), index: newIndex(),
+		turns: semaphore.Keyed[txn.Caller]{Slots: turnsPerUser},
 	}
 	f.ctx, f.end = context.WithCancelCause(context.Background())
 	return f
@@ -231,7 +235,7 @@ func (f *feed) open(ctx context.Context, l *list) ([]update, error) {
 	queued, cancel := context.WithTimeoutCause(ctx, admitTimeout, txn.Errorf(errcode.Unavailable, "the list has waited %v for the database; try again", admitTimeout))
 	defer cancel()
 	if l.caller.EndUser {
-		release, err := f.turns.take(queued, l.caller.ID) // if the feed ends, the lists that have a turn release it
+		release, err := f.turns.Acquire(queued, l.caller) // if the feed ends, the lists that have a turn release it
 		if err != nil {
 			return nil, err
 		}

@@ -230,9 +230,13 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 			flood = append(flood, w.client(user("ann"), "").subscribe(h))
 		}
 		synctest.Wait()
-		c := w.client(user("bob"), "").subscribe(h)
-		time.Sleep(2 * time.Second)
-		c.expect("RESET, CAUGHT_UP")
+		namesake := user("ann")
+		namesake.Tenant = "other"
+		for _, other := range []txn.Caller{user("bob"), namesake} {
+			c := w.client(other, "").subscribe(h)
+			time.Sleep(2 * time.Second)
+			c.expect("RESET, CAUGHT_UP")
+		}
 		time.Sleep(time.Minute)
 		w.do(func() { w.queryTime = 0 })
 		for _, c := range flood {
