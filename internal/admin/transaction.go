@@ -27,9 +27,9 @@ type TransactionService struct {
 	Steps func(context.Context, txn.ID) ([]*edgev1.EventStep, error)
 	// Rules decides what end users see of a response.
 	Rules *access.Rules
-	// Submitted, if not nil, returns the call of a transaction if the process and response topics show that the end
-	// user in the context has submitted it, and nil otherwise.
-	Submitted func(context.Context, txn.ID) (*rkcyv1.Step, error)
+	// Submitted, if not nil, reports whether the process and response topics show that the end user in the context
+	// has submitted a transaction.
+	Submitted func(context.Context, txn.ID) (bool, error)
 
 	endUsers endUserLookups
 }

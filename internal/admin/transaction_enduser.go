@@ -10,7 +10,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
@@ -45,30 +44,30 @@ func (l *endUserLookups) enter(ctx context.Context) (leave func(), err error) {
 	return nil, txn.Errorf(errcode.Unavailable, "too many transactions are being looked up for end users; try again later")
 }
 
-// ownCall returns the call of a transaction, whose current state is t. It returns the same error for a transaction that
-// does not exist as for one that the end user in ctx has not submitted.
-func (s *TransactionService) ownCall(ctx context.Context, id txn.ID, t *txnlog.Transaction) (*rkcyv1.Step, error) {
+// checkSubmitter returns an error unless the end user in ctx has submitted a transaction, whose current state is t. The
+// error is the same as for a transaction that does not exist.
+func (s *TransactionService) checkSubmitter(ctx context.Context, id txn.ID, t *txnlog.Transaction) error {
 	caller, response := access.CallerFrom(ctx), t.Outcome.Response
 	if access.SeesResponse(caller, response) {
-		return txnlog.CallOf(response), nil
+		return nil
 	}
 	for _, w := range t.Waits {
-		if waiting := w.Record.GetSuspendedVisit().GetVisit().GetTxn(); access.SeesTransaction(caller, waiting) {
-			return waiting.GetCall(), nil
+		if access.SeesTransaction(caller, w.Record.GetSuspendedVisit().GetVisit().GetTxn()) {
+			return nil
 		}
 	}
 	// The transaction may be in transit, or only hold locks, which name no caller.
 	if len(response.GetSubmitter()) == 0 && s.Submitted != nil {
-		if call, err := s.Submitted(ctx, id); call != nil || err != nil {
-			return call, err
+		if own, err := s.Submitted(ctx, id); own || err != nil {
+			return err
 		}
 	}
-	return nil, txn.Errorf(errcode.NotFound, "transaction %s not found (it may have expired)", id)
+	return txn.Errorf(errcode.NotFound, "transaction %s not found (it may have expired)", id)
 }
 
 // endUserStatus returns the status that the end user in ctx gets for t.
 func (s *TransactionService) endUserStatus(ctx context.Context, id txn.ID, t *txnlog.Transaction) (*adminv1.TransactionStatus, error) {
-	if _, err := s.ownCall(ctx, id, t); err != nil {
+	if err := s.checkSubmitter(ctx, id, t); err != nil {
 		return nil, err
 	}
 	out, response := &adminv1.TransactionStatus{Id: id.String(), State: statusState(t.State())}, t.Outcome.Response

@@ -18,7 +18,7 @@ import (
 
 // ForSubmitter reports whether a transaction with the given call is meant for the end user who submitted it: the call
 // is the function of a method that end users may call, or a command that runs as the caller. Any other transaction was
-// run by a hand-written method with the application's rights, so the user may neither see its result nor cancel it.
+// run by a hand-written method with the application's rights, so the user may not see its result.
 func ForSubmitter(call *rkcyv1.Step) bool {
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(call.GetFunction()))
 	method, ok := d.(protoreflect.MethodDescriptor)

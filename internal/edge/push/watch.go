@@ -16,7 +16,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Values of google.rpc.ErrorInfo.reason in the errors that Watch returns.
@@ -79,29 +78,21 @@ func (s *Service) Watch(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[
 	})
 }
 
-// Submitted returns the call of a transaction if the log shows that the end user in ctx has submitted it, and nil
-// otherwise.
-func (s *Service) Submitted(ctx context.Context, id txn.ID) (*rkcyv1.Step, error) {
+// Submitted reports whether the log shows that the end user in ctx has submitted a transaction.
+func (s *Service) Submitted(ctx context.Context, id txn.ID) (bool, error) {
 	h, err := s.started()
 	if err != nil {
-		return nil, err
+		return false, err
 	}
 	known, err := h.transactions.scanUntil(ctx, id, id.Time(), hasFirst)
-	return ownCall(access.CallerFrom(ctx), known), err
+	return submittedBy(access.CallerFrom(ctx), known), err
 }
 
-// ownCall returns the call of the transaction of the given entries if the end user c has submitted it, and nil
-// otherwise.
-func ownCall(c txn.Caller, known []*txnlog.Entry) *rkcyv1.Step {
-	for _, e := range known {
-		if access.SeesTransaction(c, e.Visit.GetTxn()) {
-			return e.Visit.GetTxn().GetCall()
-		}
-		if access.SeesResponse(c, e.Response) {
-			return txnlog.CallOf(e.Response)
-		}
-	}
-	return nil
+// submittedBy reports whether the entries of a transaction show that the end user c has submitted it.
+func submittedBy(c txn.Caller, known []*txnlog.Entry) bool {
+	return slices.ContainsFunc(known, func(e *txnlog.Entry) bool {
+		return access.SeesTransaction(c, e.Visit.GetTxn()) || access.SeesResponse(c, e.Response)
+	})
 }
 
 // Steps returns the steps of a committed transaction, with their results. It returns nil if the
@@ -201,7 +192,7 @@ func (h *transactions) watch(ctx context.Context, t *txnlog.Progress, send func(
 			return err
 		}
 	}
-	if caller := access.CallerFrom(ctx); caller.EndUser && ownCall(caller, known) == nil {
+	if caller := access.CallerFrom(ctx); caller.EndUser && !submittedBy(caller, known) {
 		known = nil // another user's transaction is reported like one that does not exist
 	}
 	if !hasFirst(known) {
