@@ -10,8 +10,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -45,16 +43,12 @@ func EndUserValue(rules *access.Rules, c txn.Caller, r *rkcyv1.Response, value *
 // none. The text of an error that is the platform's fault is written for operators, so it is withheld too.
 func EndUserError(r *rkcyv1.Response) *rkcyv1.Error {
 	e := r.GetError()
-	switch code := e.GetCode(); {
-	case e == nil, ForSubmitter(CallOf(r)) && code != errcode.Internal && code != errcode.DataLoss && code != errcode.Unavailable:
+	if e == nil || ForSubmitter(CallOf(r)) && !access.WithholdsMessage(e.GetCode()) {
 		return e
-	default:
-		details := maps.Clone(e.GetDetails())
-		maps.DeleteFunc(details, func(key, _ string) bool {
-			return key != errdetail.Saga && key != errdetail.Kept && key != errdetail.Outcome
-		})
-		return &rkcyv1.Error{Code: code, Message: "the transaction failed", Details: details}
 	}
+	details := maps.Clone(e.GetDetails())
+	maps.DeleteFunc(details, func(key, _ string) bool { return !access.IsOutcomeDetail(key) })
+	return &rkcyv1.Error{Code: e.GetCode(), Message: "the transaction failed", Details: details}
 }
 
 // EndUserEvent returns an event of p as the transaction's submitter c may see it, or nil if the event is about a

@@ -79,20 +79,19 @@ func (s *filteredStream) SendMsg(v any) error {
 	return s.ServerStream.SendMsg(s.rules.Filter(caller, m))
 }
 
-// retryDetails lists the details of an error that a client needs to decide whether to retry, or to report the error.
-var retryDetails = []string{errdetail.TxnID, errdetail.Outcome, errdetail.ErrorID, errdetail.Saga, errdetail.Kept, errdetail.RetryAfter}
+// retryDetails lists the details of an error, other than its outcome, that a client needs to retry the request or to
+// report the error.
+var retryDetails = []string{errdetail.TxnID, errdetail.ErrorID, errdetail.RetryAfter}
 
 // endUserStatus returns an error status as an end user may see it. The visibility rules apply to its details. If
-// the server is at fault, the message is replaced, because it is written for operators and can name partitions,
-// topics and other nodes.
+// the server is at fault, the message is replaced.
 func (f errorMapper) endUserStatus(ctx context.Context, st *status.Status) *status.Status {
-	message := "internal error"
-	switch st.Code() {
-	case codes.Unavailable:
-		message = "the service is unavailable"
-	case codes.Internal, codes.DataLoss, codes.Unknown:
-	default:
+	if !access.WithholdsMessage(TxnCode(st.Code())) {
 		return status.FromProto(f.rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status)) //nolint:forcetypeassert // Filter keeps the type
+	}
+	message := "internal error"
+	if st.Code() == codes.Unavailable {
+		message = "the service is unavailable"
 	}
 	var kept map[string]string
 	var retry *errdetails.RetryInfo
@@ -100,7 +99,7 @@ func (f errorMapper) endUserStatus(ctx context.Context, st *status.Status) *stat
 		switch d := detail.(type) {
 		case *errdetails.ErrorInfo:
 			kept = d.GetMetadata()
-			maps.DeleteFunc(kept, func(key, _ string) bool { return !slices.Contains(retryDetails, key) })
+			maps.DeleteFunc(kept, func(key, _ string) bool { return !access.IsOutcomeDetail(key) && !slices.Contains(retryDetails, key) })
 		case *errdetails.RetryInfo:
 			retry = d
 		}

@@ -1,0 +1,18 @@
+package access
+
+import (
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// WithholdsMessage reports whether end users must not see the message of an error with the given code. Such an error
+// is the server's fault, so its message is written for operators, and can name partitions, topics and other nodes.
+func WithholdsMessage(code errcode.Code) bool {
+	return code == errcode.Internal || code == errcode.DataLoss || code == errcode.Unavailable
+}
+
+// IsOutcomeDetail reports whether the error detail with the given key says whether a transaction has taken effect. An
+// end user gets these details even if the message is withheld.
+func IsOutcomeDetail(key string) bool {
+	return key == errdetail.Outcome || key == errdetail.Saga || key == errdetail.Kept
+}
