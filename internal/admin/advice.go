@@ -112,18 +112,15 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []s
 
 // addWorker returns the remedy that gives the platform more workers. update is the clause that ends a change of the platform file.
 func addWorker(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus, update string) string {
-	var processors, partitions int32
+	var processors int32
 	standby := false
 	for _, w := range s.GetWorkers() { // each is a processor, which can have several workers
 		if standby = standby || w.GetStandby(); !w.GetStandby() {
 			processors++
 		}
 	}
-	for _, c := range p.GetConcerns() {
-		partitions = max(partitions, c.GetPartitions())
-	}
 	switch {
-	case len(Loads(s)) >= int(partitions):
+	case len(Loads(s)) >= int(topology.MaxPartitionCount(p)):
 		return "add partitions, " + update + "; a further worker would own none"
 	case processors < topology.SlotCount(p):
 		return "start another processor"

@@ -25,6 +25,11 @@ func SlotCount(p *rkcyv1.PlatformConfig) int32 {
 	if n := p.GetActiveProcessors(); n != AllProcessors {
 		return n
 	}
+	return MaxPartitionCount(p)
+}
+
+// MaxPartitionCount returns the largest partition count of any Concern, or 1 if there are no Concerns.
+func MaxPartitionCount(p *rkcyv1.PlatformConfig) int32 {
 	n := int32(1)
 	for _, c := range p.GetConcerns() {
 		n = max(n, c.GetPartitions())
