@@ -174,9 +174,8 @@ func author(ctx context.Context) string {
 
 // adminServices returns the admin API if all is true, and otherwise only the part that clients need.
 func (n *Node) adminServices(all bool) ([]edge.Service, error) {
-	rules := n.cfg.Application.Rules()
 	transactions := func(s *admin.Service) any {
-		t := &admin.TransactionService{Platform: s, Cache: n.results, Rules: rules}
+		t := &admin.TransactionService{Platform: s, Cache: n.results, Rules: n.rules}
 		if n.push != nil { // a portal can run without an edge
 			t.Steps, t.Submitted = n.push.Steps, n.push.Submitted
 		}

@@ -35,13 +35,13 @@ func (n *Node) newEdge() (err error) {
 		},
 	}
 	n.edgeID = newEdgeID()
-	n.push, n.reads = newPush(n.cfg, &n.runner, n.database), n.newReads()
+	n.push, n.reads = n.newPush(), n.newReads()
 	operations, err := n.adminServices(n.cfg.Platform.GetEdge().GetAdminApi())
 	if err != nil {
 		return err
 	}
 	app, cfg := n.cfg.Application, n.security.Edge(n.cfg.Platform.GetEdge())
-	edgeconfig.WarnWithoutTenants(n.cfg.Platform.GetEdge(), app.Concerns, app.Rules(), n.cfg.Logger)
+	edgeconfig.WarnWithoutTenants(n.cfg.Platform.GetEdge(), app.Concerns, n.rules, n.cfg.Logger)
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = n.cfg.Now, n.cfg.Logger, n.cfg.TracerProvider, n.cfg.MeterProvider
 	n.server, err = edge.New(cfg, slices.Concat(edge.ServicesOf(gateway.Runner{Runner: serviceRunner{&n.runner, n.database}}, app.Services...), operations, []edge.Service{

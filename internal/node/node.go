@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
@@ -40,6 +41,8 @@ type Node struct {
 	// id identifies the node in the platform topic and in the cluster.
 	id      string
 	targets targetSet
+	// rules holds the application's visibility rules, which all services share.
+	rules *access.Rules
 	// guard watches the position of the primary target, that is, how far the database has applied the log. Its
 	// Target field is nil if the node has not opened that target.
 	guard *writer.Guard
@@ -75,7 +78,7 @@ func New(cfg Config) (*Node, error) {
 	}
 	cfg.rejections = &kafka.Rejections{}
 	n := &Node{
-		cfg: cfg, id: uuid.NewString(), ready: make(chan struct{}), versions: generation.NewTracker(),
+		cfg: cfg, id: uuid.NewString(), ready: make(chan struct{}), versions: generation.NewTracker(), rules: cfg.Application.Rules(),
 		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},
 	}
 	n.results = &peers.Results{Peers: n.peers, Cache: resultcache.New(cfg.Now, cfg.Store.MemoryBytes)}

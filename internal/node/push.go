@@ -9,20 +9,19 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // newPush returns the push service. It rejects calls until startPush has been called.
-func newPush(cfg Config, runner txn.Runner, db *query.Database) *push.Service {
-	types := cfg.Application.Types()
+func (n *Node) newPush() *push.Service {
+	types, db := n.cfg.Application.Types(), n.database
 	return push.New(push.Config{
-		Logger:       cfg.Logger,
-		Rules:        cfg.Application.Rules(),
+		Logger:       n.cfg.Logger,
+		Rules:        n.rules,
 		ResultType:   types.ResultName,
 		InstanceType: types.InstanceName,
-		Lists:        live.Config{Database: query.Live{Target: db.Target, Slow: cfg.Platform.GetEdge().GetSlowLists() == "report"}, Published: db.Published, Storage: topology.StorageOf},
+		Lists:        live.Config{Database: query.Live{Target: db.Target, Slow: n.cfg.Platform.GetEdge().GetSlowLists() == "report"}, Published: db.Published, Storage: topology.StorageOf},
 		Current: func(ctx context.Context, concern, key string) (uint64, []byte, error) {
-			instance, err := reads.ThroughLog(ctx, runner, concern, key)
+			instance, err := reads.ThroughLog(ctx, &n.runner, concern, key)
 			return instance.GetVersion(), instance.GetValue(), err
 		},
 	})

@@ -16,15 +16,15 @@ import (
 )
 
 func (n *Node) newReads() *reads.Service {
-	types, rules := map[string]string{}, n.cfg.Application.Rules()
+	types := map[string]string{}
 	for _, c := range n.cfg.Application.AllConcerns() {
 		if types[c.Name] = ""; !c.Mapping.InsertOnly {
 			types[c.Name] = string(c.New().ProtoReflect().Descriptor().FullName())
 		}
 	}
 	return reads.New(reads.Config{
-		Types: types, Rules: rules, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
-		Runner: &n.runner, Peers: n.peers, Database: listDatabase{n.database, n.cfg.Platform, rules}, Logger: n.cfg.Logger,
+		Types: types, Rules: n.rules, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
+		Runner: &n.runner, Peers: n.peers, Database: listDatabase{n.database, n.cfg.Platform, n.rules}, Logger: n.cfg.Logger,
 		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 			if p := n.processors.current.Load(); p == nil || !p.Serves(r.Concern) {
 				return nil, nil
