@@ -34,9 +34,6 @@ type coordinatorRequest func(context.Context, *kafka.AdminClient) error
 
 // askCoordinator calls request until the coordinator responds or ctx is done, for at most 30 s.
 func (a *Admin) askCoordinator(ctx context.Context, request coordinatorRequest) error {
-	if a.p == nil {
-		return errors.New("the Admin of a Reader cannot make requests about groups")
-	}
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()
 	for {

@@ -62,9 +62,15 @@ func (r *Reader) open() error {
 	return nil
 }
 
-// Admin returns an Admin that shares the reader's connections. The caller must not close it. It is
-// valid until Follow or Close is called, and cannot make requests about groups.
-func (r *Reader) Admin() (*Admin, error) {
+// OffsetLister is the part of an Admin that lists topics and the offsets of their partitions.
+type OffsetLister interface {
+	Topics(ctx context.Context) (map[string]int, error)
+	LowWatermarks(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error)
+	EndOffsets(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error)
+}
+
+// Admin returns an OffsetLister that shares the reader's connections. It is valid until Follow or Close is called.
+func (r *Reader) Admin() (OffsetLister, error) {
 	if s := r.cfg.Shared; s != nil {
 		return s.admin, nil
 	}

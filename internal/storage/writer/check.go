@@ -130,7 +130,7 @@ func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
 
 // checkOffsets checks that the offsets at which a database resumes are in the log. It skips the
 // retired partitions that the database has finished, because their topics may have been deleted.
-func checkOffsets(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig, at storage.Position, f *frontier.Frontier) error {
+func checkOffsets(ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at storage.Position, f *frontier.Frontier) error {
 	names := topology.NewNames(config)
 	tps := []record.TopicPartition{{Topic: names.EpochTopic()}}
 	next := []int64{f.Next()}
@@ -158,7 +158,7 @@ func checkOffsets(ctx context.Context, admin *kafka.Admin, config *rkcyv1.Platfo
 }
 
 // checkRetired checks that partitions of retired generations can be read from the given offsets.
-func checkRetired(ctx context.Context, admin *kafka.Admin, tps []record.TopicPartition, from map[record.TopicPartition]int64) error {
+func checkRetired(ctx context.Context, admin kafka.OffsetLister, tps []record.TopicPartition, from map[record.TopicPartition]int64) error {
 	if len(tps) == 0 {
 		return nil
 	}
@@ -178,7 +178,7 @@ func checkRetired(ctx context.Context, admin *kafka.Admin, tps []record.TopicPar
 
 // checkRange returns an error if, for any i, the offset next[i] lies outside the range that partition tps[i]
 // retains. The error wraps errShort if the offset is past the end, and ErrTrimmed if it has been deleted.
-func checkRange(ctx context.Context, admin *kafka.Admin, tps []record.TopicPartition, next []int64) error {
+func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []record.TopicPartition, next []int64) error {
 	low, err := admin.LowWatermarks(ctx, tps)
 	if err != nil {
 		return err

@@ -110,7 +110,7 @@ func TestChecksReuseTheirClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	client := func(at storage.Position, want error) *kafka.Admin {
+	client := func(at storage.Position, want error) kafka.OffsetLister {
 		t.Helper()
 		if err := writer.CheckWith(t.Context(), reader, r.published, at); !errors.Is(err, want) {
 			t.Fatalf("the check returned %v, want %v", err, want)
