@@ -155,20 +155,17 @@ func (f *Fake) answer(w http.ResponseWriter, r *http.Request, execute func(key s
 	switch luck -= faults.Fail; {
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusInternalServerError)
-	case luck < faults.Hang:
-		// Wait until the client disconnects. The request's context would miss that if the client sent more data first.
-		conn, _, err := http.NewResponseController(w).Hijack()
-		if err != nil {
-			return
-		}
-		_, _ = io.Copy(io.Discard, conn)
-		_ = conn.Close()
 	case luck < faults.Hang+faults.Twice:
 		conn, out, err := http.NewResponseController(w).Hijack()
 		if err != nil {
 			return
 		}
 		defer func() { _ = conn.Close() }()
+		if luck < faults.Hang {
+			// Wait until the client disconnects. The request's context would miss that if the client sent more data first.
+			_, _ = io.Copy(io.Discard, conn)
+			return
+		}
 		for range 2 {
 			_, _ = fmt.Fprintf(out, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(text), text)
 		}
