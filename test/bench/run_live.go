@@ -15,7 +15,6 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -58,19 +57,7 @@ func (c liveCell) print(out io.Writer) {
 
 // live measures the memory and the update latency of live lists.
 func (r *runner) live(ctx context.Context, kind, bootstrap string) error {
-	cfg, err := r.nodeConfig(ctx, "live", kind, bootstrap, node.Roles{Processor: true, Storage: true})
-	if err != nil {
-		return err
-	}
-	return r.with(ctx, cfg, kind, func(g *gameRun) (err error) {
-		own := cfg
-		own.Roles = node.Roles{Edge: true}
-		var ready nodeReady
-		at, err := startChild("node", own, &ready)
-		if err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, at.stop()) }()
+	return r.withSeparateEdge(ctx, "live", kind, bootstrap, func(g *gameRun, at *child, addr string) error {
 		lists := choose(r.o.Quick, 200, 5000)
 		if err := createLists(ctx, g.client, lists); err != nil {
 			return err
@@ -78,7 +65,7 @@ func (r *runner) live(ctx context.Context, kind, bootstrap string) error {
 		if _, err := g.lag.drain(ctx); err != nil {
 			return err
 		}
-		run := &liveRun{gameRun: g, edge: at, addr: ready.HTTP, sent: map[string][]time.Time{}}
+		run := &liveRun{gameRun: g, edge: at, addr: addr, sent: map[string][]time.Time{}}
 		for _, shared := range []bool{false, true} {
 			cell := liveCell{Broker: kind, Lists: lists, Shared: shared}
 			if err := run.measureLists(ctx, &cell); err != nil {

@@ -64,9 +64,10 @@ func (p pushCell) alone() (rate float64) {
 	return rate
 }
 
-// push measures the cost of idle and subscribed clients.
-func (r *runner) push(ctx context.Context, kind, bootstrap string) (err error) {
-	cfg, err := r.nodeConfig(ctx, "push", kind, bootstrap, node.Roles{Processor: true, Storage: true})
+// withSeparateEdge is like with, but also starts an edge in its own process, so that its memory and CPU time can be
+// measured. It passes that process and its HTTP address to fn.
+func (r *runner) withSeparateEdge(ctx context.Context, name, kind, bootstrap string, fn func(g *gameRun, at *child, addr string) error) error {
+	cfg, err := r.nodeConfig(ctx, name, kind, bootstrap, node.Roles{Processor: true, Storage: true})
 	if err != nil {
 		return err
 	}
@@ -79,14 +80,21 @@ func (r *runner) push(ctx context.Context, kind, bootstrap string) (err error) {
 			return err
 		}
 		defer func() { err = errors.Join(err, at.stop()) }()
+		return fn(g, at, ready.HTTP)
+	})
+}
+
+// push measures the cost of idle and subscribed clients.
+func (r *runner) push(ctx context.Context, kind, bootstrap string) error {
+	return r.withSeparateEdge(ctx, "push", kind, bootstrap, func(g *gameRun, at *child, addr string) error {
 		if err := createCharacters(ctx, g.client, 2); err != nil {
 			return err
 		}
 		cell := pushCell{Broker: kind, Sockets: choose(r.o.Quick, 500, 5000), Subscribers: choose(r.o.Quick, 100, 1000)}
-		if err := cell.idle(ctx, at, ready.HTTP); err != nil {
+		if err := cell.idle(ctx, at, addr); err != nil {
 			return fmt.Errorf("measure idle connections: %w", err)
 		}
-		if err := g.subscribed(ctx, &cell, ready.HTTP); err != nil {
+		if err := g.subscribed(ctx, &cell, addr); err != nil {
 			return fmt.Errorf("measure subscribers: %w", err)
 		}
 		r.result.Push = append(r.result.Push, cell)
