@@ -2,7 +2,7 @@
 # Validates the manifests and units without a cluster or a running systemd. Manifests
 # are rendered with kustomize and checked against the Kubernetes schemas and the rules
 # in check/manifests.py. Units are checked with systemd-analyze. Every command line and
-# platform file is checked by the program itself.
+# platform file is checked by the program itself, and the alert rules by promtool.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -20,6 +20,8 @@ out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
 shellcheck deploy/check.sh
+promtool check rules deploy/alerts.yaml
+promtool test rules deploy/alerts_test.yaml
 for folder in deploy/kubernetes/base deploy/kubernetes/overlays/*; do
 	file=$out/$(basename "$folder").yaml
 	"$tools/kustomize" build "$folder" >"$file"
