@@ -52,7 +52,7 @@ func RpgServiceCreateOffer(in *TradeRequest) txn.TypedStep[*Offer] {
 
 // RpgServiceAcceptOffer returns a step that calls the function AcceptOffer.
 //
-// Makes the trade of an offer to the caller. Deletes the offer, and returns the caller's character.
+// Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
 func RpgServiceAcceptOffer(in *AcceptOfferRequest) txn.TypedStep[*Character] {
 	return txn.Invoke[*Character](txn.Function{Name: "rpg.v1.RpgService.AcceptOffer"}, in)
 }
@@ -73,7 +73,7 @@ type RpgServiceHandler interface {
 	TradeSaga(saga txn.Saga, in *TradeRequest) (*TradeResponse, error)
 	// Proposes a trade. The caller must own the character of lhs, and the owner of rhs decides.
 	CreateOffer(tx txn.Tx, in *TradeRequest) (*Offer, error)
-	// Makes the trade of an offer to the caller. Deletes the offer, and returns the caller's character.
+	// Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
 	AcceptOffer(tx txn.Tx, in *AcceptOfferRequest) (*Character, error)
 }
 

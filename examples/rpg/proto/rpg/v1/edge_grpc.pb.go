@@ -71,7 +71,7 @@ type RpgServiceClient interface {
 	TradeSaga(ctx context.Context, in *TradeRequest, opts ...grpc.CallOption) (*TradeResponse, error)
 	// Proposes a trade. The caller must own the character of lhs, and the owner of rhs decides.
 	CreateOffer(ctx context.Context, in *TradeRequest, opts ...grpc.CallOption) (*Offer, error)
-	// Makes the trade of an offer to the caller. Deletes the offer, and returns the caller's character.
+	// Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
 	AcceptOffer(ctx context.Context, in *AcceptOfferRequest, opts ...grpc.CallOption) (*Character, error)
 	// Withdraws or declines an offer, and returns it.
 	CancelOffer(ctx context.Context, in *CancelOfferRequest, opts ...grpc.CallOption) (*Offer, error)
@@ -259,7 +259,7 @@ type RpgServiceServer interface {
 	TradeSaga(context.Context, *TradeRequest) (*TradeResponse, error)
 	// Proposes a trade. The caller must own the character of lhs, and the owner of rhs decides.
 	CreateOffer(context.Context, *TradeRequest) (*Offer, error)
-	// Makes the trade of an offer to the caller. Deletes the offer, and returns the caller's character.
+	// Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
 	AcceptOffer(context.Context, *AcceptOfferRequest) (*Character, error)
 	// Withdraws or declines an offer, and returns it.
 	CancelOffer(context.Context, *CancelOfferRequest) (*Offer, error)
