@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -41,6 +42,7 @@ type JWT struct {
 	// grant a role, so that the issuer can use a name such as "admin" for another purpose.
 	Roles map[string]Role
 	// TenantClaim, if set, names the claim that holds the tenant, in the same way as RoleClaim.
+	// Its value is a string or an integer; 7 and "7" name the same tenant.
 	TenantClaim string
 	// Leeway is the allowed clock skew. Default 10 s.
 	Leeway time.Duration
@@ -109,6 +111,7 @@ func newTokens(ctx context.Context, cfg JWT, now func() time.Time, logger *slog.
 	}
 	options := []jwt.ParserOption{
 		jwt.WithValidMethods(methods), jwt.WithAudience(cfg.Audience), jwt.WithExpirationRequired(), jwt.WithLeeway(cfg.Leeway), jwt.WithTimeFunc(now),
+		jwt.WithJSONNumber(), // as float64, different tenant IDs above 2^53 would be equal
 	}
 	if cfg.Issuer != "" {
 		options = append(options, jwt.WithIssuer(cfg.Issuer))
@@ -177,6 +180,9 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	claims := jwt.MapClaims{}
 	keys := t.keys()
 	parsed, err := t.parser.ParseWithClaims(token, claims, keys.KeyfuncCtx(ctx))
+	if errors.Is(err, jwt.ErrTokenSignatureInvalid) && parsed != nil && parsed.Method == jwt.SigningMethodHS256 {
+		return Principal{}, unauthenticated("the token has an HS256 signature, as development tokens do, but this edge accepts only public-key signatures; get a token from the identity provider")
+	}
 	if err != nil {
 		return Principal{}, t.tokenError(ctx, keys, err)
 	}
@@ -195,11 +201,20 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	}
 	p := Principal{Kind: KindJWT, Name: subject, Role: t.role(claims), Expires: expires.Add(t.cfg.Leeway)}
 	if tenant := claimAt(claims, t.cfg.TenantClaim); tenant != nil && t.cfg.TenantClaim != "" {
-		if p.Tenant, _ = tenant.(string); !usable(p.Tenant) {
-			return Principal{}, unauthenticated("the token's claim %s is not a valid tenant name; it must be a string of 1 to 256 bytes of printable text", t.cfg.TenantClaim)
+		if p.Tenant = tenantName(tenant); !usable(p.Tenant) {
+			return Principal{}, unauthenticated("the token's claim %s is not a valid tenant name; it must be an integer or a string of 1 to 256 bytes of printable text", t.cfg.TenantClaim)
 		}
 	}
 	return p, nil
+}
+
+// tenantName returns the text of a claim that is a string or an integer, and "" for any other claim.
+func tenantName(claim any) string {
+	if n, ok := claim.(json.Number); ok && !strings.ContainsAny(n.String(), ".eE") {
+		return n.String()
+	}
+	name, _ := claim.(string)
+	return name
 }
 
 // usable reports whether a claim value is safe to use as a name and to log.

@@ -99,8 +99,10 @@ func TestTokens(t *testing.T) {
 	if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"role": nil})))); err != nil || p.Role != auth.None {
 		t.Errorf("no role: %v %v", p, err)
 	}
-	if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": "acme"}})))); err != nil || p.Tenant != "acme" {
-		t.Errorf("tenant: %+v %v", p, err)
+	for want, tenant := range map[string]any{"acme": "acme", "7": 7, "9007199254740993": int64(1<<53 + 1)} {
+		if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": tenant}})))); err != nil || p.Tenant != want {
+			t.Errorf("tenant %v: got %q, %v", tenant, p.Tenant, err)
+		}
 	}
 	public, err := x509.MarshalPKIXPublicKey(&id.key.PublicKey)
 	if err != nil {
@@ -117,7 +119,7 @@ func TestTokens(t *testing.T) {
 		"audience":         {id.sign(claims(jwt.MapClaims{"aud": "billing"})), "another audience"},
 		"no audience":      {id.sign(claims(jwt.MapClaims{"aud": nil})), "lacks"},
 		"issuer":           {id.sign(claims(jwt.MapClaims{"iss": "https://evil.example"})), "another issuer"},
-		"strange tenant":   {id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": 7}})), "claim org.id is not a valid tenant name"},
+		"strange tenant":   {id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": 7.5}})), "claim org.id is not a valid tenant name"},
 		"no subject":       {id.sign(claims(jwt.MapClaims{"sub": ""})), "no usable sub"},
 		"strange subject":  {id.sign(claims(jwt.MapClaims{"sub": "a\nb"})), "no usable sub"},
 		"long subject":     {id.sign(claims(jwt.MapClaims{"sub": strings.Repeat("a", 300)})), "no usable sub"},
@@ -125,7 +127,7 @@ func TestTokens(t *testing.T) {
 		"unknown key":      {sign(t, jwt.SigningMethodES256, "k2", stranger.key, claims(nil)), "not signed with a known key"},
 		"other algorithm":  {sign(t, jwt.SigningMethodRS256, "k1", other, claims(nil)), "signature"},
 		"unsigned":         {sign(t, jwt.SigningMethodNone, "k1", jwt.UnsafeAllowNoneSignatureType, claims(nil)), "signature"},
-		"public as secret": {sign(t, jwt.SigningMethodHS256, "k1", public, claims(nil)), "signature"},
+		"public as secret": {sign(t, jwt.SigningMethodHS256, "k1", public, claims(nil)), "HS256 signature, as development tokens do"},
 		"changed":          {good[:len(good)-8] + "AAAAAAAA", "signature"},
 		"critical":         {critical([]string{"exp2"}), "critical extensions that are not known here: [exp2]"},
 		"critical nothing": {critical([]string{}), "critical"},
