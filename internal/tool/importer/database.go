@@ -33,6 +33,9 @@ func (c Config) Select(ctx context.Context) (messages []Message, skipped []strin
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := c.check(tables); err != nil {
+		return nil, nil, err
+	}
 	refused := func(m Message) bool { return len(m.Refused) > 0 }
 	// Skipping a table may rule out the tables that refer to it.
 	for messages = Decide(tables, c.Choices); len(c.Tables) == 0 && slices.ContainsFunc(messages, refused); messages = Decide(tables, c.Choices) {

@@ -72,6 +72,9 @@ func (c Config) write(ctx context.Context, file string, stdout io.Writer) error 
 	if err != nil {
 		return err
 	}
+	if err := c.check(tables); err != nil {
+		return err
+	}
 	messages := Decide(tables, c.Choices)
 	proto, err := c.File(ctx, messages, modfile.ModulePath(raw))
 	if err != nil {

@@ -197,7 +197,21 @@ func TestImport(t *testing.T) {
 	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "foreign key stock_product_id_fkey cannot be checked before the commit, because product is not imported; either import product too") {
 		t.Errorf("a parent that is not imported: %v", err)
 	}
-	cfg.Tables, cfg.ReadOnly = []string{"product", "stock", "reservation"}, []string{"product"}
+	cfg.Tables = []string{"product", "stock", "reservation"}
+	for want, choices := range map[string]Choices{
+		"--read-only products names no":     {ReadOnly: []string{"products"}},
+		"--read-only stock.absent names no": {ReadOnly: []string{"stock.absent"}},
+		"--without stock names no":          {Without: []string{"stock"}},
+	} {
+		cfg.Choices = choices
+		_, _, selectErr := cfg.Select(t.Context())
+		for _, err := range []error{cfg.Run(t.Context(), &out), selectErr} {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%+v: got %v, want %q", choices, err, want)
+			}
+		}
+	}
+	cfg.Choices = Choices{ReadOnly: []string{"product"}}
 	if err := cfg.Run(t.Context(), &out); err != nil {
 		t.Fatal(err)
 	}
@@ -230,7 +244,7 @@ func TestImport(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), others); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern stock") {
 		t.Errorf("the guard lets others write: %v", err)
 	}
-	cfg.Out = "other.proto"
+	cfg.Out, cfg.ReadOnly = "other.proto", nil
 	for table, why := range map[string]string{
 		"shelves": "it is not a table but a view", "nothing": "table nothing not found", "touched": "trigger touch (touch) runs before a row is written",
 		"odd": "column span: type interval is not supported, and it is NOT NULL without a default", "listed": "column id of its key is of type text[]",
@@ -244,7 +258,7 @@ func TestImport(t *testing.T) {
 	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "unique index odd_name cannot be checked before the commit: it is on an expression") {
 		t.Errorf("an index on an expression: %v", err)
 	}
-	cfg.Accept, cfg.Without = []string{"odd_name"}, []string{"odd.span"}
+	cfg.Accept = []string{"odd_name"}
 	if _, err := conn.Exec(t.Context(), "ALTER TABLE odd ALTER span SET DEFAULT '0'"); err != nil {
 		t.Fatal(err)
 	}

@@ -80,6 +80,30 @@ type Choices struct {
 	Accept []string
 }
 
+// check returns an error if an entry of Without or ReadOnly matches nothing in tables. Ignoring a
+// misspelled entry would let the platform overwrite data that another program owns.
+func (c Choices) check(tables []Table) error {
+	isTable := func(name string) bool {
+		return slices.ContainsFunc(tables, func(t Table) bool { return t.among([]string{name}, "") })
+	}
+	isColumn := func(name string) bool {
+		return slices.ContainsFunc(tables, func(t Table) bool {
+			return slices.ContainsFunc(t.Columns, func(c catalog.Column) bool { return t.among([]string{name}, "."+c.Name) })
+		})
+	}
+	for _, name := range c.Without {
+		if !isColumn(name) {
+			return refuse("--without %s names no column of an imported table; use TABLE.COLUMN", name)
+		}
+	}
+	for _, name := range c.ReadOnly {
+		if !isTable(name) && !isColumn(name) {
+			return refuse("--read-only %s names no imported table or column; use TABLE or TABLE.COLUMN, and import the table with --table", name)
+		}
+	}
+	return nil
+}
+
 // Decide derives one message from each table. A table that cannot be imported yields a message with
 // a non-empty Refused list.
 func Decide(tables []Table, choices Choices) []Message {
