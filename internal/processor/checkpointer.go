@@ -137,7 +137,7 @@ func (cp *checkpointer) write(checkpoints map[record.TopicPartition]engine.Check
 	defer cancel()
 	offsets, err := cp.member.bulk.Deliver(ctx, records).Wait(ctx)
 	if err != nil && cp.member.base.Err() == nil {
-		cp.member.cfg.Logger.Warn("cannot write checkpoints", "error", err)
+		cp.member.cfg.Logger.Warn("cannot write checkpoints; retrying. No commit is lost, but a takeover would replay more of the journal", "error", err)
 	}
 	positions := map[record.TopicPartition]kafka.Position{}
 	for tp, c := range checkpoints {
