@@ -95,7 +95,8 @@ const roleHelp = `
 
 The addresses of Kafka and the databases come from the platform file, flags or environment
 variables. If a "run --embedded" is running in the same directory, the process uses its
-servers by default. Run "platform update" and "db migrate" first.
+servers, unless you specify a platform file or other servers. With your own servers, run
+"platform update" and "db migrate" first.
 
 You can start any number of these processes, on any machines. If one stops, another takes
 over its work. Processors beyond active_processors in the platform file are standbys.

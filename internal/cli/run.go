@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -226,7 +227,7 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 		if err != nil {
 			return interrupted(ctx, err)
 		}
-		defer func() { err = errors.Join(err, servers.stop()) }()
+		defer func() { err = errors.Join(ownBrokerError(err), servers.stop()) }()
 		useEmbeddedServers(&cfg, servers.bootstrap, servers.dsn)
 		note = servers.serversPath
 	}
@@ -250,6 +251,15 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 		return runChildren(ctx, s, errOut)
 	}
 	return serve(ctx, s)
+}
+
+// ownBrokerError rewords an error that says that the embedded broker is unreachable. The usual hint
+// would tell the user to start the command that has just failed.
+func ownBrokerError(err error) error {
+	if _, ok := errors.AsType[*kafka.UnreachableError](err); ok {
+		return errors.New("the embedded broker did not respond; check that the machine is not overloaded and allows connections on loopback: " + err.Error())
+	}
+	return err
 }
 
 // interrupted returns err, or an error with exitInterrupted if the startup failed because ctx was
