@@ -71,8 +71,12 @@ chaos-short: ## run one seed of the fault suite's leaders scenario, as every CI 
 SOAK ?= 15m
 
 .PHONY: soak
-soak: ## run a platform under steady load for SOAK (15m), and fail if memory, goroutines or open files grow
+soak: ## inject random faults into a platform on three Apache Kafka brokers for SOAK (15m), and check every invariant; SEED repeats a schedule
 	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^soak$$' -v -count=1 -timeout 0 -soak $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
+
+.PHONY: check-leaks
+check-leaks: ## run a platform under steady load for SOAK (15m), and fail if memory, goroutines or open files grow
+	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^leaks$$' -v -count=1 -timeout 0 -soak $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
 
 .PHONY: bench
 bench: ## benchmark deployments on Apache Kafka against handwritten baselines

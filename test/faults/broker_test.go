@@ -3,6 +3,9 @@ package faults
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,22 +13,35 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// threeBrokers starts three brokers, an edge and two processors, and puts them under load. The
-// brokers keep their data in dir, or in a temporary directory if dir is empty.
-func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process, *load) {
+// ownBrokers starts three brokers for one scenario. They keep their data in dir, or in a temporary
+// directory if dir is empty.
+func ownBrokers(t *testing.T, dir string, properties map[string]string) *devbroker.Kafka {
 	t.Helper()
 	if err := stopSharedBrokers(); err != nil { // a small machine cannot run these three brokers in addition to the shared three
 		t.Fatal(err)
 	}
-	k, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Brokers: 3, HeapMB: 320, DataDir: dir})
+	k, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Brokers: 3, HeapMB: 320, DataDir: dir, Properties: properties})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
+		if keep := os.Getenv(envLogs); keep != "" && t.Failed() {
+			for i := range 3 {
+				log, _ := os.ReadFile(filepath.Join(k.DataDir(), fmt.Sprint("broker-", i), "server.log"))
+				_ = os.WriteFile(filepath.Join(keep, fmt.Sprintf("%s-broker-%d.log", strings.ReplaceAll(t.Name(), "/", "-"), i+1)), log, 0o600)
+			}
+		}
 		if err := k.Close(); err != nil {
 			t.Error(err)
 		}
 	})
+	return k
+}
+
+// threeBrokers starts ownBrokers, an edge and two processors, and puts them under load.
+func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process, *load) {
+	t.Helper()
+	k := ownBrokers(t, dir, nil)
 	a := newArena(t, k.Bootstrap(), devpostgres.Test(t).NewDatabase(t))
 	edge := a.launch("edge", edger)
 	a.launch("processor-1", both).await()

@@ -58,6 +58,8 @@ type site struct {
 	KillAt map[failpoint.Name]int
 	// FreezeAt is like KillAt, but the process suspends itself with SIGSTOP instead.
 	FreezeAt map[failpoint.Name]int
+	// Trap is the path of a file with a trap, which the process reads and arms on each SIGUSR2.
+	Trap string
 	// Clock is the path of a file that contains the process's clock offset.
 	Clock string
 	// Embedded is the data directory of an embedded broker. If it is set, the process runs that
@@ -116,21 +118,9 @@ func child(s site) error {
 	if err := describe(); err != nil {
 		return err
 	}
-	for name, n := range s.KillAt {
-		failpoint.Set(name, n, func() {
-			fmt.Fprintln(os.Stderr, "chaos: killed at", name)
-			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
-			select {}
-		})
-	}
-	for name, n := range s.FreezeAt {
-		failpoint.Set(name, n, func() {
-			fmt.Fprintln(os.Stderr, "chaos: frozen at", name)
-			_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
-			// Sleep so that this thread does not run past the failpoint: the signal may be
-			// delivered to another thread, and take a moment to stop this one.
-			time.Sleep(100 * time.Millisecond)
-		})
+	arm(s.KillAt, s.FreezeAt)
+	if s.Trap != "" {
+		armOnSignal(s.Trap)
 	}
 	for _, off := range s.Off {
 		failpoint.Disable(off)
@@ -164,6 +154,48 @@ func child(s site) error {
 	}
 	go report(ctx, n, s.Exact)
 	return <-done
+}
+
+// arm sets the failpoints at which the process kills or freezes itself.
+func arm(killAt, freezeAt map[failpoint.Name]int) {
+	for name, n := range killAt {
+		failpoint.Set(name, n, func() {
+			fmt.Fprintln(os.Stderr, "chaos: killed at", name)
+			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
+			select {}
+		})
+	}
+	for name, n := range freezeAt {
+		failpoint.Set(name, n, func() {
+			fmt.Fprintln(os.Stderr, "chaos: frozen at", name)
+			_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
+			// Sleep so that this thread does not run past the failpoint: the signal may be
+			// delivered to another thread, and take a moment to stop this one.
+			time.Sleep(100 * time.Millisecond)
+		})
+	}
+}
+
+// trap is site.KillAt and site.FreezeAt for a process that is already running.
+type trap struct{ KillAt, FreezeAt map[failpoint.Name]int }
+
+// armOnSignal arms the trap in the named file on each SIGUSR2, until the process exits.
+func armOnSignal(file string) {
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGUSR2)
+	go func() {
+		for range signals {
+			var t trap
+			text, err := os.ReadFile(file)
+			if err == nil {
+				err = json.Unmarshal(text, &t)
+			}
+			if err != nil {
+				panic(err)
+			}
+			arm(t.KillAt, t.FreezeAt)
+		}
+	}()
 }
 
 // embedded runs an embedded broker and prints its address.

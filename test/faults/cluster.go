@@ -28,6 +28,8 @@ type placement struct {
 	leader    int32
 	// replicas lists broker ids; the first is the preferred leader.
 	replicas []int32
+	// inSync is the number of in-sync replicas.
+	inSync int
 }
 
 // cluster returns an admin client that lives as long as the test.
@@ -56,7 +58,7 @@ func (c cluster) placements(ctx context.Context, match func(topic string) bool) 
 			continue
 		}
 		for _, p := range t.Partitions {
-			all = append(all, placement{*t.Topic, p.Partition, p.Leader, p.Replicas})
+			all = append(all, placement{*t.Topic, p.Partition, p.Leader, p.Replicas, len(p.ISR)})
 		}
 	}
 	slices.SortFunc(all, func(a, b placement) int {

@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -29,6 +31,42 @@ func database(t *testing.T) {
 	a.launch("processor", processor, through).await()
 	a.launch("storage", storer, through).await()
 	l := startLoad(t, edge)
+	for _, f := range databaseFaults(a, s, proxy.link) {
+		end := f.begin()
+		began := time.Now()
+		l.succeed(50)
+		went := time.Since(began)
+		if wait := 3*time.Second - went; wait > 0 {
+			<-time.After(wait)
+		}
+		end()
+		began = time.Now()
+		rows(a, 15)
+		t.Logf("%s: 50 operations succeeded in %v; after recovery, storage resumed within %v", f.name,
+			went.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
+	}
+	eventually(t, "there were deadlocks", func() error {
+		conn, err := pgx.Connect(t.Context(), a.directDSN)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = conn.Close(t.Context()) }()
+		var n int
+		return conn.QueryRow(t.Context(), "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database() AND deadlocks > 0").Scan(&n)
+	})
+	l.stop()
+	l.verify(a, 300, edge)
+}
+
+// databaseFault is a way to make the database unavailable.
+type databaseFault struct {
+	name  string
+	begin func() (end func())
+}
+
+// databaseFaults returns the faults of the server s. The processes must connect through the given links.
+func databaseFaults(a *arena, s *devpostgres.Server, through ...*link) []databaseFault {
+	t := a.t
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -50,95 +88,44 @@ func database(t *testing.T) {
 		}
 		return conn, tx
 	}
-	for _, f := range []struct {
-		name  string
-		begin func() (end func())
-	}{
-		{"shut down", func() func() { must(s.Shutdown()); return func() { must(s.Restart(ctx)) } }},
-		{"killed", func() func() { must(s.Kill()); return func() { must(s.Restart(ctx)) } }},
+	// Retry, because an outgoing connection may be using the server's port.
+	restart := func() { eventually(t, "the database restarts", func() error { return s.Restart(ctx) }) }
+	slow := func(d time.Duration) {
+		for _, l := range through {
+			l.slow(d)
+		}
+	}
+	return []databaseFault{
+		{"shut down", func() func() { must(s.Shutdown()); return restart }},
+		{"killed", func() func() { must(s.Kill()); return restart }},
 		{"frozen", func() func() { must(s.Pause()); return func() { must(s.Resume()) } }},
-		{"slow, 300 ms each way", func() func() { proxy.link.slow(300 * time.Millisecond); return proxy.link.heal }},
+		{"slow, 300 ms each way", func() func() { slow(300 * time.Millisecond); return func() { slow(0) } }},
 		{"a table locked by others", func() func() {
 			conn, tx := other("LOCK TABLE chaos_left IN ACCESS EXCLUSIVE MODE")
 			return func() { must(errors.Join(tx.Rollback(ctx), conn.Close(ctx))) }
 		}},
 		{"deadlocks with others", func() func() {
-			stop, done := make(chan struct{}), make(chan int)
-			go func() {
-				met := 0
-				for {
-					select {
-					case <-stop:
-						done <- met
-						return
-					default:
-					}
-					met += deadlock(ctx, a.directDSN)
+			var stop atomic.Bool
+			var wg sync.WaitGroup
+			wg.Go(func() {
+				for !stop.Load() && ctx.Err() == nil {
+					deadlock(ctx, a.directDSN)
 				}
-			}()
-			return func() {
-				close(stop)
-				met := <-done
-				eventually(t, "there are deadlocks", func() error {
-					var n int
-					conn, err := pgx.Connect(ctx, a.directDSN)
-					if err != nil {
-						return err
-					}
-					defer func() { _ = conn.Close(ctx) }()
-					err = conn.QueryRow(ctx, "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()").Scan(&n)
-					if err == nil && n == 0 {
-						err = errors.New("none")
-					}
-					if err == nil {
-						t.Logf("%d deadlocks, in %d of which the other client was the victim", n, met)
-					}
-					return err
-				})
-			}
+			})
+			return func() { stop.Store(true); wg.Wait() }
 		}},
-	} {
-		end := f.begin()
-		began := time.Now()
-		l.succeed(50)
-		went := time.Since(began)
-		if wait := 3*time.Second - went; wait > 0 {
-			<-time.After(wait)
-		}
-		end()
-		began = time.Now()
-		rows(a, 15)
-		t.Logf("%s: 50 operations succeeded in %v; after recovery, storage resumed within %v", f.name,
-			went.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 	}
-	l.stop()
-	l.verify(a, 300, edge)
 }
 
 // deadlock tries to deadlock with the storage worker, by taking the same locks in the opposite
-// order. It returns 1 if PostgreSQL aborted this function's transaction as the deadlock victim, and
-// 0 otherwise.
-func deadlock(ctx context.Context, dsn string) int {
+// order. It ignores errors, since PostgreSQL may abort either transaction.
+func deadlock(ctx context.Context, dsn string) {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {
-		return 0
+		return
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	tx, err := conn.Begin(ctx)
-	if err != nil {
-		return 0
-	}
-	defer func() { _ = tx.Rollback(ctx) }()
-	if _, err = tx.Exec(ctx, "SELECT id FROM chaos_left FOR UPDATE"); err == nil {
-		_, err = tx.Exec(ctx, "SELECT pg_sleep(0.2)")
-	}
-	if err == nil {
-		_, err = tx.Exec(ctx, "SELECT read_epoch FROM rkcy_position FOR UPDATE")
-	}
-	if err != nil && strings.Contains(err.Error(), "40P01") {
-		return 1
-	}
-	return 0
+	_, _ = conn.Exec(ctx, "BEGIN; SELECT id FROM chaos_left FOR UPDATE; SELECT pg_sleep(0.2); SELECT read_epoch FROM rkcy_position FOR UPDATE; ROLLBACK")
 }
 
 // diskFull fills the database's file system, a small tmpfs, and then frees the space.

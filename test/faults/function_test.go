@@ -404,5 +404,5 @@ func (b *bank) verify() {
 	if wrong := b.load.judge(f); len(wrong) > 0 {
 		t.Errorf("%d violations, including:\n%s", len(wrong), strings.Join(wrong[:min(len(wrong), 12)], "\n"))
 	}
-	eventually(t, "the database matches the feed", func() error { return b.arena.compareRows(f) })
+	eventually(t, "the database matches the feed", func() error { return b.arena.compareRows(f, "") })
 }

@@ -24,22 +24,10 @@ func lateAppend(t *testing.T) {
 	proxy, through := a.throughKafka()
 	l := startLoad(t, edge)
 	rng := source(4)
-	names := a.site.platform().Names()
-	isJournal := func(topic string) bool {
-		return slices.ContainsFunc(concerns[:], func(c string) bool { return names.JournalTopic(c) == topic })
-	}
 	for round := range 4 {
 		victim := a.launch("victim", processor, through).await()
 		l.succeed(30 + rng.IntN(30))
-		var once sync.Once
-		lost := make(chan *request, 1)
-		proxy.judge(func(r *request) verdict {
-			if r.key != kmsg.Produce || !slices.ContainsFunc(r.topics, isJournal) {
-				return forward
-			}
-			once.Do(func() { lost <- r })
-			return lose // also drop the retries
-		}, nil)
+		lost := loseAppends(a, proxy)
 		var late *request
 		select {
 		case late = <-lost:
@@ -59,6 +47,24 @@ func lateAppend(t *testing.T) {
 	}
 	l.stop()
 	l.verify(a, 200, edge)
+}
+
+// loseAppends makes the proxy drop all journal appends. The returned channel receives the first.
+func loseAppends(a *arena, proxy *kafkaProxy) <-chan *request {
+	names := a.site.platform().Names()
+	isJournal := func(topic string) bool {
+		return slices.ContainsFunc(concerns[:], func(c string) bool { return names.JournalTopic(c) == topic })
+	}
+	var once sync.Once
+	lost := make(chan *request, 1)
+	proxy.judge(func(r *request) verdict {
+		if r.key != kmsg.Produce || !slices.ContainsFunc(r.topics, isJournal) {
+			return forward
+		}
+		once.Do(func() { lost <- r })
+		return lose // also drop the retries
+	}, nil)
+	return lost
 }
 
 // unguarded is the suite's negative control. With one safety mechanism disabled, the usual faults

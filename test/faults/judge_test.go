@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -14,8 +15,8 @@ func TestJudgeDetectsEachViolation(t *testing.T) {
 	at := func(c string) isolation.Object { return isolation.Object{Concern: c, Key: "k0"} }
 	world := func() (*load, *feed) {
 		l := &load{t: t}
-		f := &feed{last: map[isolation.Object]row{}, ops: map[int64]map[isolation.Object]string{}}
-		for _, o := range objects() {
+		f := newFeed()
+		for _, o := range l.objects() {
 			f.last[o] = row{firstEntry(o.Concern), 1}
 		}
 		for i, outcome := range []isolation.Outcome{isolation.OK, isolation.Failed, isolation.Unknown, isolation.Unknown} {
@@ -69,5 +70,31 @@ func TestJudgeDetectsEachViolation(t *testing.T) {
 		if wrong := strings.Join(l.judge(f), "\n"); !strings.Contains(wrong, c.want) {
 			t.Errorf("%s: got %q, want %q", name, wrong, c.want)
 		}
+	}
+}
+
+// A ledger keeps the changes of each load apart, and reports a change that follows its load's verification.
+func TestLedgerDetectsLateChange(t *testing.T) {
+	g := newLedger()
+	first, second := newFeed(), newFeed()
+	g.open["r1-"], g.open["r10-"] = first, second
+	add := func(key, entries string, version uint64) {
+		t.Helper()
+		if err := g.add(record.Record{}, isolation.Object{Concern: list, Key: key}, row{entries, version}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, key := range []string{"r1-k0", "r10-k0"} {
+		add(key, "0:0", 1)
+		add(key, "0:0 1:0", 2)
+	}
+	g.close("r1-")
+	if len(first.ops[1]) != 1 || len(second.ops[1]) != 1 || len(first.faults)+len(second.faults)+len(g.closed.faults) > 0 {
+		t.Fatalf("valid changes: got feeds %+v, %+v and %+v", first, second, g.closed)
+	}
+	add("r1-k0", "0:0 1:0 2:0", 3)
+	add("r10-k0", "0:0 1:0 1:0", 3)
+	if len(g.closed.faults) != 1 || len(second.faults) != 1 {
+		t.Errorf("got violations %q and %q, want a late change and a duplicate", g.closed.faults, second.faults)
 	}
 }

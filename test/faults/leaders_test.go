@@ -55,10 +55,10 @@ type leaderMover struct {
 	lastErr  atomic.Pointer[error]
 }
 
-func startLeaderMover(a *arena, c cluster, l *load) *leaderMover {
+func startLeaderMover(a *arena, c cluster, l *load, rng *rand.Rand) *leaderMover {
 	ctx, cancel := context.WithCancel(a.t.Context())
 	var wg sync.WaitGroup
-	m := &leaderMover{cluster: c, arena: a, rng: source(30), stop: func() { cancel(); wg.Wait() }}
+	m := &leaderMover{cluster: c, arena: a, rng: rng, stop: func() { cancel(); wg.Wait() }}
 	a.t.Cleanup(m.stop)
 	wg.Go(func() {
 		var took time.Duration // duration of the previous move
@@ -145,7 +145,7 @@ func leaders(t *testing.T) {
 	}
 	l := startLoad(t, edges...)
 	l.succeed(40)
-	mover := startLeaderMover(a, c, l)
+	mover := startLeaderMover(a, c, l, source(30))
 	rng := source(31)
 	replaceEdge := func(i int) {
 		edges[i] = launch("edge", edger)

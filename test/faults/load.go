@@ -70,6 +70,12 @@ type load struct {
 	ok       atomic.Int64
 	// keyless makes all clients send requests without idempotency keys. Set it before start.
 	keyless bool
+	// prefix precedes the key of every instance, so that several loads can share a platform. Set
+	// it before create.
+	prefix string
+	// interval, if not 0, is the mean time between the starts of a client's operations. It replaces
+	// pace. Set it before start.
+	interval time.Duration
 
 	mu    sync.Mutex
 	ops   []*operation
@@ -105,10 +111,11 @@ func (l *load) edge(rng *rand.Rand) *grpc.ClientConn {
 
 func key(i int) string { return fmt.Sprintf("k%d", i) }
 
-func objects() (out []isolation.Object) {
+// objects returns the instances that the clients use.
+func (l *load) objects() (out []isolation.Object) {
 	for _, c := range concerns {
 		for i := range perConcern {
-			out = append(out, isolation.Object{Concern: c, Key: key(i)})
+			out = append(out, isolation.Object{Concern: c, Key: l.prefix + key(i)})
 		}
 	}
 	return out
@@ -125,7 +132,7 @@ func firstEntry(concern string) string {
 func (l *load) create() {
 	l.t.Helper()
 	c := l.edge(rand.New(rand.NewPCG(l.seed, 1))) //nolint:gosec // a fixed seed makes the run reproducible
-	for _, o := range objects() {
+	for _, o := range l.objects() {
 		eventually(l.t, "create "+o.String(), func() error {
 			_, err := call(l.t.Context(), c, []step{{Concern: o.Concern, Key: o.Key, Command: txn.CommandCreate, Entry: firstEntry(o.Concern)}})
 			if status.Code(err) == codes.AlreadyExists {
@@ -174,8 +181,11 @@ func (l *load) start() {
 					return
 				}
 				pause := pace
+				if l.interval > 0 {
+					pause = time.Until(o.began.Add(time.Duration(rng.Int64N(2 * int64(l.interval)))))
+				}
 				if o.outcome == isolation.Unknown {
-					pause = rest
+					pause = max(pause, rest)
 				}
 				select {
 				case <-ctx.Done():
@@ -201,10 +211,10 @@ func (l *load) stop() {
 // later prefixes the operation's number.
 func (l *load) choose(rng *rand.Rand) []step {
 	enter := func(concern string, amount int64) step {
-		return step{Concern: concern, Key: key(min(rng.IntN(perConcern), rng.IntN(perConcern))), Command: commandEnter, Entry: fmt.Sprint(amount)}
+		return step{Concern: concern, Key: l.prefix + key(min(rng.IntN(perConcern), rng.IntN(perConcern))), Command: commandEnter, Entry: fmt.Sprint(amount)}
 	}
 	look := func() step {
-		return step{Concern: concerns[rng.IntN(len(concerns))], Key: key(rng.IntN(perConcern)), Command: commandLook}
+		return step{Concern: concerns[rng.IntN(len(concerns))], Key: l.prefix + key(rng.IntN(perConcern)), Command: commandLook}
 	}
 	switch rng.IntN(10) {
 	case 0, 1, 2, 3: // the skewed amounts make some transfers overdraw their account

@@ -8,6 +8,21 @@ import (
 	"time"
 )
 
+// linkFault is a way to interrupt a link. link.heal ends it.
+type linkFault struct {
+	name   string
+	inject func(*link)
+}
+
+func linkFaults() []linkFault {
+	return []linkFault{
+		{"both ways", func(l *link) { l.cut(true, true) }},
+		{"requests only", func(l *link) { l.cut(true, false) }},
+		{"answers only", func(l *link) { l.cut(false, true) }},
+		{"connections closed", func(l *link) { l.shut(true) }},
+	}
+}
+
 // networks disconnects processes from the brokers and the database, in one or both directions, for
 // longer than the session timeout.
 func networks(t *testing.T) {
@@ -37,21 +52,12 @@ func networks(t *testing.T) {
 	l := startLoad(t, edges...)
 	rng := source(5)
 	for _, w := range ways {
-		for i, direction := range []string{"both ways", "requests only", "answers only", "connections closed"} {
+		for _, f := range linkFaults() {
 			l.succeed(20)
 			if w.shared { // cutting off a processor that owns no partitions would have no effect
 				shareOut(t, processors...)
 			}
-			switch i {
-			case 0:
-				w.link.cut(true, true)
-			case 1:
-				w.link.cut(true, false)
-			case 2:
-				w.link.cut(false, true)
-			default:
-				w.link.shut(true)
-			}
+			f.inject(w.link)
 			began := time.Now()
 			l.succeed(30) // operations must succeed while the link is down
 			meanwhile := time.Since(began)
@@ -62,7 +68,7 @@ func networks(t *testing.T) {
 			w.link.heal()
 			began = time.Now()
 			l.succeed(30)
-			t.Logf("%s, %s: 30 operations succeeded in %v during the fault, and in %v after it", w.name, direction,
+			t.Logf("%s, %s: 30 operations succeeded in %v during the fault, and in %v after it", w.name, f.name,
 				meanwhile.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 		}
 	}

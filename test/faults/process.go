@@ -26,6 +26,9 @@ import (
 // patience is how long the suite waits for any expected condition before it fails the test.
 const patience = 2 * time.Minute
 
+// envLogs names the environment variable with a directory for the logs of failed scenarios.
+const envLogs = "RKCY_CHAOS_LOGS"
+
 // process is a child process that the test has started.
 type process struct {
 	t       testing.TB
@@ -130,6 +133,12 @@ func (p *process) kill() {
 func (p *process) stop() {
 	p.t.Helper()
 	p.signal(syscall.SIGINT)
+	p.awaitExit()
+}
+
+// awaitExit expects a graceful exit of a process that has been interrupted.
+func (p *process) awaitExit() {
+	p.t.Helper()
 	select {
 	case <-p.done:
 		if code := p.cmd.ProcessState.ExitCode(); code != 0 {
@@ -168,7 +177,7 @@ func (p *process) cleanup() {
 	if !p.t.Failed() {
 		return
 	}
-	if dir := os.Getenv("RKCY_CHAOS_LOGS"); dir != "" {
+	if dir := os.Getenv(envLogs); dir != "" {
 		file := filepath.Join(dir, fmt.Sprintf("%s-%s-%d.log", strings.ReplaceAll(p.t.Name(), "/", "-"), p.name, p.cmd.Process.Pid))
 		_ = os.WriteFile(file, log, 0o600) //nolint:gosec // the test chooses the path
 	}

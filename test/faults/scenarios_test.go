@@ -35,9 +35,10 @@ func scenarios() []scenario {
 		{"upgrade", upgrade},
 		{"function-upgrade", functionUpgrade},
 		{"unversioned-upgrade", unversionedUpgrade},
-		{"soak", soak},
+		{"leaks", leaks},
 		// These stop the shared cluster, so they come last.
 		{"brokers", brokers},
 		{"broker-disk-full", brokerDiskFull},
+		{"soak", soak},
 	}
 }

@@ -1,319 +1,350 @@
 package faults
 
 import (
-	"context"
+	"errors"
 	"flag"
 	"fmt"
-	"math"
+	"maps"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
-	"regexp"
-	"strconv"
+	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
-	"github.com/rocketcycle/rocketcycle/internal/record"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	"github.com/rocketcycle/rocketcycle/test/isolation"
+	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
 var (
-	soakFor  = flag.Duration("soak", 20*time.Second, "duration of the soak scenario")
-	profiles = flag.String("profiles", "", "directory for the soak's measurements, and for heap profiles taken early and at the end")
+	soakRate    = flag.Int("rate", 40, "operations per second in the soak scenario")
+	soakWithout = flag.String("without", "", "safety mechanism to disable in the soak scenario, which should then fail; for example, message-sequence")
 )
 
-// soakResults is the size in bytes of the edge's response cache during the soak test. A cache of
-// this size fills within a minute, whereas the default of 16 MiB would take more than ten minutes.
-const soakResults = 1 << 20
+// roundLength is how long the soak's clients use one set of instances. Every operation makes its
+// instances larger, so the cost of a round grows with the square of its length.
+const roundLength = time.Minute
 
-// usage tracks a process's use of one resource over time.
-type usage struct {
-	what string
-	// The measurement may grow by at most u.most + u.share*mean, where mean is the mean of the
-	// samples.
-	most, share float64
-	trend       trend
-}
+// soakSession is the session timeout of the soak's processes. It equals the platform's default.
+const soakSession = 6 * time.Second
 
-// check returns an error if the measurement grew by more than the allowed amount. It ignores
-// samples taken before the given time.
-func (u *usage) check(from float64) error {
-	t := u.trend.since(from)
-	slope, mean := t.line()
-	if grew, may := t.growth(), u.most+u.share*mean; grew > may {
-		return fmt.Errorf("%s grew by %.1f around %.1f, %.2f a minute; at most %.1f are allowed", u.what, grew, mean, 60*slope, may)
-	}
-	return nil
-}
-
-// usage.check reports steady growth, but accepts noisy or declining measurements.
-func TestTrendFindsGrowth(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // a fixed seed makes the run reproducible
-	series := func(slope, noise float64) error {
-		u := &usage{what: "x", most: 5, share: 0.1}
-		for i := range 60 {
-			u.trend.add(float64(i), 100+slope*float64(i)+noise*(rng.Float64()-0.5))
-		}
-		return u.check(10)
-	}
-	for _, c := range []struct {
-		slope, noise float64
-		grows        bool
-	}{{0, 0, false}, {0, 30, false}, {-1, 30, false}, {0.1, 1, false}, {1, 0, true}, {1, 30, true}} {
-		if err := series(c.slope, c.noise); (err != nil) != c.grows {
-			t.Errorf("%+v: %v", c, err)
-		}
-	}
-	// A cache that fills and then levels off is accepted, unless there is also a leak.
-	for _, leak := range []float64{0, 0.2} {
-		u := &usage{what: "x", most: 2}
-		for i := range 120 {
-			u.trend.add(float64(i), 10+min(float64(i), 40)+leak*float64(i)+rng.Float64())
-		}
-		if err := u.check(60); (err != nil) != (leak > 0) {
-			t.Errorf("a leak of %v: %v", leak, err)
-		}
-	}
-	var none trend
-	if none.growth() != 0 {
-		t.Error("an empty trend has nonzero growth")
-	}
-	one := trend{x: []float64{1}, y: []float64{5}}
-	if slope, mean := one.line(); slope != 0 || math.Abs(mean-5) > 1e-9 {
-		t.Errorf("%v %v", slope, mean)
-	}
-}
-
-// soak is the scenario that looks for leaks. It runs transfers between accounts whose size stays
-// constant, and samples the memory, goroutines and open files of every process. During the first
-// half of the run, bounded caches such as the edge's response cache are allowed to fill. During the
-// second half, no measurement may keep growing.
+// soak is the scenario that injects random faults for a long time, under a load that never pauses.
 //
-// The live heap is measured directly after a garbage collection, and may grow by 1 MiB. In a
-// 15-minute run that is about 10 bytes per transfer, so leaking even one id per transfer fails the
-// test.
+// The faults come in episodes (see soakRun.episode), and the platform must recover after each. The
+// load comes in rounds, each with its own instances and history. A round is verified at the end of
+// the next one, when none of its requests can still be running, and is then forgotten.
 func soak(t *testing.T) {
-	a := shared(t)
-	// Allow more growth in a short run, in which the caches do not fill and the heaps are still
-	// growing toward the garbage collector's target size.
-	memory, live, results := 4.0, 1.0, int64(soakResults)
-	if *soakFor < 10*time.Minute {
-		memory, live, results = 48, 3, soakResults/16
-	}
-	if *profiles != "" {
-		if err := os.MkdirAll(*profiles, 0o700); err != nil {
-			t.Fatal(err)
+	s := newSoakRun(t)
+	t.Logf("soak for %v; SEED=%d repeats the order of faults", *soakFor, *seed)
+	defer s.summarize()
+	s.startRound()
+	s.awaitRecovery()
+	s.began = time.Now()
+	// The allowances are wide, because a worker needs more while it is active than as a standby.
+	m := meter{memory: allowance{32, 0.1}, heap: allowance{8, 0.1}, files: allowance{20, 0.2}, goroutines: allowance{30, 0.2}}
+	for roundEnd := time.Now().Add(roundLength); time.Since(s.began) < *soakFor && !t.Failed(); {
+		s.episode()
+		for _, r := range []*resident{s.workers[0], s.edges[0]} {
+			m.sample(r.name, r.process, time.Since(s.began).Seconds())
+		}
+		if time.Now().After(roundEnd) {
+			roundEnd = time.Now().Add(roundLength)
+			s.startRound()
+			s.verifyRounds(2)
+			t.Logf("%v of %v: %d faults; %d rounds verified: %v", s.elapsed(), *soakFor, s.faultCount(), s.verified, s.totals)
 		}
 	}
-	measured := func(s *site) { s.Exact, s.ResultBytes, s.Profiles = true, results, *profiles }
-	running := map[string]*process{
-		"processor": a.launch("processor", processor, measured), "storage": a.launch("storage", storer, measured), "edge": a.launch("edge", edger, measured),
-	}
-	for _, p := range running {
-		p.await()
-	}
-	l := newLoad(t, *seed, running["edge"])
-	l.create()
-	var all []*usage
-	of := map[string]*usage{}
-	note := func(what string, most, share, x, y float64) {
-		if of[what] == nil {
-			of[what] = &usage{what: what, most: most, share: share}
-			all = append(all, of[what])
-		}
-		of[what].trend.add(x, y)
-	}
-	began := time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), *soakFor)
-	defer cancel()
-	var ok, unknown atomic.Int64
-	var wg sync.WaitGroup
-	for i := range clients / 2 {
-		wg.Go(func() {
-			rng := source(uint64(500 + i))
-			for ctx.Err() == nil {
-				amount := rng.Int64N(21) - 10
-				_, err := call(context.Background(), running["edge"].connect(), []step{
-					{Concern: left, Key: key(rng.IntN(perConcern)), Command: commandMove, Entry: entry{0, -amount}.String()},
-					{Concern: right, Key: key(rng.IntN(perConcern)), Command: commandMove, Entry: entry{0, amount}.String()},
-				})
-				switch outcome, strange := isolation.OutcomeOf(err); {
-				case strange != nil:
-					t.Error(strange)
-					return
-				case outcome == isolation.OK:
-					ok.Add(1)
-				case outcome == isolation.Unknown:
-					unknown.Add(1)
-				}
-				<-time.After(pace / 2)
-			}
-		})
-	}
-	tick := time.NewTicker(max(*soakFor/120, 500*time.Millisecond))
-	defer tick.Stop()
-	early := *profiles != ""
-	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-			continue
-		case <-tick.C:
-		}
-		x := time.Since(began).Seconds()
-		if early && x > soakFor.Seconds()/5 {
-			early = false
-			keepProfiles(t, running, "early", 1)
-		}
-		for name, p := range running {
-			note(name+": MiB in memory", memory, 0.03, x, float64(residentBytes(t, p.cmd.Process.Pid))/(1<<20))
-			note(name+": open files", 4, 0.02, x, float64(openFiles(t, p.cmd.Process.Pid)))
-			if n, told := said(p, lastGoroutines); told {
-				note(name+": goroutines", 8, 0.05, x, n)
-			}
-			if n, told := said(p, lastLive); told {
-				note(name+heapOf, live, 0, x, n/(1<<20))
-			}
-		}
-	}
-	wg.Wait()
-	if *profiles != "" {
-		keepProfiles(t, running, "late", 2)
-		keepMeasured(t, all)
-	}
-	half := soakFor.Seconds() / 2
-	perSecond := float64(ok.Load()+unknown.Load()) / soakFor.Seconds()
-	for _, u := range all {
-		late := u.trend.since(half)
-		slope, mean := late.line()
-		left := ""
-		if strings.HasSuffix(u.what, heapOf) && perSecond > 0 {
-			left = fmt.Sprintf(", %+.1f bytes per transfer", slope*(1<<20)/perSecond)
-		}
-		t.Logf("%-40s mean %8.1f, %+.3f a minute%s, %d samples: %s", u.what, mean, 60*slope, left, len(late.x), u.trend.some(16))
-		if len(late.x) < 3 {
-			t.Errorf("%s: %d samples", u.what, len(late.x))
-		}
-		if err := u.check(half); err != nil {
-			t.Error(err)
-		}
-	}
-	if want := 4 * len(running); len(of) != want {
-		t.Errorf("%d resources were measured, want %d", len(of), want)
-	}
-	settle(a)
-	a.checkMoves(ok.Load(), unknown.Load())
-	t.Logf("MEASURED soak: %v, %d ok, %d unknown", soakFor, ok.Load(), unknown.Load())
-}
-
-// heapOf is the suffix of the names of live heap measurements.
-const heapOf = ": MiB of live heap"
-
-// keepProfiles makes every process write its nth heap profile, and renames each file to "<process
-// name>-<when>.pprof".
-func keepProfiles(t *testing.T, of map[string]*process, when string, n int) {
-	t.Helper()
-	for _, p := range of {
-		p.signal(syscall.SIGUSR1)
-	}
-	for name, p := range of {
-		file := profileFile(*profiles, p.cmd.Process.Pid, n)
-		eventually(t, "a profile", func() error {
-			return os.Rename(file, filepath.Join(*profiles, name+"-"+when+".pprof"))
-		})
+	s.load().stop()
+	settle(s.arena)
+	s.verifyRounds(0)
+	settle(s.arena)
+	eventually(t, "the database matches the feed of all rounds", func() error { return s.compareRows(s.ledger.closed, "") })
+	if took := time.Since(s.began).Seconds(); *soakFor >= 10*time.Minute && !t.Failed() { // a short run has too few samples
+		m.check(t, took/3, float64(s.totals.ok)/took)
 	}
 }
 
-// keepMeasured writes all samples to soak.tsv, with their times in seconds.
-func keepMeasured(t *testing.T, all []*usage) {
-	t.Helper()
-	var text strings.Builder
-	for _, u := range all {
-		for i := range u.trend.x {
-			fmt.Fprintf(&text, "%s\t%.1f\t%.3f\n", u.what, u.trend.x[i], u.trend.y[i])
-		}
-	}
-	if err := os.WriteFile(filepath.Join(*profiles, "soak.tsv"), []byte(text.String()), 0o600); err != nil {
-		t.Fatal(err)
-	}
+// resident is a place in the platform that one process after another fills. The processes reach
+// the brokers and the database through the resident's proxies.
+type resident struct {
+	*process
+	name     string
+	roles    node.Roles
+	kafka    *kafkaProxy
+	postgres *tcpProxy
+	clock    *clock
+	trapFile string
+	options  []func(*site)
 }
 
-// checkMoves checks that the total balance is unchanged, and that each acknowledged transfer
-// created one version of each of its two accounts.
-func (a *arena) checkMoves(ok, unknown int64) {
-	t := a.t
-	t.Helper()
-	names := a.site.platform().Names()
-	versions, sum := map[string]int64{}, int64(0)
-	for _, c := range []string{left, right} {
-		last := map[string]*rkcyv1.Change{}
-		if err := audit.ReadAll(t.Context(), a.stream(), names.StorageTopic(c), partitions, func(r record.Record) error {
-			change := &rkcyv1.Change{}
-			if err := proto.Unmarshal(r.Value, change); err != nil {
-				return err
-			}
-			if was := last[change.GetKey()].GetAfter().GetVersion(); change.GetAfter().GetVersion() != was+1 {
-				t.Errorf("%s/%s: version %d follows %d", c, change.GetKey(), change.GetAfter().GetVersion(), was)
-			}
-			last[change.GetKey()] = change
-			return nil
-		}); err != nil {
-			t.Fatal(err)
-		}
-		for key, change := range last {
-			m := newInstance()
-			if err := proto.Unmarshal(change.GetAfter().GetValue(), m); err != nil {
-				t.Fatal(err)
-			}
-			_, n, err := entries(m)
-			if err != nil {
-				t.Fatalf("%s/%s: %v", c, key, err)
-			}
-			sum += n
-			versions[c] += int64(change.GetAfter().GetVersion()) - 1 //nolint:gosec // the value is far below 2^63
-		}
-	}
-	if want := int64(2 * perConcern * purse); sum != want {
-		t.Errorf("all accounts together have %d, want %d", sum, want)
-	}
-	for _, c := range []string{left, right} {
-		if n := versions[c]; n < ok || n > ok+unknown {
-			t.Errorf("%d moves were acknowledged, %d are of unknown outcome, and %s has %d", ok, unknown, c, n)
-		}
-	}
-	if ok < int64(soakFor.Seconds())*5 {
-		t.Errorf("%d moves in %v", ok, soakFor)
-	}
+// totals counts the operations of the verified rounds.
+type totals struct{ ok, failed, unknown, observed, replayed int }
+
+func (n totals) String() string {
+	return fmt.Sprintf("%d ok, %d failed, %d unknown (%d of them seen), %d replayed", n.ok, n.failed, n.unknown, n.observed, n.replayed)
 }
 
-func openFiles(t testing.TB, pid int) int {
-	t.Helper()
-	list, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+// soakRun is the state of the soak scenario. Only the test's goroutine uses it.
+type soakRun struct {
+	*arena
+	brokers *devbroker.Kafka
+	cluster cluster
+	admin   *admin.Service
+	// Two of the workers are active, and one is a standby. The first worker and the first edge are
+	// never killed or stopped, so that leaks accumulate in them.
+	workers, edges []*resident
+
+	rng *rand.Rand
+	// faults lists all faults, and deck those that have not been drawn since the last shuffle.
+	faults, deck []soakFault
+	// injected counts the faults by name.
+	injected              map[string]int
+	episodes, overlapping int
+	// missed counts the faults that killed or froze a worker at an arbitrary point, because it did not
+	// reach the intended one. It may have been a standby, for example.
+	missed int
+	// moved counts the leaders that elections have changed.
+	moved           int
+	slowestRecovery time.Duration
+	began           time.Time
+
+	// rounds holds the unverified rounds. The last one is running.
+	rounds   []*load
+	ledger   *ledger
+	verified int
+	totals   totals
+}
+
+func newSoakRun(t *testing.T) *soakRun {
+	if onEmbeddedBroker() {
+		t.Skip("the embedded broker has no replicas")
+	}
+	brokers := ownBrokers(t, "", map[string]string{
+		// Use Kafka's default session, and give the controllers more time. Otherwise the brokers declare
+		// each other dead when the machine is busy, which exceeds the faults that the platform tolerates.
+		"broker.session.timeout.ms":             "9000",
+		"broker.heartbeat.interval.ms":          "2000",
+		"controller.quorum.fetch.timeout.ms":    "8000",
+		"controller.quorum.election.timeout.ms": "4000",
+		"controller.quorum.request.timeout.ms":  "6000",
+	})
+	database := devpostgres.Own(t)
+	a := newArena(t, brokers.Bootstrap(), database.DSN())
+	a.site.Session, a.site.SendTimeout, a.site.ResultBytes = soakSession, 20*time.Second, smallResults // see leaders for the timeout
+	if *soakWithout != "" {
+		a.site.Off = []failpoint.Switch{failpoint.Switch(*soakWithout)}
+	}
+	a.setActive("2")
+	s := &soakRun{
+		arena: a, brokers: brokers, cluster: a.cluster(), admin: a.admin(),
+		rng: source(40), injected: map[string]int{}, ledger: newLedger(), began: time.Now(),
+	}
+	for i := range 3 {
+		s.workers = append(s.workers, s.newResident(fmt.Sprint("worker-", i+1), both, i == 0))
+	}
+	for i := range 2 {
+		s.edges = append(s.edges, s.newResident(fmt.Sprint("edge-", i+1), edger, i == 0))
+	}
+	s.faults = slices.Concat(s.processFaults(), s.networkFaults(), s.brokerFaults(), s.databaseFaults(database))
+	return s
+}
+
+// admin returns the service behind the status command.
+func (a *arena) admin() *admin.Service {
+	a.t.Helper()
+	cfg, app := a.site.platform(), application(a.site.Release)
+	version, err := registry.Current(a.t.Context(), a.stream(), cfg.Names())
 	if err != nil {
-		t.Fatal(err)
+		a.t.Fatal(err)
 	}
-	return len(list)
+	db, err := pg.Open(pg.Config{DSN: a.directDSN, Mappings: app.Mappings()})
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	a.t.Cleanup(db.Close)
+	return admin.New(app.Admin(cfg, a.stream(), topology.NewRouter(version.GetConfig()), map[string]node.Target{cfg.Primary().GetName(): db}))
 }
 
-var (
-	lastGoroutines = regexp.MustCompile(`goroutines=(\d+)`)
-	lastLive       = regexp.MustCompile(`live_bytes=(\d+)`)
-)
+func (s *soakRun) newResident(name string, roles node.Roles, measured bool) *resident {
+	r := &resident{name: name, roles: roles, trapFile: filepath.Join(s.t.TempDir(), "trap")}
+	var kafka, postgres, clock func(*site)
+	r.kafka, kafka = s.throughKafka()
+	r.postgres, postgres = s.throughPostgres()
+	r.clock, clock = s.clocked()
+	r.options = []func(*site){kafka, postgres, clock, func(s *site) { s.Trap, s.Exact = r.trapFile, measured }}
+	s.restart(r)
+	return r
+}
 
-// said finds the last match of the regular expression in the process's log, and returns the number
-// in its first capture group.
-func said(p *process, what *regexp.Regexp) (n float64, told bool) {
-	all := what.FindAllStringSubmatch(p.log(64<<10), -1)
-	if len(all) == 0 {
-		return 0, false
+// restart starts a resident's next process.
+func (s *soakRun) restart(r *resident) { r.process = s.launch(r.name, r.roles, r.options...) }
+
+func (s *soakRun) edgeProcesses() []*process {
+	return []*process{s.edges[0].process, s.edges[1].process}
+}
+
+// load returns the running round.
+func (s *soakRun) load() *load { return s.rounds[len(s.rounds)-1] }
+
+func (s *soakRun) elapsed() time.Duration { return time.Since(s.began).Round(time.Second) }
+
+// startRound starts clients on new instances, and then stops those of the previous round.
+func (s *soakRun) startRound() {
+	n := s.verified + len(s.rounds)
+	l := newLoad(s.t, *seed+uint64(n), s.edgeProcesses()...)
+	l.prefix, l.interval = fmt.Sprintf("r%d-", n), clients*time.Second/time.Duration(*soakRate)
+	s.ledger.open[l.prefix] = newFeed()
+	l.create()
+	l.start()
+	if n > 0 {
+		s.load().stop()
 	}
-	n, err := strconv.ParseFloat(all[len(all)-1][1], 64)
-	return n, err == nil
+	s.rounds = append(s.rounds, l)
+}
+
+// verifyRounds verifies all rounds except the given number of newest ones.
+func (s *soakRun) verifyRounds(keep int) {
+	for ; len(s.rounds) > keep; s.rounds = s.rounds[1:] {
+		r, replayed := s.ledger.verify(s.arena, s.rounds[0], s.edgeProcesses())
+		n := s.totals
+		s.totals = totals{n.ok + r.OK, n.failed + r.Failed, n.unknown + r.Unknown, n.observed + r.Observed, n.replayed + replayed}
+		s.verified++
+	}
+}
+
+// episode injects up to three faults that overlap, ends them in a random order, and waits for the
+// platform to recover. Its use of s.rng does not depend on timing.
+func (s *soakRun) episode() {
+	began, count := s.elapsed(), []int{1, 1, 1, 2, 2, 3}[s.rng.IntN(6)]
+	var names []string
+	defer func() { s.t.Logf("%v: %s", began, strings.Join(names, " + ")) }()
+	var ends []func()
+	busy, stalls := map[string]bool{}, false
+	for range count {
+		f, victim, ok := s.draw(busy)
+		if !ok {
+			break
+		}
+		if len(ends) > 0 {
+			s.sleep(2 * time.Second)
+		}
+		names = append(names, f.name)
+		if victim != nil {
+			names[len(names)-1] += " (" + victim.name + ")"
+		}
+		ends, stalls = append(ends, f.begin(victim)), stalls || f.stalls
+		s.injected[f.name]++
+	}
+	s.sleep(2 * soakSession) // some faults outlast the session timeout, and some do not
+	if s.episodes++; len(ends) > 1 {
+		s.overlapping++
+	} else if !stalls {
+		s.load().succeed(10)
+	}
+	s.rng.Shuffle(len(ends), func(i, j int) { ends[i], ends[j] = ends[j], ends[i] })
+	for _, end := range ends {
+		end()
+		s.sleep(time.Second)
+	}
+	ended := time.Now()
+	s.awaitRecovery()
+	took := time.Since(ended).Round(100 * time.Millisecond)
+	s.slowestRecovery = max(s.slowestRecovery, took)
+	names[len(names)-1] += fmt.Sprintf("; recovered after %v", took)
+}
+
+// sleep sleeps for a random time up to the given limit.
+func (s *soakRun) sleep(limit time.Duration) { time.Sleep(time.Duration(s.rng.Int64N(int64(limit)))) }
+
+// draw removes the first fault from the deck that has a target which is not busy, and marks that
+// target as busy. The victim is nil unless the target is a process.
+func (s *soakRun) draw(busy map[string]bool) (f soakFault, victim *resident, ok bool) {
+	if len(s.deck) == 0 {
+		s.deck = slices.Clone(s.faults)
+		s.rng.Shuffle(len(s.deck), func(i, j int) { s.deck[i], s.deck[j] = s.deck[j], s.deck[i] })
+	}
+	for i, f := range s.deck {
+		target := f.target
+		if free := slices.DeleteFunc(slices.Clone(f.victims), func(r *resident) bool { return busy[r.name] }); len(free) > 0 {
+			victim = free[s.rng.IntN(len(free))]
+			target = victim.name
+		}
+		if target != "" && !busy[target] {
+			busy[target], s.deck = true, slices.Delete(s.deck, i, i+1)
+			return f, victim, true
+		}
+	}
+	return soakFault{}, nil, false
+}
+
+// awaitRecovery waits until every process runs, every replica is in sync, every instance can be read,
+// writes succeed and reach the database, and the status reports no problem.
+func (s *soakRun) awaitRecovery() {
+	t, l := s.t, s.load()
+	t.Helper()
+	for _, r := range slices.Concat(s.workers, s.edges) {
+		r.await()
+		select {
+		case <-r.done:
+			t.Fatalf("%s has exited: %v\n%s", r.name, r.cmd.ProcessState, r.log(4<<10))
+		default:
+		}
+	}
+	for i, e := range s.edges {
+		l.replace(i, e.process)
+	}
+	for _, p := range s.processes {
+		if p.conn != nil && !slices.Contains(s.edgeProcesses(), p) {
+			_ = p.conn.Close() // or it would keep reconnecting
+		}
+	}
+	eventually(t, "all replicas are in sync", func() error {
+		all, err := s.cluster.placements(t.Context(), func(string) bool { return true })
+		if i := slices.IndexFunc(all, func(p placement) bool { return p.inSync < len(p.replicas) }); i >= 0 {
+			return fmt.Errorf("%+v", all[i])
+		}
+		return err
+	})
+	for _, e := range s.edges {
+		l.readAll(e.process)
+	}
+	l.succeed(20)
+	rows(s.arena, 3)
+	eventually(t, "the status is green", func() error {
+		status, err := s.admin.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
+		if err == nil && len(status.GetProblems()) > 0 {
+			err = errors.New(strings.Join(status.GetProblems(), "\n"))
+		}
+		if err == nil && len(status.GetWorkers()) != len(s.workers) {
+			err = fmt.Errorf("the processors are %v, want %d", status.GetWorkers(), len(s.workers))
+		}
+		if err != nil {
+			time.Sleep(time.Second) // each call opens new connections
+		}
+		return err
+	})
+}
+
+func (s *soakRun) faultCount() (n int) {
+	for _, count := range s.injected {
+		n += count
+	}
+	return n
+}
+
+// summarize logs the numbers of faults and operations.
+func (s *soakRun) summarize() {
+	var text strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(s.injected)) {
+		fmt.Fprintf(&text, "\n%5d  %s", s.injected[name], name)
+	}
+	s.t.Logf("MEASURED soak: seed %d, %v; %v; %d faults in %d episodes (%d with several faults); %d missed their failpoint; %d leaders moved; slowest recovery %v%s",
+		*seed, s.elapsed(), s.totals, s.faultCount(), s.episodes, s.overlapping, s.missed, s.moved, s.slowestRecovery, &text)
 }

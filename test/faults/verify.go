@@ -38,57 +38,87 @@ func (f *feed) fault(format string, args ...any) {
 	f.faults = append(f.faults, fmt.Sprintf(format, args...))
 }
 
-// readFeed reads the storage topics. It checks that the versions of each instance are consecutive
-// from 1, and that each version appends exactly one entry.
-func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
-	f := &feed{last: map[isolation.Object]row{}, ops: map[int64]map[isolation.Object]string{}}
+func newFeed() *feed {
+	return &feed{last: map[isolation.Object]row{}, ops: map[int64]map[isolation.Object]string{}}
+}
+
+// add adds a change of o, which the record r contains. It checks that the versions of each instance
+// are consecutive from 1, and that each version appends exactly one entry.
+func (f *feed) add(r record.Record, o isolation.Object, now row) error {
+	before := f.last[o]
+	f.last[o] = now
+	if now.version != before.version+1 {
+		f.fault("%s[%d]@%d: %v: version %d follows %d", r.Topic, r.Partition, r.Offset, o, now.version, before.version)
+	}
+	if before.version == 0 {
+		return nil // the first version creates the instance, so no operation appended to it
+	}
+	added, is := strings.CutPrefix(now.entries, before.entries+" ")
+	if !is || strings.Contains(added, " ") {
+		f.fault("%s[%d]@%d: %v: %q is not one entry more than %q", r.Topic, r.Partition, r.Offset, o, tail(now.entries), tail(before.entries))
+		return nil
+	}
+	list, _, err := entries(&instance{Paths: []string{added}})
+	if err != nil {
+		return err
+	}
+	op := list[0].op
+	if f.ops[op] == nil {
+		f.ops[op] = map[isolation.Object]string{}
+	}
+	if _, twice := f.ops[op][o]; twice {
+		f.fault("%s[%d]@%d: operation %d took effect twice on %v", r.Topic, r.Partition, r.Offset, op, o)
+	}
+	f.ops[op][o] = added
+	return nil
+}
+
+// feedReader reads the storage topics incrementally. The zero value starts at their beginning.
+type feedReader struct {
+	next      [len(concerns)][partitions]int64
+	sequences [len(concerns)][partitions]record.Sequence
+}
+
+// read calls add for each change that was written since the previous call.
+func (fr *feedReader) read(ctx context.Context, cfg kafka.Config, s site, add func(record.Record, isolation.Object, row) error) error {
+	reader, err := kafka.NewReader(cfg)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
 	names := s.platform().Names()
-	for _, c := range concerns {
-		err := audit.ReadAll(ctx, cfg, names.StorageTopic(c), partitions, func(r record.Record) error {
-			change := &rkcyv1.Change{}
-			if err := proto.Unmarshal(r.Value, change); err != nil {
-				return err
+	for i, c := range concerns {
+		for p := range int32(partitions) {
+			tp, sequence := record.TopicPartition{Topic: names.StorageTopic(c), Partition: p}, &fr.sequences[i][p]
+			if *sequence == (record.Sequence{}) {
+				sequence.Begin(0)
 			}
-			if change.GetKey() == "" {
-				return nil
-			}
-			m := newInstance()
-			if err := proto.Unmarshal(change.GetAfter().GetValue(), m); err != nil {
-				return err
-			}
-			o := isolation.Object{Concern: c, Key: change.GetKey()}
-			before, now := f.last[o], row{strings.Join(m.GetPaths(), " "), change.GetAfter().GetVersion()}
-			f.last[o] = now
-			if now.version != before.version+1 {
-				f.fault("%s[%d]@%d: %v: version %d follows %d", r.Topic, r.Partition, r.Offset, o, now.version, before.version)
-			}
-			if before.version == 0 {
-				return nil // the first version creates the instance, so no operation appended to it
-			}
-			added, is := strings.CutPrefix(now.entries, before.entries+" ")
-			if !is || strings.Contains(added, " ") {
-				f.fault("%s[%d]@%d: %v: %q is not one entry more than %q", r.Topic, r.Partition, r.Offset, o, tail(now.entries), tail(before.entries))
-				return nil
-			}
-			list, _, err := entries(&instance{Paths: []string{added}})
+			next, err := reader.ReadTo(ctx, tp, fr.next[i][p], func(r record.Record) error {
+				if !sequence.Take(&r) {
+					return nil
+				}
+				change, m := &rkcyv1.Change{}, newInstance()
+				if err := proto.Unmarshal(r.Value, change); err != nil || change.GetKey() == "" {
+					return err
+				}
+				if err := proto.Unmarshal(change.GetAfter().GetValue(), m); err != nil {
+					return err
+				}
+				return add(r, isolation.Object{Concern: c, Key: change.GetKey()}, row{strings.Join(m.GetPaths(), " "), change.GetAfter().GetVersion()})
+			})
 			if err != nil {
-				return err
+				return fmt.Errorf("%s[%d]: %w", tp.Topic, p, err)
 			}
-			op := list[0].op
-			if f.ops[op] == nil {
-				f.ops[op] = map[isolation.Object]string{}
-			}
-			if _, twice := f.ops[op][o]; twice {
-				f.fault("%s[%d]@%d: operation %d took effect twice on %v", r.Topic, r.Partition, r.Offset, op, o)
-			}
-			f.ops[op][o] = added
-			return nil
-		})
-		if err != nil {
-			return nil, err
+			fr.next[i][p] = next
 		}
 	}
-	return f, nil
+	return nil
+}
+
+// readFeed reads the storage topics from their beginning.
+func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
+	f := newFeed()
+	return f, new(feedReader).read(ctx, cfg, s, f.add)
 }
 
 func tail(s string) string { return s[max(0, len(s)-60):] }
@@ -176,24 +206,56 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 	t := l.t
 	t.Helper()
 	replayed := l.replay(edges)
-	// Add a final read of every instance to the recorded history. Each read also blocks until any
-	// transaction that is still writing the instance has ended.
-	f := &feed{}
-	cache := map[isolation.Object]string{}
-	for _, o := range objects() {
-		eventually(t, "read "+o.String(), func() error {
-			op, err := l.do(clients, edges[0].connect(), []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			return op.err
-		})
-	}
+	l.readAll(edges[0])
 	settle(a)
+	var f *feed
 	eventually(t, "the feed is read", func() (err error) {
 		f, err = readFeed(t.Context(), a.stream(), a.site)
 		return err
 	})
+	report, caughtUp := l.compare(a, f, edges)
+	if report.OK < want {
+		t.Errorf("%d operations succeeded, want at least %d", report.OK, want)
+	}
+	t.Logf("MEASURED %s: %d ok, %d failed, %d unknown (%d of them seen), %d replayed; longest pause %v; rows complete after %v",
+		strings.TrimPrefix(t.Name(), "TestChaos/"), report.OK, report.Failed, report.Unknown, report.Observed, replayed,
+		l.longestPause().Round(10*time.Millisecond), caughtUp.Round(10*time.Millisecond))
+}
+
+// readAll adds a successful read of every instance to the recorded history. Each read blocks until
+// any transaction that is still writing the instance has ended.
+func (l *load) readAll(edge *process) {
+	l.t.Helper()
+	for _, o := range l.objects() {
+		eventually(l.t, "read "+o.String(), func() error {
+			op, err := l.do(clients, edge.connect(), []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
+			if err != nil {
+				l.t.Fatal(err)
+			}
+			return op.err
+		})
+	}
+}
+
+// look returns the entries of an instance, without recording the read.
+func (l *load) look(edge *process, o isolation.Object) (entries string) {
+	l.t.Helper()
+	eventually(l.t, "read "+o.String(), func() error {
+		answer, err := call(l.t.Context(), edge.connect(), []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
+		if err == nil {
+			entries = strings.Join(answer[0], " ")
+		}
+		return err
+	})
+	return entries
+}
+
+// compare checks the clients' history for anomalies, and compares it, the edges and the database
+// with f, which must contain all changes of the load. It returns the isolation checker's report, and
+// how long it waited for the database.
+func (l *load) compare(a *arena, f *feed, edges []*process) (report *isolation.Report, caughtUp time.Duration) {
+	t := l.t
+	t.Helper()
 	wrong := l.judge(f)
 	for i, w := range wrong {
 		if i == 12 {
@@ -203,22 +265,15 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 		t.Error(w)
 	}
 	for i, e := range edges {
-		for _, o := range objects() {
-			eventually(t, "read "+o.String(), func() error {
-				answer, err := call(t.Context(), e.connect(), []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
-				if err == nil {
-					cache[o] = strings.Join(answer[0], " ")
-				}
-				return err
-			})
-			if cache[o] != f.last[o].entries {
-				t.Errorf("edge %d: %v is %q, the feed has %q", i, o, tail(cache[o]), tail(f.last[o].entries))
+		for _, o := range l.objects() {
+			if got := l.look(e, o); got != f.last[o].entries {
+				t.Errorf("edge %d: %v is %q, the feed has %q", i, o, tail(got), tail(f.last[o].entries))
 			}
 		}
 	}
 	began := time.Now()
-	eventually(t, "the database matches the feed", func() error { return a.compareRows(f) })
-	caughtUp := time.Since(began)
+	eventually(t, "the database matches the feed", func() error { return a.compareRows(f, l.prefix) })
+	caughtUp = time.Since(began)
 
 	h := l.recorder.History()
 	report, err := isolation.Check(h)
@@ -231,12 +286,7 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 	if linear := isolation.Linearizable(h, 3*time.Second); !linear.Valid() {
 		t.Error(linear)
 	}
-	if report.OK < want {
-		t.Errorf("%d operations succeeded, want at least %d", report.OK, want)
-	}
-	t.Logf("MEASURED %s: %d ok, %d failed, %d unknown (%d of them seen), %d replayed; longest pause %v; rows complete after %v; %d faults found",
-		strings.TrimPrefix(t.Name(), "TestChaos/"), report.OK, report.Failed, report.Unknown, report.Observed, replayed,
-		l.longestPause().Round(10*time.Millisecond), caughtUp.Round(10*time.Millisecond), len(wrong)+len(report.Anomalies))
+	return report, caughtUp
 }
 
 // longestPause returns the longest interval between two successful operations.
@@ -266,8 +316,8 @@ func (l *load) slowestSince(since time.Time) (slowest time.Duration) {
 	return slowest
 }
 
-// compareRows compares the database with the feed.
-func (a *arena) compareRows(f *feed) error {
+// compareRows compares the feed with the rows whose keys have the given prefix.
+func (a *arena) compareRows(f *feed, prefix string) error {
 	ctx := a.t.Context()
 	conn, err := pgx.Connect(ctx, a.directDSN)
 	if err != nil {
@@ -276,7 +326,7 @@ func (a *arena) compareRows(f *feed) error {
 	defer func() { _ = conn.Close(ctx) }()
 	found := 0
 	for _, c := range concerns {
-		rows, err := conn.Query(ctx, "SELECT id, entries, rkcy_version FROM "+table(c))
+		rows, err := conn.Query(ctx, "SELECT id, entries, rkcy_version FROM "+table(c)+" WHERE starts_with(id, $1)", prefix)
 		if err != nil {
 			return err
 		}
