@@ -1,7 +1,6 @@
 package faults
 
 import (
-	"fmt"
 	"maps"
 	"strings"
 
@@ -53,12 +52,7 @@ func (g *ledger) verify(a *arena, l *load, edges []*process) (report *isolation.
 		if err := g.reader.read(t.Context(), a.stream(), a.site, g.add); err != nil || len(f.faults) > 0 {
 			return err
 		}
-		for _, o := range l.objects() {
-			if got := l.look(edges[0], o); got != f.last[o].entries {
-				return fmt.Errorf("%v is %q, the feed has %q", o, tail(got), tail(f.last[o].entries))
-			}
-		}
-		return nil
+		return l.compareEdge(edges[0], f)
 	})
 	f.faults, g.closed.faults = append(f.faults, g.closed.faults...), nil
 	report, _ = l.compare(a, f, edges)

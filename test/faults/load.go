@@ -132,15 +132,35 @@ func firstEntry(concern string) string {
 func (l *load) create() {
 	l.t.Helper()
 	c := l.edge(rand.New(rand.NewPCG(l.seed, 1))) //nolint:gosec // a fixed seed makes the run reproducible
-	for _, o := range l.objects() {
-		eventually(l.t, "create "+o.String(), func() error {
-			_, err := call(l.t.Context(), c, []step{{Concern: o.Concern, Key: o.Key, Command: txn.CommandCreate, Entry: firstEntry(o.Concern)}})
-			if status.Code(err) == codes.AlreadyExists {
-				return nil
+	l.forEach("create", func(o isolation.Object) error {
+		_, err := call(l.t.Context(), c, []step{{Concern: o.Concern, Key: o.Key, Command: txn.CommandCreate, Entry: firstEntry(o.Concern)}})
+		if status.Code(err) == codes.AlreadyExists {
+			return nil
+		}
+		return err
+	})
+}
+
+// forEach calls try for all instances concurrently, and repeats the calls that fail.
+func (l *load) forEach(what string, try func(isolation.Object) error) {
+	l.t.Helper()
+	todo := l.objects()
+	eventually(l.t, what+" every instance", func() error {
+		errs := make([]error, len(todo))
+		var wg sync.WaitGroup
+		for i, o := range todo {
+			wg.Go(func() { errs[i] = try(o) })
+		}
+		wg.Wait()
+		var failed []isolation.Object
+		for i, err := range errs {
+			if err != nil {
+				failed, errs[i] = append(failed, todo[i]), fmt.Errorf("%v: %w", todo[i], err)
 			}
-			return err
-		})
-	}
+		}
+		todo = failed
+		return errors.Join(errs...)
+	})
 }
 
 // call sends steps to an edge as one transaction, and returns the entries that each step returned.

@@ -2,10 +2,12 @@ package faults
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -226,28 +228,36 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 // any transaction that is still writing the instance has ended.
 func (l *load) readAll(edge *process) {
 	l.t.Helper()
-	for _, o := range l.objects() {
-		eventually(l.t, "read "+o.String(), func() error {
-			op, err := l.do(clients, edge.connect(), []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
-			if err != nil {
-				l.t.Fatal(err)
-			}
-			return op.err
-		})
-	}
+	c := edge.connect()
+	l.forEach("read", func(o isolation.Object) error {
+		op, err := l.do(clients, c, []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
+		if err != nil {
+			l.t.Error(err)
+			return nil
+		}
+		return op.err
+	})
 }
 
-// look returns the entries of an instance, without recording the read.
-func (l *load) look(edge *process, o isolation.Object) (entries string) {
+// compareEdge reads every instance through an edge, without recording the reads, and compares it
+// with the feed.
+func (l *load) compareEdge(edge *process, f *feed) (differences error) {
 	l.t.Helper()
-	eventually(l.t, "read "+o.String(), func() error {
-		answer, err := call(l.t.Context(), edge.connect(), []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
-		if err == nil {
-			entries = strings.Join(answer[0], " ")
+	c := edge.connect()
+	var mu sync.Mutex
+	l.forEach("read", func(o isolation.Object) error {
+		answer, err := call(l.t.Context(), c, []step{{Concern: o.Concern, Key: o.Key, Command: commandLook}})
+		if err != nil {
+			return err
 		}
-		return err
+		if got := strings.Join(answer[0], " "); got != f.last[o].entries {
+			mu.Lock()
+			defer mu.Unlock()
+			differences = errors.Join(differences, fmt.Errorf("%s: %v is %q, the feed has %q", edge.name, o, tail(got), tail(f.last[o].entries)))
+		}
+		return nil
 	})
-	return entries
+	return differences
 }
 
 // compare checks the clients' history for anomalies, and compares it, the edges and the database
@@ -264,11 +274,9 @@ func (l *load) compare(a *arena, f *feed, edges []*process) (report *isolation.R
 		}
 		t.Error(w)
 	}
-	for i, e := range edges {
-		for _, o := range l.objects() {
-			if got := l.look(e, o); got != f.last[o].entries {
-				t.Errorf("edge %d: %v is %q, the feed has %q", i, o, tail(got), tail(f.last[o].entries))
-			}
+	for _, e := range edges {
+		if err := l.compareEdge(e, f); err != nil {
+			t.Error(err)
 		}
 	}
 	began := time.Now()
