@@ -366,6 +366,11 @@ func (a *Admin) offsetsOnce(ctx context.Context, request map[kafka.TopicPartitio
 		if info.Error.Code() != kafka.ErrNoError {
 			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition, info.Error)
 		}
+		// If a leader does not respond in time, librdkafka reports no error, and leaves the offsets of
+		// its partitions at -1001. A caller would take such a partition to be empty.
+		if info.Offset < 0 {
+			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition, kafka.NewError(kafka.ErrOffsetNotAvailable, "the leader returned no offset", false))
+		}
 		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = int64(info.Offset)
 	}
 	return out, nil

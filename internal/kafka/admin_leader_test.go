@@ -63,6 +63,26 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	}
 }
 
+// librdkafka reports no error for a partition whose leader has returned nothing. The request must be
+// repeated.
+func TestOffsetsWithoutAResponseAreRequestedAgain(t *testing.T) {
+	t.Parallel()
+	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
+	t.Cleanup(cluster.Close)
+	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
+	ctx := within(t, time.Minute)
+	b.write(ctx, t, b.record(0, "v"))
+	for name, respond := range map[string]func(kmsg.Request) (kmsg.Response, error, bool){
+		"empty response":    func(r kmsg.Request) (kmsg.Response, error, bool) { return r.ResponseKind(), nil, true },
+		"connection closed": func(kmsg.Request) (kmsg.Response, error, bool) { return nil, errors.New("on purpose"), true },
+	} {
+		cluster.ControlKey(kmsg.ListOffsets.Int16(), respond) // handles one request
+		if ends, err := b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}); err != nil || ends[b.tp(0)] != 1 {
+			t.Errorf("%s: end offsets %v, error %v; want 1", name, ends, err)
+		}
+	}
+}
+
 // This is like TestOffsetsNearDeadline, but for group requests, which must first find the
 // coordinator.
 func TestGroupRequestsNearDeadline(t *testing.T) {
