@@ -76,7 +76,7 @@ soak: ## inject random faults into a platform on three Apache Kafka brokers for 
 
 .PHONY: check-leaks
 check-leaks: ## run a platform under steady load for SOAK (15m), and fail if memory, goroutines or open files grow
-	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^leaks$$' -v -count=1 -timeout 0 -soak $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
+	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^leaks$$' -v -count=1 -timeout 0 -leaks $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
 
 .PHONY: bench
 bench: ## benchmark deployments on Apache Kafka against handwritten baselines

@@ -26,7 +26,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-var profiles = flag.String("profiles", "", "directory for the measurements of the leaks scenario, and for heap profiles taken early and at the end")
+var (
+	leaksFor = flag.Duration("leaks", 20*time.Second, "duration of the leaks scenario")
+	profiles = flag.String("profiles", "", "directory for the measurements of the leaks scenario, and for heap profiles taken early and at the end")
+)
 
 // smallResults is the size in bytes of the edge's response cache when leaks are measured. A cache of
 // this size fills within a minute, whereas the default of 16 MiB would take more than ten minutes.
@@ -152,7 +155,7 @@ func leaks(t *testing.T) {
 	// Allow more growth in a short run, in which the caches do not fill and the heaps are still
 	// growing toward the garbage collector's target size.
 	memory, live, results := 4.0, 1.0, int64(smallResults)
-	if *soakFor < 10*time.Minute {
+	if *leaksFor < 10*time.Minute {
 		memory, live, results = 48, 3, smallResults/16
 	}
 	if *profiles != "" {
@@ -171,7 +174,7 @@ func leaks(t *testing.T) {
 	l.create()
 	m := meter{memory: allowance{memory, 0.03}, files: allowance{4, 0.02}, goroutines: allowance{8, 0.05}, heap: allowance{live, 0}}
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), *soakFor)
+	ctx, cancel := context.WithTimeout(t.Context(), *leaksFor)
 	defer cancel()
 	var ok, unknown atomic.Int64
 	var wg sync.WaitGroup
@@ -197,7 +200,7 @@ func leaks(t *testing.T) {
 			}
 		})
 	}
-	tick := time.NewTicker(max(*soakFor/120, 500*time.Millisecond))
+	tick := time.NewTicker(max(*leaksFor/120, 500*time.Millisecond))
 	defer tick.Stop()
 	early := *profiles != ""
 	for ctx.Err() == nil {
@@ -207,7 +210,7 @@ func leaks(t *testing.T) {
 		case <-tick.C:
 		}
 		x := time.Since(began).Seconds()
-		if early && x > soakFor.Seconds()/5 {
+		if early && x > leaksFor.Seconds()/5 {
 			early = false
 			keepProfiles(t, running, "early", 1)
 		}
@@ -220,13 +223,13 @@ func leaks(t *testing.T) {
 		keepProfiles(t, running, "late", 2)
 		keepMeasured(t, m.all)
 	}
-	m.check(t, soakFor.Seconds()/2, float64(ok.Load()+unknown.Load())/soakFor.Seconds())
+	m.check(t, leaksFor.Seconds()/2, float64(ok.Load()+unknown.Load())/leaksFor.Seconds())
 	if want := 4 * len(running); len(m.all) != want {
 		t.Errorf("%d resources were measured, want %d", len(m.all), want)
 	}
 	settle(a)
 	a.checkMoves(ok.Load(), unknown.Load())
-	t.Logf("MEASURED leaks: %v, %d ok, %d unknown", soakFor, ok.Load(), unknown.Load())
+	t.Logf("MEASURED leaks: %v, %d ok, %d unknown", leaksFor, ok.Load(), unknown.Load())
 }
 
 // heapOf is the suffix of the names of live heap measurements.
@@ -304,8 +307,8 @@ func (a *arena) checkMoves(ok, unknown int64) {
 			t.Errorf("%d moves were acknowledged, %d are of unknown outcome, and %s has %d", ok, unknown, c, n)
 		}
 	}
-	if ok < int64(soakFor.Seconds())*5 {
-		t.Errorf("%d moves in %v", ok, soakFor)
+	if ok < int64(leaksFor.Seconds())*5 {
+		t.Errorf("%d moves in %v", ok, leaksFor)
 	}
 }
 

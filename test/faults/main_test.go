@@ -21,7 +21,6 @@ var (
 	seed     = flag.Uint64("seed", rand.Uint64(), "random seed for the requests and the faults")
 	seeds    = flag.Int("seeds", 1, "run each scenario with this many consecutive seeds, starting at -seed")
 	duration = flag.Duration("duration", 10*time.Second, "duration of scenarios that repeat their faults")
-	soakFor  = flag.Duration("soak", 20*time.Second, "duration of the scenarios soak and leaks")
 )
 
 func TestMain(m *testing.M) {

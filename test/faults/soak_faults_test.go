@@ -149,7 +149,7 @@ func (s *soakRun) brokerFaults() []soakFault {
 		return func() {
 			// Retry, because an outgoing connection may be using the broker's port.
 			eventually(s.t, fmt.Sprintf("broker %d restarts", i+1), func() error {
-				ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+				ctx, cancel := context.WithTimeout(s.t.Context(), 5*patience) // a JVM starts slowly on a busy machine
 				defer cancel()
 				return s.brokers.StartBroker(ctx, i)
 			})

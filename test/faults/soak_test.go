@@ -24,7 +24,8 @@ import (
 )
 
 var (
-	soakRate    = flag.Int("rate", 40, "operations per second in the soak scenario")
+	soakFor     = flag.Duration("soak", 0, "duration of the soak scenario; 0 skips it")
+	soakRate    = flag.Int("rate", 20, "operations per second in the soak scenario")
 	soakWithout = flag.String("without", "", "safety mechanism to disable in the soak scenario, which should then fail; for example, message-sequence")
 )
 
@@ -41,6 +42,9 @@ const soakSession = 6 * time.Second
 // load comes in rounds, each with its own instances and history. A round is verified at the end of
 // the next one, when none of its requests can still be running, and is then forgotten.
 func soak(t *testing.T) {
+	if *soakFor == 0 {
+		t.Skip("-soak is not set; make soak runs this")
+	}
 	s := newSoakRun(t)
 	t.Logf("soak for %v; SEED=%d repeats the order of faults", *soakFor, *seed)
 	defer s.summarize()

@@ -119,7 +119,7 @@ const (
 	processes = "kill|failpoints|zombie|shop|shop-webhook"
 	members   = "standbys|storm|storm-standbys|clocks|upgrade"
 	functions = "function-upgrade|unversioned-upgrade"
-	brokers   = "brokers|broker-disk-full|soak"
+	brokers   = "brokers|broker-disk-full"
 	networks  = "late-append|networks|duplicates"
 	unguarded = "unguarded"
 )
