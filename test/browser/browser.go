@@ -32,6 +32,10 @@ func New(t testing.TB, expected ...string) context.Context {
 		chromedp.ExecPath(path), chromedp.WindowSize(1280, 900),
 		chromedp.NoSandbox, // the sandbox does not work as root
 		chromedp.DisableGPU, chromedp.Flag("disable-dev-shm-usage", true),
+		// Even a headless browser renders its own toolbar and popups, which more than doubles the cost of starting it.
+		// This flag replaces chromedp's default, whose values are the first two.
+		chromedp.Flag("disable-features", "Translate,BlinkGenPropertyTrees,InitialWebUI,PreloadTopChromeWebUI,WebUIReloadButton,"+
+			"WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,SpareRendererForSitePerProcess"),
 		// Use a long timeout, because the browser can be slow to start on a busy machine.
 		chromedp.WSURLReadTimeout(time.Minute),
 	)
