@@ -398,6 +398,9 @@ func TestSimulationReplays(t *testing.T) {
 // The simulation must fail when any one mechanism is disabled. That proves that it tests the
 // mechanism.
 func TestSimulationFinds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a negative control that needs many seeds")
+	}
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
 		"missing locks":                             func(s *sim) { s.edge.plain, s.bugs.locksOff = true, true },

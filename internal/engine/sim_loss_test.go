@@ -44,7 +44,7 @@ func (s *sim) loseMarkers() {
 func TestSimulationLostMarkers(t *testing.T) {
 	t.Parallel()
 	tears := 0
-	for seed := uint64(1); seed <= uint64(max(*simSeeds, 100)); seed++ {
+	for seed := uint64(1); seed <= uint64(*simSeeds) || tears == 0 && seed <= 100; seed++ {
 		s, err := runSeed(t, seed, (*sim).loseMarkers)
 		if err != nil {
 			t.Fatalf("seed %d: %v", seed, err)

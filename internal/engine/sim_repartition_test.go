@@ -243,6 +243,9 @@ func TestSimulationRepartition(t *testing.T) {
 
 // The simulation must fail if a move omits any kind of state.
 func TestSimulationRepartitionFinds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a negative control that needs many seeds")
+	}
 	t.Parallel()
 	for _, forget := range []string{"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges", "locks in the report"} {
 		found := false

@@ -111,6 +111,9 @@ func TestSimulationWithStandbys(t *testing.T) {
 }
 
 func TestSimulationFindsStalePreloadedRow(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a negative control that needs many seeds")
+	}
 	t.Parallel()
 	for seed := range uint64(1000) {
 		if _, err := runSeed(t, seed, func(s *sim) { s.cluster.standbys = simStandbys{on: true, offerChecksOff: true} }); err != nil {

@@ -41,7 +41,7 @@ func (s *sim) slowDown() { s.edge.plain, s.edge.sagas, s.cluster.slowSender = tr
 // Cuts stay whole when the markers of one worker are much slower than the reports of the others.
 func TestSimulationSlowSender(t *testing.T) {
 	t.Parallel()
-	for seed := uint64(1); seed <= 40; seed++ {
+	for seed := uint64(1); seed <= uint64(max(*simSeeds/3, 10)); seed++ {
 		if _, err := runSeed(t, seed, (*sim).slowDown); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}

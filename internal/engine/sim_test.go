@@ -27,9 +27,19 @@ import (
 )
 
 var (
-	simSeeds = flag.Int("sim.seeds", 150, "number of seeds that the simulation runs")
+	simSeeds = flag.Int("sim.seeds", 0, "number of seeds that the simulation runs (default 150, or 40 with -short)")
 	simSeed  = flag.Uint64("sim.seed", 0, "run only this seed, and log every event")
 )
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if *simSeeds == 0 {
+		if *simSeeds = 150; testing.Short() {
+			*simSeeds = 40
+		}
+	}
+	m.Run()
+}
 
 // The simulation runs the engines of several workers on a simulated log, one batch at a time. A
 // seed determines the order of events and these faults:

@@ -354,6 +354,9 @@ func TestSimulationPrograms(t *testing.T) {
 
 // The checks of random programs must fail when a mechanism is disabled, and for the expected reason.
 func TestSimulationProgramsFind(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a negative control that needs many seeds")
+	}
 	t.Parallel()
 	for name, test := range map[string]struct {
 		off  func(*sim)
