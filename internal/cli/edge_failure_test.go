@@ -86,6 +86,9 @@ func (g *game) has(want int64, consistency edgev1.Consistency, after ...string) 
 // Any live edge reports the outcomes and the effects of transactions, even after another edge is
 // killed or frozen, a result store is damaged, gossip is off, or a partition's owner is frozen.
 func TestOutcomesSurviveEdgeFailures(t *testing.T) {
+	if testing.Short() {
+		t.Skip("kills and freezes five processes in turn")
+	}
 	t.Parallel()
 	s := newServers(t)
 	all := start(t, "run", "-f", s.file, "--update", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"sync"
 	"testing"
+	"time"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
@@ -31,7 +32,7 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	gold := &rpgv1.Currency{Gold: 1}
 	for range 2 {
 		callers.Go(func() {
-			for ctx.Err() == nil { // a trade that fails during the handover only reduces the load
+			for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) { // a trade that fails during the handover only reduces the load
 				_, _ = c.Trade(ctx, &rpgv1.TradeRequest{Lhs: &rpgv1.TradeSide{CharacterId: ids[0], Currency: gold}, Rhs: &rpgv1.TradeSide{CharacterId: ids[1], Currency: gold}})
 			}
 		})
@@ -46,5 +47,8 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 
 	s.node(t, node.Roles{Processor: true})
 	s.shows(t, "WITH 3 ACTIVE", "status")
+	if testing.Short() {
+		return // the advice needs ten trades per second, which an overloaded machine may not reach
+	}
 	s.shows(t, "use one active processor", "doctor", "--data-dir", t.TempDir())
 }

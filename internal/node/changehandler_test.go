@@ -204,6 +204,9 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 // When maintenance renews the offsets of an idle change handler, it must not make the handler skip
 // the changes in a retired generation.
 func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repartitions a platform for one rare case")
+	}
 	t.Parallel()
 	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}}
 	app := application()

@@ -181,6 +181,7 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 	var mu sync.Mutex
 	busy.Go(func() {
 		for n := int64(1); ctx.Err() == nil; n++ {
+			pace()
 			call, done := context.WithTimeout(t.Context(), time.Minute)
 			id, err := give(call, c, "c1", "c2")
 			var gold []int64

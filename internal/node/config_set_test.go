@@ -105,7 +105,7 @@ func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 	for i := range characters {
 		wg.Go(func() {
 			before := int64(0)
-			for before < last && !t.Failed() {
+			for ; before < last && !t.Failed(); pace() {
 				value, version := look(clients[i%2], i)
 				if value != 10*version || version < before {
 					t.Errorf("character %d saw %d in version %d, after version %d", i, value, version, before)

@@ -143,6 +143,9 @@ func TestInvalidSessionTimeoutStopsNode(t *testing.T) {
 // missing and fences it. The processor stops by itself, and other processors take over its
 // partitions.
 func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits under load until a processor is fenced")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())

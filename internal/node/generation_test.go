@@ -51,6 +51,9 @@ func forgetOffsets(t *testing.T, bootstrap, group, topic string, partitions int3
 // The topics of a retired generation are eventually deleted even if the readers' offsets expired or
 // were never committed. A generation that must be kept does not prevent the deletion of the others.
 func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repartitions a platform for one rare case")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())

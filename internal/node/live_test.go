@@ -123,6 +123,7 @@ func (w *liveWorld) during(fn func()) {
 			writers.Go(func() {
 				for rng := rand.New(rand.NewPCG(uint64(i), uint64(w.gold.Load()))); !stop.Load(); time.Sleep(5 * time.Millisecond) { //nolint:gosec // a test needs no secure randomness
 					w.write(fmt.Sprint("c", i), rng)
+					pace()
 				}
 			})
 		}

@@ -21,6 +21,9 @@ import (
 // applied. If a lagging target then becomes the primary, loads must fail until it has applied the
 // earlier generation. Otherwise processors would load stale rows and write them back.
 func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repartitions a platform for one rare case")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{

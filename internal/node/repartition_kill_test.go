@@ -118,6 +118,9 @@ func (w *world) version(t *testing.T) uint64 {
 // version, nothing has changed and the repartition can be repeated. If it dies afterward, the
 // repartition is complete.
 func TestRepartitionKilled(t *testing.T) {
+	if testing.Short() {
+		t.Skip("kills several repartitions under load")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
@@ -167,6 +170,9 @@ func TestRepartitionKilled(t *testing.T) {
 
 // If a processor is killed during a repartition, the repartition waits for its session to expire.
 func TestRepartitionProcessorKilled(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits under load for a session to expire")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
@@ -197,6 +203,9 @@ func TestRepartitionProcessorKilled(t *testing.T) {
 // Changes that the database has not applied are carried over to the new topics, and eventually
 // arrive in order.
 func TestRepartitionWithoutStorage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repartitions repeatedly under load")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.Roles{Processor: true, Edge: true})

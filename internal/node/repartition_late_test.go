@@ -155,6 +155,9 @@ func TestRepartitionRejectsLargeBacklog(t *testing.T) {
 // A version record that arrives after processors have resumed on the old partitions must be
 // ignored, because the new partitions do not include the transactions that have run since then.
 func TestRepartitionIgnoresLateVersion(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repartitions twice for one rare case")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())

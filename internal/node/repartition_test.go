@@ -98,12 +98,20 @@ func newBank(t *testing.T, c rpgv1.RpgServiceClient, characters int) *bank {
 
 func (b *bank) id(i int) string { return fmt.Sprint("c", i) }
 
+// pace slows a background client down with -short. At full speed, clients occupy every core for as
+// long as their test waits for something else.
+func pace() {
+	if testing.Short() {
+		time.Sleep(50 * time.Millisecond)
+	}
+}
+
 // run generates load until ctx is done. It waits for the outcome of each request.
 func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 	for n := range clients {
 		rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // a fixed seed makes the run reproducible
 		b.wg.Go(func() {
-			for ctx.Err() == nil {
+			for ; ctx.Err() == nil; pace() {
 				x, y := rng.IntN(b.characters), rng.IntN(b.characters)
 				var err error
 				if rng.IntN(2) == 0 || x == y {

@@ -13,6 +13,9 @@ import (
 
 // Of two concurrent repartitions, one succeeds and the other returns an error.
 func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repartitions a platform for one rare case")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})

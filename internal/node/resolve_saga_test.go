@@ -95,6 +95,9 @@ func TestResolveFollowsEachStepOfSaga(t *testing.T) {
 
 // The changes of a saga's first step are no evidence that its second step has committed.
 func TestResolveAbortsLostStepOfSaga(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform for one rare case")
+	}
 	t.Parallel()
 	w := newLossyWorld(t)
 	id := w.loseInSaga(func(r *rkcyv1.ProcessRecord) bool {

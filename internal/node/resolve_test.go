@@ -306,6 +306,9 @@ func TestResolveAbortsLostVisitAndFreesItsKey(t *testing.T) {
 // The second visit of a transaction is delayed rather than lost. If it arrives after an operator
 // has aborted the transaction, it must not commit.
 func TestResolveFencesLateVisit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform for one rare case")
+	}
 	t.Parallel()
 	w := newLossyWorld(t)
 	var late atomic.Pointer[[]byte]

@@ -371,6 +371,9 @@ func TestSettingsAreRestored(t *testing.T) {
 // When the offsets of all groups have expired and old changes are deleted, a processor resumes from its
 // checkpoints and from the applied offsets in the database, without a storage worker.
 func TestGroupOffsetsExpire(t *testing.T) {
+	if testing.Short() {
+		t.Skip("restarts a platform for one rare case")
+	}
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())

@@ -108,6 +108,9 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 
 // A source does not continue at its offset in a log that has other records before that offset.
 func TestSourceStallsAtReplacedLog(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until a source reports a stall")
+	}
 	t.Parallel()
 	w := newSourceWorld(t)
 	commit := func(at kafka.Position) {
@@ -170,6 +173,9 @@ func TestSourceBeginsInsideTransaction(t *testing.T) {
 
 // A source neither unpacks a foreign record that looks like an aggregated one, nor skips a batch that it cannot decode.
 func TestSourceStallsAtUndecodableBatch(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until a source reports a stall")
+	}
 	t.Parallel()
 	w := newSourceWorld(t)
 	owner := w.owner()

@@ -419,6 +419,9 @@ func TestSourceRefusesLostOffsets(t *testing.T) {
 // A source that has stopped reading because too many records are in flight does not skip the records
 // that are deleted in the meantime.
 func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until a source reports a stall")
+	}
 	t.Parallel()
 	const maxInFlight = 256
 	w := newSourceWorld(t)

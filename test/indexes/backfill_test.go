@@ -194,6 +194,9 @@ func TestScanFromProcessorOfAnotherConcern(t *testing.T) {
 // An index that is added while an older processor still writes cannot be read until it has all changes of that
 // processor. The older processor cannot take back a partition.
 func TestIndexIsAddedInRollingUpgrade(t *testing.T) {
+	if testing.Short() {
+		t.Skip("replaces the nodes of a platform one by one")
+	}
 	older, newer := application(), application()
 	older.Concerns[0].Indexes = nil
 	// Most partitions are those of shipment, so that a joining processor must take one of them from the older one.

@@ -37,6 +37,9 @@ func (w *world) tryCommand(app platform.Application, args ...string) error {
 
 // Lists come back from a backup and the log, and then from the database alone. They are maintained afterwards.
 func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
+	if testing.Short() {
+		t.Skip("restores and recovers a platform")
+	}
 	app := application("INSERT INTO shipment VALUES (1, 1, 'ann'), (1, 2, 'bob')")
 	w := newWorld(t, app)
 	p := w.start(app, node.AllRoles())

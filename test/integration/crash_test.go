@@ -2,12 +2,11 @@ package integration
 
 import "testing"
 
-// trades returns the number of trades that a test should run: the given number, or a tenth of it
+// trades returns the number of trades that a test should run: the given number, or at most 300
 // with -short.
 func trades(t testing.TB, full int) int {
 	if testing.Short() {
-		t.Logf("short: %d trades instead of %d", full/10, full)
-		return full / 10
+		return min(full, 300)
 	}
 	return full
 }
@@ -15,6 +14,9 @@ func trades(t testing.TB, full int) int {
 // Random trades take effect once although the process is killed and restarted midway.
 
 func TestEmbeddedKillUnderLoad(t *testing.T) {
+	if testing.Short() {
+		t.Skip("with -short, TestServersKillUnderLoad and TestEmbeddedRestart cover this")
+	}
 	t.Parallel()
 	killUnderLoad(t, newEmbedded(t))
 }

@@ -17,6 +17,9 @@ import (
 // Cached instances are served during a database outage, and all rows are written afterwards.
 
 func TestServersDatabaseShutdown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("with -short, TestServersDatabaseKill covers this")
+	}
 	t.Parallel()
 	databaseAway(t, (*devpostgres.Server).Shutdown)
 }
@@ -102,6 +105,9 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 
 // If the process dies during a database outage, acknowledged changes are recovered from the log.
 func TestServersKillWhileDatabaseDown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("initializes a PostgreSQL server for one rare case")
+	}
 	t.Parallel()
 	s := newServersOwnDatabase(t)
 	p := s.start()
@@ -127,6 +133,9 @@ func TestServersKillWhileDatabaseDown(t *testing.T) {
 
 // A process starts while the database is down, and works once it is up.
 func TestServersDatabaseDownAtStart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("initializes a PostgreSQL server for one rare case")
+	}
 	t.Parallel()
 	s := newServersOwnDatabase(t)
 	if err := s.database.Shutdown(); err != nil {

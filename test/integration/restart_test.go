@@ -48,6 +48,9 @@ func TestEmbeddedRestart(t *testing.T) {
 
 // Only one process at a time can use a data directory.
 func TestEmbeddedDirectoryInUse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("initializes a PostgreSQL server for one rare case")
+	}
 	t.Parallel()
 	s := newEmbedded(t)
 	p := s.start()

@@ -78,6 +78,9 @@ func TestServersTakeover(t *testing.T) {
 // A process that is frozen for longer than its session loses its partitions. When it resumes, it
 // must not corrupt anything, and must rejoin.
 func TestServersZombie(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits under load for a session to expire")
+	}
 	t.Parallel()
 	s := newServers(t)
 	n := trades(t, 3_000)

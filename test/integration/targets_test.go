@@ -11,6 +11,9 @@ import (
 
 // Both targets receive every row, including rows written while one was down, even across a restart.
 func TestServersTwoTargets(t *testing.T) {
+	if testing.Short() {
+		t.Skip("with -short, TestTargetOutageDoesNotBlockOtherTarget in internal/node covers this")
+	}
 	t.Parallel()
 	s := newBareServers(t)
 	s.dsn = devpostgres.Test(t).NewDatabase(t)

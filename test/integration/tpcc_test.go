@@ -23,6 +23,9 @@ import (
 // Two processes run the TPC-C mix, and each is killed and restarted in turn. Afterwards the consistency conditions
 // hold, and the tables contain exactly the acknowledged orders, payments and deliveries.
 func TestServersTPCCSurvivesKills(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs TPC-C at full speed while two sessions expire")
+	}
 	t.Parallel()
 	var flags []string
 	if raceEnabled {

@@ -213,6 +213,9 @@ func TestLists(t *testing.T) {
 	if l := check(); !l.Valid() || len(l.Undecided) > 0 {
 		t.Error(l)
 	}
+	if testing.Short() {
+		return
+	}
 	failpoint.Disable(failpoint.ListSession)
 	defer failpoint.Reset()
 	if l := check(); l.Valid() {
@@ -250,6 +253,9 @@ func TestSnapshots(t *testing.T) {
 		if report := check(seen); !report.Valid() {
 			t.Errorf("consistency %d: %v", seen, report)
 		}
+	}
+	if testing.Short() {
+		return
 	}
 	failpoint.Disable(failpoint.ConsistentCuts)
 	defer failpoint.Reset()
@@ -303,6 +309,9 @@ func TestVersionFromQueryLosesNoUpdates(t *testing.T) {
 	}
 	if report := check(true); !report.Valid() || report.OK < 50 {
 		t.Error(report)
+	}
+	if testing.Short() {
+		return
 	}
 	if report := check(false); report.Valid() {
 		t.Error("negative control: no lost update was found without the version check")

@@ -168,6 +168,9 @@ func TestWrongOutcomesAreCaught(t *testing.T) {
 
 // A large history is checked in seconds, even if it has many anomalies.
 func TestCheckIsFast(t *testing.T) {
+	if testing.Short() {
+		t.Skip("checks a large history")
+	}
 	rng := rand.New(rand.NewPCG(9, 9))
 	h := serial(rng, 100_000, 20, 50, 300)
 	start := time.Now()

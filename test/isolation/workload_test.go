@@ -17,7 +17,7 @@ import (
 
 var (
 	seed     = flag.Uint64("seed", uint64(time.Now().UnixNano()), "random seed for the workload")
-	duration = flag.Duration("duration", 12*time.Second, "how long the workload runs")
+	duration = flag.Duration("duration", 0, "how long the workload runs (default 12s, or 4s with -short)")
 	disturb  = flag.Duration("disturb", 0, "interval between faults (default 2s, or 4s on Apache Kafka)")
 	keep     = flag.String("history", "", "write the history of the workload to this file")
 )
@@ -29,6 +29,9 @@ func TestMain(m *testing.M) {
 
 // Negative control: with locks disabled, the checker must find an anomaly.
 func TestMissingLocksAreDetected(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a negative control that runs two platforms at full speed")
+	}
 	failpoint.Disable(failpoint.Locks)
 	defer failpoint.Reset()
 	t.Run("lists", func(t *testing.T) { findAnomaly(t, workload.Lists) })
@@ -65,6 +68,11 @@ func TestWorkload(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
+	}
+	if *duration == 0 {
+		if *duration = 12 * time.Second; testing.Short() {
+			*duration = 4 * time.Second
+		}
 	}
 	if *disturb == 0 {
 		*disturb = 2 * time.Second
@@ -116,10 +124,14 @@ func TestWorkload(t *testing.T) {
 // nevertheless commit after at most one restart, and no client may commit far less often than the others.
 func TestReadThenWriteOnHotInstanceDoesNotStarve(t *testing.T) {
 	const clients = 12
+	length := 4 * time.Second
+	if testing.Short() {
+		length = time.Second
+	}
 	t.Logf("-seed=%d", *seed)
 	h, stats, err := workload.Run(t.Context(), workload.Config{
 		Stream: kafkatest.Config(t), Prefix: kafkatest.Name("hot"), Seed: *seed, Mix: workload.HotRegister,
-		Clients: clients, Duration: 4 * time.Second, Least: 20 * clients, Session: 10 * time.Second,
+		Clients: clients, Duration: length, Least: 20 * clients, Session: 10 * time.Second,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -150,7 +162,7 @@ func TestReadThenWriteOnHotInstanceDoesNotStarve(t *testing.T) {
 }
 
 // least returns the minimum number of operations, and of dependencies, for a meaningful run.
-func least() int { return 10 * int(duration.Seconds()) }
+func least() int { return max(10*int(duration.Seconds()), 120) }
 
 func write(t *testing.T, h isolation.History) {
 	t.Helper()

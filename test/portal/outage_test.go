@@ -24,6 +24,9 @@ func (p *page) allow() {
 
 // While the log is unavailable, a transaction's page keeps its content and keeps polling.
 func TestTransactionPageSurvivesOutage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform and a browser for one rare case")
+	}
 	w := newWorld(t, false)
 	heroes := ids(1)
 	w.characters(heroes...)
@@ -75,6 +78,9 @@ func TestStatusIsMarkedStaleDuringOutage(t *testing.T) {
 // An instance's history can be long, so it is read once, and again only on request. The test makes
 // timers fire immediately, to expose any polling.
 func TestHistoryIsReadOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform and a browser for one rare case")
+	}
 	w := newWorld(t, false)
 	heroes := ids(1)
 	w.characters(heroes...)

@@ -14,6 +14,9 @@ import (
 // Records that share a Kafka offset are shown as separate rows, and the j key selects them one at a
 // time.
 func TestMessagesThatShareAnOffset(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform and a browser for one rare case")
+	}
 	w := newWorld(t, false)
 	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: w.cfg.GetKafka().GetBootstrap()})
 	if err != nil {

@@ -220,6 +220,9 @@ func TestPages(t *testing.T) {
 
 // The list scrolls through ten thousand transactions while rendering only a few rows.
 func TestListScrollsTenThousandTransactions(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs ten thousand transactions")
+	}
 	const n = 10_000
 	w := newWorld(t, false)
 	heroes := ids(50)
@@ -314,6 +317,9 @@ func TestKeyboard(t *testing.T) {
 
 // The theme follows the system until the user chooses one, which is then remembered.
 func TestTheme(t *testing.T) {
+	if testing.Short() {
+		t.Skip("with -short, TestPages covers both themes")
+	}
 	w := newWorld(t, false)
 	p := w.open(t)
 	dark := "(() => { const [r, g, b] = getComputedStyle(document.body).backgroundColor.match(/\\d+/g).map(Number); return r + g + b < 150; })()"

@@ -67,6 +67,9 @@ func wantError(t *testing.T, err error, code errcode.Code, text string) {
 }
 
 func TestConformanceThroughPooler(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats TestConformance through PgBouncer")
+	}
 	storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target {
 		dsn := pooledDatabase(t, 3)
 		t.Cleanup(func() { wantCleanSessions(t, dsn, 3) })

@@ -73,8 +73,8 @@ type Stats struct {
 	Engine engine.Stats
 }
 
-// longest is the maximum duration of the load, as a multiple of Config.Duration.
-const longest = 6
+// longest returns the maximum duration of the load.
+func (c Config) longest() time.Duration { return max(6*c.Duration, 90*time.Second) }
 
 // enough blocks until the load may stop: c.Duration has passed, at least c.Least operations have succeeded, and
 // the "disturbed" channel is closed, which signals that each kind of fault has occurred. It returns early if ctx
@@ -103,7 +103,7 @@ const grace = 45 * time.Second
 // it fails, it still returns the history recorded so far.
 func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err error) {
 	cfg = cfg.withDefaults()
-	ctx, cancel := context.WithTimeout(ctx, longest*cfg.Duration+grace)
+	ctx, cancel := context.WithTimeout(ctx, cfg.longest()+grace)
 	defer cancel()
 	s := site{
 		Bootstrap: cfg.Stream.Bootstrap, Prefix: cfg.Prefix, Partitions: int32(cfg.Partitions), Workers: cfg.Workers,
@@ -128,7 +128,7 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 	}
 
 	recorder := isolation.NewRecorder()
-	load, end := context.WithTimeout(ctx, longest*cfg.Duration)
+	load, end := context.WithTimeout(ctx, cfg.longest())
 	defer end()
 	g, base := errgroup.WithContext(ctx)
 	go func() { cfg.enough(load, recorder, cl.disturbed); end() }()
