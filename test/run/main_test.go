@@ -56,7 +56,7 @@ func TestPackagesComeFirst(t *testing.T) {
 }
 
 // Every package must be tested by the slice "push", which contributors run before pushing, and also
-// by at least one slice of the full suite.
+// by at least one slice of the full suite, which runs the tests that -short skips.
 func TestSlicesCoverEveryPackage(t *testing.T) {
 	t.Chdir("../..")
 	want, err := packages()
@@ -67,13 +67,8 @@ func TestSlicesCoverEveryPackage(t *testing.T) {
 		got := map[string]bool{}
 		for _, s := range tier {
 			for _, c := range s.calls {
-				// A call covers a package if it runs all its tests, or if another call runs the
-				// skipped ones.
-				whole := len(c.choice) == 0 || c.choice[0] == "-skip" && slices.ContainsFunc(s.calls, func(other call) bool {
-					return slices.Equal(other.packages, c.packages) && slices.Equal(other.choice, []string{"-run", c.choice[1]})
-				})
 				for _, a := range c.command(want, 1) {
-					got[a] = got[a] || whole
+					got[a] = got[a] || len(c.choice) == 0
 				}
 			}
 		}
@@ -81,6 +76,31 @@ func TestSlicesCoverEveryPackage(t *testing.T) {
 			if !got[module+name] {
 				t.Errorf("%s is tested by no slice of %s…", name, tier[0].name)
 			}
+		}
+	}
+}
+
+// A call without packages would test the current directory, and a repeated package wastes time.
+func TestPushTestsEachPackageOnce(t *testing.T) {
+	t.Chdir("../..")
+	names, err := packages()
+	if err != nil {
+		t.Fatal(err)
+	}
+	seen := map[string]bool{}
+	for _, c := range push.calls {
+		tested := slices.DeleteFunc(c.command(names, 1), func(word string) bool { return !strings.HasPrefix(word, module) })
+		if len(tested) == 0 {
+			t.Errorf("%s tests no package", c.title())
+		}
+		if c.kafka {
+			continue
+		}
+		for _, name := range tested {
+			if seen[name] {
+				t.Errorf("%s tests %s again", c.title(), name)
+			}
+			seen[name] = true
 		}
 	}
 }

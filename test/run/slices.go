@@ -35,37 +35,68 @@ type call struct {
 	alone bool
 }
 
-// inMemory lists the packages whose tests need no servers, and so are fast even with the race
-// detector.
-var inMemory = []string{"pkg/txn", "internal/protocol/txnlimit", "internal/protocol", "internal/protocol/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/txnlog", "internal/edge/tunnel", "internal/portal/..."}
-
 // platformPackages lists the packages that the test slice named "race-platform" runs with the race detector.
 var platformPackages = []string{
 	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/control/configset", "internal/portal/...",
 }
 
 // push is the slice that contributors run before each push, with small workloads (-short). Long
-// calls come first, to keep the cores busy until the end.
-var push = slice{"push", "every package once", []call{
-	short([]string{"internal/node", "internal/cli"}),
-	short([]string{"test/portal", "test/features"}),
-	short([]string{"internal/..."}, "internal/node", "internal/cli", "internal/processor", "internal/engine"),
-	short([]string{"pkg/storage/...", "pkg/platform/...", "..."}, "internal/..."),
-	short([]string{"test/integration", "test/isolation"}),
-	{packages: inMemory, but: []string{"pkg/edge"}, flags: []string{"-race", "-short"}, env: lessGC},
-	{packages: []string{"pkg/edge"}, flags: []string{"-race", "-short"}, env: lessGC},
-	{packages: []string{"internal/engine", "internal/processor"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}, env: lessGC},
-	short([]string{"test/..."}, "test/portal", "test/features", "test/integration", "test/isolation"),
-	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
-	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
-	// The simulation runs in one goroutine, so it needs no race detector.
-	{packages: []string{"internal/engine", "internal/processor"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
-}}
+// calls come first and short ones last, to keep the cores busy until the end. A call tests one
+// package at a time on two cores, so each package that takes long has its own.
+var push = slice{"push", "every package once", once(
+	short("internal/cli"),
+	short("internal/node"),
+	short("test/integration"),
+	short("internal/storage/pg"),
+	short("internal/storage/..."),
+	short("internal/control/..."),
+	short("test/features"),
+	short("test/portal"),
+	short("pkg/platform/...", "pkg/storage/..."),
+	short("examples/rpg/..."),
+	call{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
+	call{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
+	short("pkg/edge"),
+	short("test/indexes"),
+	short("test/guide"),
+	short("examples/..."),
+	shortRace("internal/processor"),
+	short("test/isolation"),
+	short("internal/dev/..."),
+	short("internal/kafka/...", "internal/admin"),
+	// The tests of these packages need no servers, and so are fast even with the race detector.
+	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel"),
+	short("test/..."),
+	// The engine starts no goroutines, so it needs no race detector.
+	short("internal/engine/..."),
+	shortRace("internal/portal/...", "pkg/txn", "internal/protocol", "internal/protocol/txnlimit", "internal/protocol/txnclient", "internal/txnlog"),
+	short("internal/tool/..."),
+	short("internal/edge/..."),
+	short("internal/flows/...", "internal/txnlog/..."),
+	short("internal/base/..."),
+	short("internal/..."),
+	short("..."),
+)}
 
-// short returns a call that tests the given packages with -short and without the race detector. It
-// excludes the patterns in the remaining arguments, and the packages in inMemory.
-func short(packages []string, but ...string) call {
-	return call{packages: packages, but: append(but, inMemory...), flags: []string{"-short"}, env: lessGC}
+// once makes each call leave out the packages that an earlier call tests on the embedded broker.
+// Calls on Apache Kafka repeat tests on purpose.
+func once(calls ...call) []call {
+	var taken []string
+	for i, c := range calls {
+		if !c.kafka {
+			calls[i].but = slices.Clone(taken)
+			taken = append(taken, c.packages...)
+		}
+	}
+	return calls
+}
+
+func short(packages ...string) call {
+	return call{packages: packages, flags: []string{"-short"}, env: lessGC}
+}
+
+func shortRace(packages ...string) call {
+	return call{packages: packages, flags: []string{"-race", "-short"}, env: lessGC}
 }
 
 // lessGC makes the garbage collector run less often, which speeds up the linker and the tests at
@@ -88,10 +119,12 @@ var all = []slice{
 		{packages: []string{"internal/node", "examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
 		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"}, flags: []string{"-race"}, kafka: true},
 	}},
-	{"simulation", "10,000 seeds of the simulation", []call{{
+	{"simulation", "10,000 seeds of the simulation, and its negative controls", []call{{
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
 	}, {
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation(Repartition|Replays|Programs)$"}, flags: []string{"-sim.seeds=2000"},
+	}, {
+		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation.*Find"},
 	}}},
 	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
@@ -161,7 +194,7 @@ func choose(names []string) (chosen []slice, err error) {
 // number of cores. It is still limited, because even an idle platform uses about 5% of a core.
 func (s slice) width() (calls, packages int) {
 	if s.name == push.name {
-		return 5, max(runtime.GOMAXPROCS(0)/2, 1)
+		return 6, max(runtime.GOMAXPROCS(0)/2, 1)
 	}
 	if slices.ContainsFunc(s.calls, func(c call) bool { return c.alone }) {
 		return 1, 3
