@@ -23,6 +23,9 @@ import (
 // Each process works with exactly the privileges of its database role. They connect over TLS, with
 // a password file, a client certificate and a password in the environment.
 func TestGrants(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs every role against its own PostgreSQL server with TLS")
+	}
 	s := newServers(t)
 	ca, err := devtls.New(t.TempDir())
 	if err != nil {
