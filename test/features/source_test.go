@@ -442,6 +442,9 @@ func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
 // A redrive that failed before its first transaction has no idempotency record. It must not be
 // submitted again after a reset, because a later redrive may have taken effect.
 func TestSourceDoesNotRepeatRedrivesAfterReset(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform for one rare case")
+	}
 	t.Parallel()
 	w := newSourceWorld(t)
 	redrives := record.TopicPartition{Topic: w.cfg.Names().SourceTopic()}

@@ -33,6 +33,9 @@ var screenshots = flag.String("screenshots", "", "directory in which TestBrowser
 // Two players trade on the game's page. The edge that both use is killed during each of three requests, so the page
 // must repeat the request and resume its live lists at the next edge.
 func TestBrowsersTradeWhileEdgesAreKilled(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts five processes and two browsers")
+	}
 	childproc.Need(t, "chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 	childproc.Need(t, "npm")
 	f := newFleet(t, 4)

@@ -72,6 +72,9 @@ func TestEmbeddedDirectoryInUse(t *testing.T) {
 
 // No child process outlives rpg, however it exits.
 func TestEmbeddedNoOrphans(t *testing.T) {
+	if testing.Short() {
+		t.Skip("initializes two PostgreSQL servers")
+	}
 	t.Parallel()
 	for name, end := range map[string]func(*process){"interrupt": (*process).stop, "kill": (*process).kill} {
 		t.Run(name, func(t *testing.T) {
