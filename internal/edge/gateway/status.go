@@ -203,7 +203,11 @@ func (f errorMapper) clientStatus(ctx context.Context, method string, err error)
 		}
 	}
 	if id != "" || st.Code() == codes.Internal || st.Code() == codes.DataLoss {
-		f.logger.ErrorContext(ctx, "request failed", "method", method, errdetail.ErrorID, id, "error", err)
+		level := slog.LevelError
+		if errors.Is(ctx.Err(), context.Canceled) && errors.Is(err, context.Canceled) {
+			level = slog.LevelDebug // the client has disconnected; nothing is wrong with the server
+		}
+		f.logger.Log(ctx, level, "request failed", "method", method, errdetail.ErrorID, id, "error", err)
 	}
 	if access.CallerFrom(ctx).EndUser {
 		return f.endUserStatus(ctx, st)

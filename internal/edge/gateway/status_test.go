@@ -1,0 +1,29 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+func TestCancelledRequestIsNotLoggedAsError(t *testing.T) {
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	check := func(ctx context.Context, cause error, want string) {
+		t.Helper()
+		var log strings.Builder
+		f := errorMapper{logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))}
+		f.clientStatus(ctx, "/Wait", txn.Errorf(errcode.Unavailable, "kafka: %w", cause))
+		if !strings.Contains(log.String(), "level="+want) {
+			t.Errorf("context error %v, cause %v: logged %q, want level %s", ctx.Err(), cause, log.String(), want)
+		}
+	}
+	check(cancelled, context.Canceled, "DEBUG")
+	check(cancelled, errors.New("no broker"), "ERROR")
+	check(t.Context(), context.Canceled, "ERROR")
+}
