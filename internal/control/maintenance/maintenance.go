@@ -216,8 +216,11 @@ func (w *Worker) fenceLateMembers(ctx context.Context) error {
 	for _, m := range slices.Concat(report.Missing, report.Dead) {
 		if w.late[m.GetId()] {
 			fence = append(fence, m)
-			w.cfg.Logger.Warn("fencing a process that has not acknowledged the published version",
-				"member", m.GetId(), "host", m.GetHost(), "roles", m.GetRoles(), "version", version)
+			message := "fencing a process that has not acknowledged the published version"
+			if slices.Contains(report.Dead, m) {
+				message = "fencing a process that has no session; it has exited, or cannot reach the brokers"
+			}
+			w.cfg.Logger.Warn(message, "member", m.GetId(), "host", m.GetHost(), "roles", m.GetRoles(), "version", version)
 		}
 		late[m.GetId()] = true
 	}
