@@ -79,7 +79,8 @@ func brokersHint(app string) string {
 	if _, ok := stoppedRunDir(app); ok {
 		return fmt.Sprintf("The embedded run in this directory has stopped. Start it again with: %s run --embedded", app)
 	}
-	return fmt.Sprintf("Are the brokers running? Set another address with --kafka, %s or kafka.bootstrap in the platform file.", platformfile.EnvKafkaBootstrap)
+	return fmt.Sprintf("Are the brokers running? Set another address with --kafka, %s or kafka.bootstrap in the platform file.\n"+
+		"To reach an embedded run, run the command in the directory where you started it, which contains .%s.", platformfile.EnvKafkaBootstrap, app)
 }
 
 // LocalRun returns the addresses that app's embedded run in the working directory has published so

@@ -56,6 +56,9 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	if hint := brokersHint("game"); !strings.Contains(hint, "Start it again with: game run --embedded") {
 		t.Errorf("hint for a stopped run: %s", hint)
 	}
+	if hint := brokersHint("shop"); !strings.Contains(hint, "the directory where you started it, which contains .shop") {
+		t.Errorf("hint for a directory without a run: %s", hint)
+	}
 	if at, err := localEdge("game"); at != "" || err != nil {
 		t.Errorf("the edge of a run that was killed: %q, %v", at, err)
 	}

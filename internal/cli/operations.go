@@ -63,7 +63,7 @@ func operations() []operation {
 		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--state sleeping,awaiting --function Checkout", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting"},
 		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--function Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
 		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
-		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
+		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unfinishedTransaction},
 		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
@@ -236,6 +236,17 @@ func unknownTransaction(out proto.Message) error {
 		return nil
 	}
 	return txn.Errorf(errcode.NotFound, "transaction %s not found (it may have expired)", id)
+}
+
+// unfinishedTransaction is like unknownTransaction, but also returns an error if a wait has timed out.
+func unfinishedTransaction(out proto.Message) error {
+	switch t, _ := out.(*adminv1.TransactionStatus); t.GetState() {
+	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
+		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
+		return txn.Errorf(errcode.DeadlineExceeded, "transaction %s has not ended yet; wait again, or pass a longer --timeout", t.GetId())
+	default:
+		return unknownTransaction(out)
+	}
 }
 
 func statusFailure(out proto.Message) error {
