@@ -62,7 +62,7 @@ func (c Config) Run(ctx context.Context, stdout io.Writer) error {
 
 func (c Config) write(ctx context.Context, file string, stdout io.Writer) error {
 	if _, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
-		return refuse("%s exists; choose another file with --out, or delete it", file)
+		return refuse("%s exists; delete it, or choose another file, as in --out %s", file, path.Join(path.Dir(filepath.ToSlash(c.Out)), "more.proto"))
 	}
 	raw, err := os.ReadFile(filepath.Join(c.Dir, "go.mod"))
 	if err != nil {

@@ -227,7 +227,7 @@ func TestImport(t *testing.T) {
 			t.Errorf("the report does not say %q:\n%s", want, out.String())
 		}
 	}
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "exists; choose another file") {
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "as in --out shop/v1/more.proto") {
 		t.Errorf("a second time: %v", err)
 	}
 	if _, err := conn.Exec(t.Context(), "ALTER TABLE stock DROP CONSTRAINT stock_amount_check; UPDATE stock SET amount = -1 WHERE product_id = 7"); err != nil {

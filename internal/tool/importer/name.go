@@ -98,6 +98,15 @@ func camel(name string) string {
 // singular strips a regular English plural ending.
 func singular(name string) string {
 	lower := strings.ToLower(name)
+	// The general rules below would misspell these words. Each keeps its first letter, and thus its case.
+	for _, word := range []struct{ plural, singular string }{
+		{"aliases", "alias"}, {"bonuses", "bonus"}, {"caches", "cache"}, {"cookies", "cookie"}, {"movies", "movie"},
+		{"series", "series"}, {"shelves", "shelf"}, {"statuses", "status"},
+	} {
+		if strings.HasSuffix(lower, word.plural) {
+			return name[:len(name)-len(word.plural)+1] + word.singular[1:]
+		}
+	}
 	for _, ending := range []struct{ plural, singular string }{
 		{"ies", "y"}, {"sses", "ss"}, {"ches", "ch"}, {"shes", "sh"}, {"xes", "x"}, {"ss", "ss"}, {"us", "us"}, {"is", "is"}, {"s", ""},
 	} {

@@ -52,3 +52,14 @@ func TestGeneratorAcceptsAwkwardNames(t *testing.T) {
 		slices.Reverse(tables)
 	}
 }
+
+func TestSingular(t *testing.T) {
+	for plural, want := range map[string]string{
+		"Books": "Book", "Categories": "Category", "Addresses": "Address", "Warehouses": "Warehouse", "Status": "Status",
+		"Shelves": "Shelf", "Movies": "Movie", "OrderStatuses": "OrderStatus", "TimeSeries": "TimeSeries",
+	} {
+		if got := singular(plural); got != want {
+			t.Errorf("singular(%q) = %q, want %q", plural, got, want)
+		}
+	}
+}

@@ -155,7 +155,7 @@ func writeTrees(cmd *cobra.Command, trees []genTree) error {
 		if err != nil {
 			return err
 		}
-		if _, err := fmt.Fprintf(cmd.OutOrStdout(), "%d files in %s\n", len(tree.files), tree.dir); err != nil {
+		if _, err := fmt.Fprintf(cmd.OutOrStdout(), "generated %d files in %s\n", len(tree.files), tree.dir); err != nil {
 			return err
 		}
 	}
