@@ -23,7 +23,7 @@ run: build ## run the rpg example with its own Kafka-compatible broker and Postg
 
 .PHONY: shop
 shop: build ## run the shop example, with a fake payment provider and mail service
-	$(BIN)/shop partners & trap "kill $$!" EXIT; $(BIN)/shop run --embedded
+	@$(BIN)/shop partners & trap "kill $$! 2>/dev/null" EXIT; $(BIN)/shop run --embedded
 
 .PHONY: test
 test: lint verify ## run before each push: lint, check generated code and test every package (some also on Apache Kafka if Java is installed)

@@ -28,6 +28,10 @@ var platformFile []byte
 // partners is the default address of the payment and mail services. SHOP_PARTNERS overrides it.
 const partners = "127.0.0.1:11380"
 
+// partnersFile holds the fake partners' state. It is in the data directory of "run --embedded", so that
+// deleting that directory resets both.
+const partnersFile = ".shop/partners.json"
+
 func main() {
 	os.Exit(platform.Main(application(partner.Client{URL: cmp.Or(os.Getenv("SHOP_PARTNERS"), "http://"+partners)}, 15*time.Minute)))
 }
@@ -64,7 +68,11 @@ func fake() *cobra.Command {
 	return &cobra.Command{
 		Use: "partners", Short: "Run a fake payment provider and mail service", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			server := &http.Server{Addr: partners, Handler: &partner.Fake{}} //nolint:gosec // a demo server
+			handler, err := partner.OpenFake(partnersFile)
+			if err != nil {
+				return err
+			}
+			server := &http.Server{Addr: partners, Handler: handler} //nolint:gosec // a demo server
 			defer context.AfterFunc(cmd.Context(), func() { _ = server.Close() })()
 			if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
 				return err

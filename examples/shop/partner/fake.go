@@ -6,9 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -53,6 +56,50 @@ type Fake struct {
 	mu     sync.Mutex
 	faults Faults
 	done   map[string]Done
+	file   string // where done is saved; empty if it is kept only in memory
+}
+
+// OpenFake returns a Fake that keeps the recorded effects in a file, so that it remembers payments across
+// restarts as a real provider does. The file is created when the first effect is recorded.
+func OpenFake(file string) (*Fake, error) {
+	f := &Fake{file: file, done: map[string]Done{}}
+	data, err := os.ReadFile(file) //nolint:gosec // the user chooses the file
+	if err == nil {
+		err = json.Unmarshal(data, &f.done)
+	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, fmt.Errorf("read %s: %w", file, err)
+	}
+	return f, nil
+}
+
+// record stores an effect. The caller must hold f.mu.
+func (f *Fake) record(at string, d Done) {
+	if f.done == nil {
+		f.done = map[string]Done{}
+	}
+	f.done[at] = d
+	if f.file == "" {
+		return
+	}
+	if err := f.save(); err != nil {
+		slog.Error("cannot save the fake partners' state; a restart will lose it", "error", err)
+	}
+}
+
+// save replaces the file atomically. The caller must hold f.mu.
+func (f *Fake) save() error {
+	data, err := json.Marshal(f.done)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(f.file), 0o700); err != nil {
+		return err
+	}
+	if err := os.WriteFile(f.file+".new", data, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(f.file+".new", f.file)
 }
 
 // Done returns the recorded effects, by service and idempotency key.
@@ -80,7 +127,8 @@ func (f *Fake) Decide(approve bool) (ids []string) {
 		if d.State = shopv1.PaymentState_DECLINED; approve {
 			d.State = shopv1.PaymentState_SUCCEEDED
 		}
-		f.done[at], ids = d, append(ids, d.ID)
+		f.record(at, d)
+		ids = append(ids, d.ID)
 	}
 	return ids
 }
@@ -194,10 +242,7 @@ func (f *Fake) do(service, key string, d Done) answer {
 			d.State = shopv1.PaymentState_SUCCEEDED
 		}
 	}
-	if f.done == nil {
-		f.done = map[string]Done{}
-	}
-	f.done[at] = d
+	f.record(at, d)
 	return answer{Key: key, ID: d.ID, State: d.State}
 }
 
