@@ -29,7 +29,7 @@ var (
 	soakWithout = flag.String("without", "", "safety mechanism to disable in the soak scenario, which should then fail; for example, message-sequence")
 )
 
-// roundLength is how long the soak's clients use one set of instances. Every operation makes its
+// roundLength is the time for which the clients use one set of instances. Every operation makes its
 // instances larger, so the cost of a round grows with the square of its length.
 const roundLength = time.Minute
 
@@ -106,7 +106,7 @@ type soakRun struct {
 	workers, edges []*resident
 
 	rng *rand.Rand
-	// faults lists all faults, and deck those that have not been drawn since the last shuffle.
+	// faults lists all faults, and deck lists the faults not drawn since the last shuffle.
 	faults, deck []soakFault
 	// injected counts the faults by name.
 	injected              map[string]int
@@ -160,7 +160,7 @@ func newSoakRun(t *testing.T) *soakRun {
 	return s
 }
 
-// admin returns the service behind the status command.
+// admin returns the service that implements the status command.
 func (a *arena) admin() *admin.Service {
 	a.t.Helper()
 	cfg, app := a.site.platform(), application(a.site.Release)
