@@ -318,15 +318,11 @@ func (a *Admin) forgetLeaders(tps []record.TopicPartition) {
 }
 
 func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (map[record.TopicPartition]int64, error) {
-	request := map[kafka.TopicPartition]kafka.OffsetSpec{}
-	for _, tp := range toKafkaPartitions(tps) {
-		request[tp] = spec
-	}
 	for {
 		if err := a.locate(ctx, tps); err != nil {
 			return nil, err
 		}
-		out, err := a.offsetsOnce(ctx, request, options...)
+		out, err := a.offsetsOnce(ctx, tps, spec, options...)
 		if err == nil {
 			return out, nil
 		}
@@ -356,7 +352,11 @@ func isLeaderChange(e kafka.Error) bool {
 	}
 }
 
-func (a *Admin) offsetsOnce(ctx context.Context, request map[kafka.TopicPartition]kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (map[record.TopicPartition]int64, error) {
+func (a *Admin) offsetsOnce(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (map[record.TopicPartition]int64, error) {
+	request := map[kafka.TopicPartition]kafka.OffsetSpec{}
+	for _, tp := range toKafkaPartitions(tps) {
+		request[tp] = spec
+	}
 	results, err := a.a.ListOffsets(ctx, request, append(options, kafka.SetAdminRequestTimeout(leaderTimeout))...)
 	if err != nil {
 		return nil, err
@@ -367,8 +367,9 @@ func (a *Admin) offsetsOnce(ctx context.Context, request map[kafka.TopicPartitio
 			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition, info.Error)
 		}
 		// If a leader does not respond in time, librdkafka reports no error, and leaves the offsets of
-		// its partitions at -1001. A caller would take such a partition to be empty.
-		if info.Offset < 0 {
+		// its partitions at -1001. A caller would take such a partition to be empty. Only a search by
+		// timestamp has a valid negative result: -1 means that all records are older.
+		if info.Offset < 0 && (info.Offset != -1 || spec < 0) {
 			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition, kafka.NewError(kafka.ErrOffsetNotAvailable, "the leader returned no offset", false))
 		}
 		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = int64(info.Offset)

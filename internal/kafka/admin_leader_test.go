@@ -81,6 +81,10 @@ func TestOffsetsWithoutAResponseAreRequestedAgain(t *testing.T) {
 			t.Errorf("%s: end offsets %v, error %v; want 1", name, ends, err)
 		}
 	}
+	// A search by timestamp returns -1 if all records are older. That is an answer.
+	if since, err := b.admin.OffsetsSince(ctx, []record.TopicPartition{b.tp(0)}, time.Now().Add(time.Hour)); err != nil || since[b.tp(0)] != 1 {
+		t.Errorf("offsets after the last record: %v, error %v; want 1", since, err)
+	}
 }
 
 // This is like TestOffsetsNearDeadline, but for group requests, which must first find the
