@@ -97,7 +97,7 @@ func jars(logger *slog.Logger) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "jars", Short: "Download the jars of Kafka if necessary, and print their paths", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			paths, err := devbroker.KafkaJars(cmd.Context(), logger)
+			paths, err := devbroker.KafkaJars(cmd.Context(), "", logger)
 			for _, path := range paths {
 				cmd.Println(path)
 			}

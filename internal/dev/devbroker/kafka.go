@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -28,6 +29,9 @@ const EnvKafka = "RKCY_TEST_KAFKA"
 
 // KafkaConfig configures an Apache Kafka cluster.
 type KafkaConfig struct {
+	// Version is OldestKafka or NewestKafka. The default is the value of EnvKafkaVersion or, if that
+	// is unset, NewestKafka.
+	Version string
 	// DataDir holds the brokers' data and log files. If it is empty, a temporary directory is used,
 	// which Close removes.
 	DataDir string
@@ -53,6 +57,7 @@ type KafkaConfig struct {
 
 // WithDefaults returns c with zero values replaced by their defaults.
 func (c KafkaConfig) WithDefaults() KafkaConfig {
+	c.Version = kafkaVersion(c.Version)
 	if c.Addr == "" {
 		c.Addr = "127.0.0.1:0"
 	}
@@ -123,7 +128,7 @@ func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
 	if err != nil {
 		return nil, err
 	}
-	jars, err := KafkaJars(ctx, cfg.Logger)
+	jars, err := KafkaJars(ctx, cfg.Version, cfg.Logger)
 	if err != nil {
 		return nil, err
 	}
@@ -325,6 +330,28 @@ func (k *Kafka) Bootstrap() string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return addresses(k.nodes)
+}
+
+// versionLine matches the line that a broker logs at the end of its start.
+var versionLine = regexp.MustCompile(`Kafka version: (\S+)`)
+
+// Version returns the version that the first broker logged at its latest start. Call it soon after
+// the start, because the log file is rotated.
+func (k *Kafka) Version(ctx context.Context) (string, error) {
+	k.mu.Lock()
+	file := k.nodes[0].serverLog()
+	k.mu.Unlock()
+	for ctx.Err() == nil {
+		text, err := os.ReadFile(file) //nolint:gosec // the path is not user input
+		if err != nil {
+			return "", fmt.Errorf("kafka: %w", err)
+		}
+		if found := versionLine.FindAllSubmatch(text, -1); found != nil {
+			return string(found[len(found)-1][1]), nil
+		}
+		<-pause(ctx, 100*time.Millisecond)
+	}
+	return "", fmt.Errorf("kafka: %s names no version: %w", file, ctx.Err())
 }
 
 // DataDir returns the directory that holds the brokers' data and log files.

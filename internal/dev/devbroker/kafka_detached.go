@@ -35,7 +35,7 @@ func StartDetachedKafka(ctx context.Context, cfg KafkaConfig) (running DetachedK
 	if err != nil {
 		return DetachedKafka{}, false, err
 	}
-	d := DetachedKafka{Version: KafkaVersion, Bootstrap: k.Bootstrap()}
+	d := DetachedKafka{Version: k.cfg.Version, Bootstrap: k.Bootstrap()}
 	for _, n := range k.nodes {
 		d.PIDs = append(d.PIDs, n.pid)
 	}

@@ -3,9 +3,10 @@ package devbroker
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
-	_ "embed" // the list of jars
+	"embed"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -20,10 +21,20 @@ import (
 	"strings"
 )
 
-// KafkaVersion is the version of Apache Kafka that StartKafka runs. To change
-// it, change kafkajars/pom.xml, let Maven copy the jars, and write their
-// sha256sum into kafkajars/SHA256SUMS.
-const KafkaVersion = "4.4.0"
+// The oldest and newest supported versions of Apache Kafka. To add a version, let Maven copy the
+// jars as downloadJars does, and write their sha256sum to kafkajars/VERSION.sha256.
+const (
+	OldestKafka = "3.6.2"
+	NewestKafka = "4.4.0"
+)
+
+// EnvKafkaVersion is the environment variable with the version of Apache Kafka to start.
+const EnvKafkaVersion = "RKCY_TEST_KAFKA_VERSION"
+
+// kafkaVersion returns version, or the default version if it is empty.
+func kafkaVersion(version string) string {
+	return cmp.Or(version, os.Getenv(EnvKafkaVersion), NewestKafka)
+}
 
 // mavenCopy is the Maven goal that downloads the jars. Its version is pinned too.
 const mavenCopy = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
@@ -31,8 +42,8 @@ const mavenCopy = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-d
 //go:embed kafkajars/pom.xml
 var kafkaPOM []byte
 
-//go:embed kafkajars/SHA256SUMS
-var kafkaSums []byte
+//go:embed kafkajars/*.sha256
+var kafkaSums embed.FS
 
 // sums maps file names to their SHA-256 in hex.
 type sums map[string]string
@@ -96,20 +107,26 @@ func fileSum(path string) (string, error) {
 
 // KafkaJars returns the paths of the verified jars in the user's cache directory, downloading them
 // with Maven if necessary. Several processes may call it at once: each downloads into a separate
-// temporary directory, and the first rename wins.
-func KafkaJars(ctx context.Context, logger *slog.Logger) ([]string, error) {
+// temporary directory, and the first rename wins. The version has the same default as
+// [KafkaConfig.Version].
+func KafkaJars(ctx context.Context, version string, logger *slog.Logger) ([]string, error) {
+	version = kafkaVersion(version)
+	text, err := kafkaSums.ReadFile("kafkajars/" + version + ".sha256")
+	if err != nil {
+		return nil, fmt.Errorf("kafka: the jars of version %q have no recorded checksums; set %s to %s or %s", version, EnvKafkaVersion, OldestKafka, NewestKafka)
+	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		return nil, fmt.Errorf("kafka: find the cache directory: %w", err)
 	}
-	want, err := parseSums(kafkaSums)
+	want, err := parseSums(text)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: parse checksums: %w", err)
 	}
-	dir := filepath.Join(cache, "rocketcycle", "kafka-"+KafkaVersion)
+	dir := filepath.Join(cache, "rocketcycle", "kafka-"+version)
 	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
-		logger.Info("downloading Apache Kafka", "version", KafkaVersion, "to", dir)
-		if err := downloadJars(ctx, dir, want); err != nil {
+		logger.Info("downloading Apache Kafka", "version", version, "to", dir)
+		if err := downloadJars(ctx, version, dir, want); err != nil {
 			return nil, err
 		}
 	}
@@ -124,7 +141,7 @@ func KafkaJars(ctx context.Context, logger *slog.Logger) ([]string, error) {
 	return jars, nil
 }
 
-func downloadJars(ctx context.Context, dir string, want sums) error {
+func downloadJars(ctx context.Context, version, dir string, want sums) error {
 	mvn, err := exec.LookPath("mvn")
 	if err != nil {
 		return fmt.Errorf("kafka: Maven, which downloads the jars, is not installed (Debian: apt-get install maven): %w", err)
@@ -141,7 +158,7 @@ func downloadJars(ctx context.Context, dir string, want sums) error {
 	if err := os.WriteFile(pom, kafkaPOM, 0o600); err != nil {
 		return fmt.Errorf("kafka: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, mvn, "-q", "-B", "-f", pom, mavenCopy, "-DincludeScope=runtime", "-DoutputDirectory="+jars) //nolint:gosec // fixed arguments
+	cmd := exec.CommandContext(ctx, mvn, "-q", "-B", "-f", pom, mavenCopy, "-Dkafka.version="+version, "-DincludeScope=runtime", "-DoutputDirectory="+jars) //nolint:gosec // the version has a list of checksums
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("kafka: download with Maven: %w\n%s", errors.Join(ctx.Err(), err), tail(out, 20))
 	}

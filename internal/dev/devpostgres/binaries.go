@@ -20,10 +20,12 @@ const (
 	// oldest is the oldest supported major version.
 	oldest = 15
 	// fetched is the version to download if none is installed.
-	fetched = embedded.V18
+	fetched = string(embedded.V18)
 	// EnvBinaries is the environment variable that overrides the directory of the PostgreSQL
-	// binaries. The value "fetch" selects downloaded binaries even if others are installed.
+	// binaries.
 	EnvBinaries = pgbin.Env
+	// EnvVersion is the environment variable with the default for [Config.Version].
+	EnvVersion = "RKCY_TEST_POSTGRES_VERSION"
 )
 
 // binaries is a directory that contains initdb and postgres.
@@ -32,15 +34,13 @@ type binaries struct {
 	major int
 }
 
-// findBinaries returns the newest installed binaries, or downloads binaries if there are none.
-func findBinaries(ctx context.Context, o *owner, progress func(string)) (binaries, error) {
-	var candidates []string
-	switch want := os.Getenv(EnvBinaries); want {
-	case "fetch":
-		return fetchBinaries(ctx, o, progress)
-	case "":
-		candidates = pgbin.Dirs("postgres")
-	default:
+// findBinaries downloads the given version. If version is empty, it returns the newest installed
+// binaries, or downloads binaries if there are none.
+func findBinaries(ctx context.Context, version string, o *owner, progress func(string)) (binaries, error) {
+	if version != "" {
+		return fetchBinaries(ctx, version, o, progress)
+	}
+	if want := os.Getenv(EnvBinaries); want != "" {
 		b, err := inspect(ctx, o, want)
 		if err != nil {
 			return b, fmt.Errorf("%s=%s: %w", EnvBinaries, want, err)
@@ -48,7 +48,7 @@ func findBinaries(ctx context.Context, o *owner, progress func(string)) (binarie
 		return b, nil
 	}
 	var best binaries
-	for _, dir := range candidates {
+	for _, dir := range pgbin.Dirs("postgres") {
 		if b, err := inspect(ctx, o, dir); err == nil && b.major > best.major {
 			best = b
 		}
@@ -56,7 +56,11 @@ func findBinaries(ctx context.Context, o *owner, progress func(string)) (binarie
 	if best.major > 0 {
 		return best, nil
 	}
-	return fetchBinaries(ctx, o, progress)
+	b, err := fetchBinaries(ctx, fetched, o, progress)
+	if err != nil {
+		return b, fmt.Errorf("PostgreSQL is not installed: %w; install version %d or newer, or name one with --postgres", err, oldest)
+	}
+	return b, nil
 }
 
 // inspect checks that the binaries in dir are usable and determines their version.
@@ -80,12 +84,12 @@ func inspect(ctx context.Context, o *owner, dir string) (binaries, error) {
 }
 
 // fetchBinaries returns the cached binaries, downloading them first if necessary.
-func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binaries, error) {
+func fetchBinaries(ctx context.Context, version string, o *owner, progress func(string)) (binaries, error) {
 	cache, err := cacheDir(o)
 	if err != nil {
 		return binaries{}, err
 	}
-	home := filepath.Join(cache, "postgres-"+string(fetched))
+	home := filepath.Join(cache, "postgres-"+version)
 	if b, err := inspect(ctx, o, filepath.Join(home, "bin")); err == nil {
 		return b, nil
 	}
@@ -104,14 +108,14 @@ func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binari
 	if b, err := inspect(ctx, o, filepath.Join(home, "bin")); err == nil {
 		return b, nil
 	}
-	progress("fetching PostgreSQL " + string(fetched) + " (once)")
+	progress("fetching PostgreSQL " + version + " (once)")
 	unfinished, err := os.MkdirTemp(cache, "unfinished-")
 	if err != nil {
 		return binaries{}, err
 	}
 	defer func() { _ = os.RemoveAll(unfinished) }()
-	if err := fetch(ctx, unfinished); err != nil {
-		return binaries{}, fmt.Errorf("PostgreSQL is not installed and could not be fetched: %w; install version %d or newer, or name one with --postgres", err, oldest)
+	if err := fetch(ctx, version, unfinished); err != nil {
+		return binaries{}, fmt.Errorf("version %s could not be fetched: %w", version, err)
 	}
 	if err := os.RemoveAll(home); err != nil { // remove any cached copy, which failed the inspection above
 		return binaries{}, err
@@ -146,7 +150,7 @@ func cacheDir(o *owner) (string, error) {
 // call, so fetch gives it an invalid data directory, which makes it fail right after extraction.
 // This package runs the server itself because, among other things, the library does not work as
 // root.
-func fetch(ctx context.Context, dir string) error {
+func fetch(ctx context.Context, version, dir string) error {
 	obstacle := filepath.Join(dir, "obstacle")
 	if err := os.WriteFile(obstacle, nil, 0o600); err != nil {
 		return err
@@ -156,7 +160,7 @@ func fetch(ctx context.Context, dir string) error {
 		return err
 	}
 	home := filepath.Join(dir, "home")
-	library := embedded.NewDatabase(embedded.DefaultConfig().Version(fetched).Port(port).
+	library := embedded.NewDatabase(embedded.DefaultConfig().Version(embedded.PostgresVersion(version)).Port(port).
 		CachePath(filepath.Join(dir, "download")).RuntimePath(filepath.Join(dir, "run")).
 		BinariesPath(home).DataPath(filepath.Join(obstacle, "data")).Logger(io.Discard))
 	done := make(chan error, 1)

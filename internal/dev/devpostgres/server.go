@@ -26,6 +26,9 @@ const superuser = "rkcy"
 
 // Config configures a server.
 type Config struct {
+	// Version, such as 19.0.0, selects binaries to download, even if others are installed. They do
+	// not include client programs such as pg_dump. The default is the value of EnvVersion.
+	Version string
 	// DataDir holds the data across restarts. If it is empty, the server uses a temporary
 	// directory, which Stop removes.
 	DataDir string
@@ -49,6 +52,9 @@ type Config struct {
 
 // WithDefaults returns c with defaults applied to unset fields.
 func (c Config) WithDefaults() Config {
+	if c.Version == "" {
+		c.Version = os.Getenv(EnvVersion)
+	}
 	if c.Addr == "" {
 		c.Addr = "127.0.0.1:0"
 	}
@@ -110,7 +116,7 @@ func (s *Server) start(ctx context.Context) (err error) {
 	if s.owner, err = unprivileged(); err != nil {
 		return err
 	}
-	if s.binaries, err = findBinaries(ctx, s.owner, s.cfg.Progress); err != nil {
+	if s.binaries, err = findBinaries(ctx, s.cfg.Version, s.owner, s.cfg.Progress); err != nil {
 		return err
 	}
 	if err := s.prepare(); err != nil {

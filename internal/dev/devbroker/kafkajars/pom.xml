@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- What a broker needs. The sums of all jars, those that these bring along
-     included, are in SHA256SUMS: change both together (see kafka_jars.go). -->
+<!-- The dependencies of a broker. For each value of kafka.version, VERSION.sha256
+     lists the checksums of all jars that Maven resolves (see kafka_jars.go). -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>rocketcycle</groupId>
@@ -11,7 +11,7 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka_2.13</artifactId>
-      <version>4.4.0</version>
+      <version>${kafka.version}</version>
     </dependency>
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>
