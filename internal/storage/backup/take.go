@@ -120,6 +120,11 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 	if at.Log != before.Log || at.ReadEpoch < before.ReadEpoch || at.Diverged != before.Diverged {
 		return txn.Errorf(errcode.Aborted, "the database was restored, recovered or marked as diverged during the backup; check \"status\", and try again")
 	}
+	if err := pg.CheckClientVersion(ctx, cfg.Target, version); txn.CodeOf(err) == errcode.FailedPrecondition {
+		b.manifest.Warnings = append(b.manifest.Warnings, "pg_dump is too new for this server: "+err.Error())
+	} else if err != nil {
+		return err
+	}
 	b.manifest.setPosition(at)
 	b.manifest.DumpVersion = version
 	return b.finish()

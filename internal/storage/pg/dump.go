@@ -20,7 +20,12 @@ import (
 )
 
 const (
-	exportSnapshot = `SELECT pg_export_snapshot(), current_setting('server_version_num')::integer / 10000`
+	majorVersion   = `current_setting('server_version_num')::integer / 10000`
+	exportSnapshot = `SELECT pg_export_snapshot(), ` + majorVersion
+
+	// transactionTimeoutSince is the first major version with the setting transaction_timeout. From
+	// that version on, pg_restore sets it unconditionally, which an older server rejects.
+	transactionTimeoutSince = 17
 
 	// selectRelation returns a table, view or sequence that belongs neither to the system nor to an
 	// extension.
@@ -112,11 +117,29 @@ func prepareRestore(ctx context.Context, t *Target, version int) (string, error)
 	if err := CheckEmpty(ctx, t); err != nil {
 		return "", err
 	}
-	path, _, err := pgbin.Find(ctx, "pg_restore", version)
+	path, version, err := pgbin.Find(ctx, "pg_restore", version)
 	if err != nil {
 		return "", txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
+	if err := CheckClientVersion(ctx, t, version); err != nil {
+		return "", err
+	}
 	return path, checkOwnSessions(ctx, t)
+}
+
+// CheckClientVersion returns an error with the code FailedPrecondition if the given major version of
+// pg_restore cannot restore to the target's server. A dump needs a pg_restore that is at least as new as
+// the pg_dump that wrote it.
+func CheckClientVersion(ctx context.Context, t *Target, client int) error {
+	var server int
+	if err := t.pool.QueryRow(ctx, "SELECT "+majorVersion).Scan(&server); err != nil {
+		return unavailable(fmt.Errorf("postgres: %w", Describe(err)))
+	}
+	if server < transactionTimeoutSince && client >= transactionTimeoutSince {
+		return txn.Errorf(errcode.FailedPrecondition, "pg_restore %d cannot restore to PostgreSQL %d; take and restore backups with the client programs of PostgreSQL %[2]d, "+
+			"or restore to a server of version %[1]d", client, server)
+	}
+	return nil
 }
 
 // Restore loads a file from Dump into an empty database, in one transaction. The connecting role owns

@@ -9,8 +9,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func openBare(t *testing.T, dsn string) *Target {
@@ -74,5 +77,23 @@ func TestDumpAndRestoreAsOwner(t *testing.T) {
 	}
 	if at, err := other.Position(t.Context()); err != nil || at.Log != want.Log || at.ReadEpoch != want.ReadEpoch {
 		t.Errorf("the restored database is at %+v, want %+v (%v)", at, want, err)
+	}
+}
+
+// Since version 17, pg_restore begins by setting transaction_timeout. A restore is rejected in advance
+// if and only if the server would reject that statement.
+func TestCheckRestoreRejectsClientThatIsTooNew(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "pg_restore"), []byte("#!/bin/sh\necho 'pg_restore (PostgreSQL) 17.6'\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv(pgbin.Env, dir)
+	target := openBare(t, devpostgres.Test(t).NewDatabase(t))
+	_, rejected := target.pool.Exec(t.Context(), "SET transaction_timeout = 0")
+	switch err := CheckRestore(t.Context(), target, 15); {
+	case rejected == nil && err != nil:
+		t.Errorf("the server accepts the statement, but the restore is rejected: %v", err)
+	case rejected != nil && (txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "pg_restore 17 cannot restore")):
+		t.Errorf("the server rejects the statement (%v), but the check returns %v", rejected, err)
 	}
 }
