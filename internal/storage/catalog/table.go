@@ -10,7 +10,7 @@ import (
 )
 
 // NewestVersion is the newest major version of PostgreSQL whose catalog this package understands.
-const NewestVersion = 18
+const NewestVersion = 19
 
 // Table describes a table, including all its partitions. Single letters are the codes that the
 // system catalogs use.

@@ -18,11 +18,13 @@ func hostileDatabase(t *testing.T) string {
 	script := "CREATE SCHEMA app; CREATE EXTENSION citext SCHEMA public; DO $$ BEGIN "
 	for _, setting := range []string{
 		"extra_float_digits = -3", "DateStyle = 'SQL, DMY'", "TimeZone = 'Asia/Kolkata'", "IntervalStyle = sql_standard", "bytea_output = escape",
-		"client_encoding = LATIN1", "standard_conforming_strings = off", "backslash_quote = off", "array_nulls = off", "quote_all_identifiers = on",
+		"client_encoding = LATIN1", "backslash_quote = off", "array_nulls = off", "quote_all_identifiers = on",
 		"transform_null_equals = on", "default_transaction_isolation = serializable", "gin_fuzzy_search_limit = 1", "search_path = app",
 	} {
 		script += fmt.Sprintf("EXECUTE format('ALTER DATABASE %%I SET %s', current_database()); ", strings.ReplaceAll(setting, "'", "''"))
 	}
+	// PostgreSQL 19 no longer allows this setting.
+	script += "IF " + majorVersion + " < 19 THEN EXECUTE format('ALTER DATABASE %I SET standard_conforming_strings = off', current_database()); END IF; "
 	execute(t, dsn, script+"END $$")
 	return dsn
 }

@@ -135,6 +135,7 @@ var features = []struct {
 	{sql: `ALTER TABLE it ENABLE ROW LEVEL SECURITY`, refused: "row-level security"},
 	{sql: `CREATE ACCESS METHOD own TYPE TABLE HANDLER heap_tableam_handler; ALTER TABLE it SET ACCESS METHOD own`, refused: "access method own"},
 	{sql: `ALTER TABLE it REPLICA IDENTITY NOTHING; CREATE PUBLICATION lacking FOR TABLE it`, refused: "publication lacking"},
+	{sql: `ALTER TABLE it REPLICA IDENTITY NOTHING; CREATE PUBLICATION others FOR ALL TABLES EXCEPT (TABLE it)`, version: 19},
 	{sql: `CREATE PUBLICATION filtered FOR TABLE it WHERE (n > 0)`, refused: "publication filtered"},
 	{sql: `CREATE PUBLICATION plain FOR TABLE it; CREATE VIEW seen AS SELECT * FROM it; CREATE STATISTICS stat ON n, m FROM it; CREATE POLICY unused ON it USING (false)`},
 	{sql: `INSERT INTO pg_depend SELECT 'pg_namespace'::regclass, 'app'::regnamespace, 0, 'pg_class'::regclass, 'it'::regclass, 0, 'n'`, refused: "does not know that kind of object"},
@@ -241,6 +242,7 @@ func TestFeatures(t *testing.T) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Log(f.sql)
 			d.exec(t, "DELETE FROM pg_depend WHERE classid = 'pg_namespace'::regclass AND objid = 'app'::regnamespace")
+			d.exec(t, "DROP PUBLICATION IF EXISTS others") // it would include the new tables
 			d.exec(t, baseTables+f.sql)
 			switch err := running.CheckSchema(t.Context()); {
 			case (err == nil) != (f.fatal+f.refused+f.option == ""):
