@@ -87,8 +87,8 @@ func TestCheckRestoreRejectsClientThatIsTooNew(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "pg_restore"), []byte("#!/bin/sh\necho 'pg_restore (PostgreSQL) 17.6'\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	t.Setenv(pgbin.Env, dir)
 	target := openBare(t, devpostgres.Test(t).NewDatabase(t))
+	t.Setenv(pgbin.Env, dir) // after the server has started, because it would look for its binaries there
 	_, rejected := target.pool.Exec(t.Context(), "SET transaction_timeout = 0")
 	switch err := CheckRestore(t.Context(), target, 15); {
 	case rejected == nil && err != nil:

@@ -235,7 +235,8 @@ INSERT INTO login VALUES ('kim', 5, 9, 'hash', true), ('lee', 5, 9, 'hash', true
 
 func TestCreateNeverOverwritesRow(t *testing.T) {
 	purse := existing(t, "purse", "owner text key", "cents integer")
-	target := withTables(t, devpostgres.Test(t).NewDatabase(t), `CREATE COLLATION anycase (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+	// Old versions of ICU ignore the attributes in a language tag, such as und-u-ks-level2.
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t), `CREATE COLLATION anycase (provider = icu, locale = '@colStrength=secondary', deterministic = false);
 CREATE TABLE purse (owner text COLLATE anycase PRIMARY KEY, cents int NOT NULL); INSERT INTO purse VALUES ('anna', 500), ('bert', 200), ('carl', 300)`, purse)
 	sift(t, target, put(t, purse, created, "ANNA", 0), put(t, purse, created, "bert", 0), put(t, purse, created, "carl", 0), remove(purse, "carl"), put(t, purse, created, "dora", 0))
 	sift(t, target, put(t, purse, updated, "ANNA", 1), put(t, purse, replaced, "bert", 1))
