@@ -58,16 +58,12 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	r := &runner{packages: packages, start: time.Now(), out: os.Stdout, strict: len(args) > 0 || os.Getenv("CI") != ""}
+	r := &runner{packages: packages, versioned: map[versions]servers{}, start: time.Now(), out: os.Stdout, strict: len(args) > 0 || os.Getenv("CI") != ""}
 	if r.strict {
 		r.env = append(r.env, "CI=true")
 	}
 	if os.Getenv(devpostgres.EnvPostgres) == "" {
-		s, err := devpostgres.Start(ctx, devpostgres.Config{
-			// Several packages run concurrently, and their databases are short-lived.
-			Settings: map[string]string{"max_connections": "500", "autovacuum": "off"},
-			Progress: func(what string) { fmt.Println(what) },
-		})
+		s, err := devpostgres.Start(ctx, sharedPostgres())
 		if err != nil {
 			return err
 		}
@@ -83,11 +79,22 @@ func run(ctx context.Context, args []string) error {
 		for _, c := range s.calls {
 			g.Go(func() error { return r.test(ctx, c, width) })
 		}
-		if err := g.Wait(); err != nil {
+		err := g.Wait()
+		r.stopVersions()
+		if err != nil {
 			return err
 		}
 	}
 	return r.summary()
+}
+
+// sharedPostgres returns the configuration of a server that all packages share.
+func sharedPostgres() devpostgres.Config {
+	return devpostgres.Config{
+		// Several packages run concurrently, and their databases are short-lived.
+		Settings: map[string]string{"max_connections": "500", "autovacuum": "off"},
+		Progress: func(what string) { fmt.Println(what) },
+	}
 }
 
 // runner runs test commands and collects their results.
@@ -98,8 +105,9 @@ type runner struct {
 	// strict makes a missing program or server a failure instead of a skip.
 	strict bool
 
-	starting sync.Mutex // guards kafka
-	kafka    *devbroker.Kafka
+	starting  sync.Mutex // guards kafka and versioned
+	kafka     *devbroker.Kafka
+	versioned map[versions]servers
 
 	mu     sync.Mutex // guards the fields below
 	out    io.Writer
@@ -121,7 +129,13 @@ type timing struct {
 
 func (r *runner) test(ctx context.Context, c call, width int) error {
 	env := slices.Concat(os.Environ(), r.env, c.env)
-	if c.kafka {
+	if c.versions != (versions{}) {
+		addresses, err := r.startVersions(ctx, c)
+		if err != nil {
+			return err
+		}
+		env = append(env, addresses...)
+	} else if c.kafka {
 		if err := r.startKafka(ctx); err != nil && !r.strict {
 			r.say("SKIPPED, NOT TESTED on Apache Kafka: %v\n", err)
 			return nil

@@ -33,6 +33,8 @@ type call struct {
 	// If alone is true, all calls of the slice run one at a time. Otherwise, tests that compile
 	// programs and start brokers would not get enough CPU time.
 	alone bool
+	// versions, if not zero, gives the call servers of these versions instead of the default ones.
+	versions versions
 }
 
 // platformPackages lists the packages that the test slice named "race-platform" runs with the race detector.
@@ -119,6 +121,8 @@ var all = []slice{
 		{packages: []string{"internal/node", "examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
 		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"}, flags: []string{"-race"}, kafka: true},
 	}},
+	{"oldest", "the tests that depend on the servers, on their oldest supported versions", slices.Concat(oldest.calls(), oldest.backups())},
+	{"newest", "the tests that depend on the servers, on their newest supported versions", slices.Concat(newest.calls(), newestDump.backups())},
 	{"simulation", "10,000 seeds of the simulation, and its negative controls", []call{{
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
 	}, {
