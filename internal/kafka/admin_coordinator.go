@@ -45,7 +45,8 @@ func (a *Admin) askCoordinator(ctx context.Context, request coordinatorRequest) 
 		c.requests.Done()
 
 		e, ok := errors.AsType[kafka.Error](err)
-		if !ok || !isLeaderChange(e) && !isCoordinatorChange(e) {
+		// Even with coordinatorTimeout, the library can report a timeout while ctx still has time left.
+		if !ok || !isLeaderChange(e) && !isCoordinatorChange(e) && e.Code() != kafka.ErrTimedOut {
 			return err
 		}
 		if e.Code() == kafka.ErrNotCoordinator {
