@@ -26,9 +26,12 @@ ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, parti
 	selectRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	listRejected   = `SELECT concern, key, reason, since FROM ` + rejectedTable + ` ORDER BY since, concern, key`
 
-	// lockRejected locks rejected changes for a retry, skipping any that another process is
-	// retrying. A writer that has a newer change for the same instance accesses this table before
-	// the instance's row, so it is blocked until the retry ends.
+	// retryLock is the advisory lock that serializes retries. Without it, a retry would skip the
+	// rows that another one has locked, and report them as still rejected.
+	retryLock = 0x726b6379_72747279
+	// lockRejected locks rejected changes for a retry, skipping any that a writer is replacing. A
+	// writer that has a newer change for the same instance accesses this table before the
+	// instance's row, so it is blocked until the retry ends.
 	lockRejected = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
 WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOCKED`
 	// deleteRejected removes the rejected changes of instances whose rows are being written.
@@ -208,6 +211,9 @@ func (t *Target) RetryRejected(ctx context.Context) ([]storage.RejectedRow, erro
 // for the others.
 func (t *Target) retry(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, "SELECT pg_advisory_xact_lock($1)", int64(retryLock)); err != nil {
 		return err
 	}
 	rows, err := tx.Query(ctx, lockRejected, slices.Collect(maps.Keys(t.tables)))

@@ -1,11 +1,13 @@
 package pg
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -94,6 +96,41 @@ func TestRejectedRowsAreSifted(t *testing.T) {
 	retryRejected(t, target)
 	wantRows(t, target, "b c d e f", "b")
 	wantRejected(t, target, "")
+}
+
+// An operator's retry that coincides with a worker's must not report the worker's rows as rejected.
+func TestRetryWaitsForAnotherRetry(t *testing.T) {
+	k, ctx := storagetest.NewKind(), t.Context()
+	target := constrained(t, k, decent)
+	sift(t, target, batch(storagetest.First, named(k, "a", "rude")))
+	execute(t, target.cfg.DSN, "ALTER TABLE first DROP CONSTRAINT decent")
+	first, err := target.pool.Begin(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = first.Rollback(context.WithoutCancel(ctx)) }()
+	if err := target.retry(ctx, first); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := first.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = 0"); err != nil {
+		t.Fatal(err)
+	}
+	second := make(chan error, 1)
+	go func() {
+		left, err := target.RetryRejected(ctx)
+		if len(left) > 0 {
+			err = fmt.Errorf("still rejected: %v", left)
+		}
+		second <- err
+	}()
+	const waits = `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock')`
+	for len(second) == 0 && !query[bool](t, target, waits) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if err := errors.Join(first.Commit(ctx), <-second); err != nil {
+		t.Error(err)
+	}
+	wantRows(t, target, "a", "")
 }
 
 // A deferred constraint fails only the COMMIT, but its row is found like any other.
