@@ -212,16 +212,19 @@ func (a *Admin) Brokers(ctx context.Context) (int, error) {
 
 // DeleteRecordsBefore truncates each partition, deleting the records below the given offset. If the
 // brokers do not allow that, the error wraps ErrDeleteDenied.
-func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.TopicPartition]int64) (err error) {
-	defer func() {
-		if err != nil {
-			a.forgetLeaders(slices.Collect(maps.Keys(before)))
-			err = deleteError(err)
-		}
-	}()
-	if err := a.locate(ctx, slices.Collect(maps.Keys(before))); err != nil {
-		return err
+func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.TopicPartition]int64) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
+	defer cancel()
+	err := a.askLeaders(ctx, slices.Collect(maps.Keys(before)), func(ctx context.Context) error {
+		return a.deleteRecordsOnce(ctx, before)
+	})
+	if err != nil {
+		return deleteError(err)
 	}
+	return nil
+}
+
+func (a *Admin) deleteRecordsOnce(ctx context.Context, before map[record.TopicPartition]int64) error {
 	tps := make([]kafka.TopicPartition, 0, len(before))
 	for tp, offset := range before {
 		tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(offset)})
@@ -317,39 +320,14 @@ func (a *Admin) forgetLeaders(tps []record.TopicPartition) {
 	}
 }
 
-func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (map[record.TopicPartition]int64, error) {
-	for {
-		if err := a.locate(ctx, tps); err != nil {
-			return nil, err
+func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (out map[record.TopicPartition]int64, err error) {
+	err = a.askLeaders(ctx, tps, func(ctx context.Context) (err error) {
+		if out, err = a.offsetsOnce(ctx, tps, spec, options...); err != nil {
+			return fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
 		}
-		out, err := a.offsetsOnce(ctx, tps, spec, options...)
-		if err == nil {
-			return out, nil
-		}
-		a.forgetLeaders(tps)
-		err = fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
-		// Retry only if leadership is changing.
-		if e, ok := errors.AsType[kafka.Error](err); !ok || !isLeaderChange(e) {
-			return nil, err
-		}
-		select {
-		case <-ctx.Done():
-			return nil, errors.Join(ctx.Err(), err)
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-}
-
-// isLeaderChange reports whether e is a transient error of the kind seen while a partition's leader
-// changes.
-func isLeaderChange(e kafka.Error) bool {
-	switch e.Code() {
-	case kafka.ErrNotLeaderForPartition, kafka.ErrLeaderNotAvailable, kafka.ErrFencedLeaderEpoch, kafka.ErrUnknownLeaderEpoch,
-		kafka.ErrOffsetNotAvailable, kafka.ErrReplicaNotAvailable, kafka.ErrTransport:
-		return true
-	default:
-		return false
-	}
+		return nil
+	})
+	return out, err
 }
 
 func (a *Admin) offsetsOnce(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption) (map[record.TopicPartition]int64, error) {

@@ -118,7 +118,9 @@ func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]m
 	for i, t := range topics {
 		request[i] = kafka.ConfigResource{Type: kafka.ResourceTopic, Name: t}
 	}
-	results, err := a.a.DescribeConfigs(ctx, request, kafka.SetAdminRequestTimeout(timeout(ctx)))
+	results, err := askController(ctx, a, func(ctx context.Context) ([]kafka.ConfigResourceResult, error) {
+		return a.a.DescribeConfigs(ctx, request, kafka.SetAdminRequestTimeout(timeout(ctx)))
+	})
 	if err != nil {
 		return nil, fmt.Errorf("kafka: settings of topics at %s: %w", a.cfg.Bootstrap, err)
 	}
@@ -161,7 +163,7 @@ func (a *Admin) OffsetsSince(ctx context.Context, tps []record.TopicPartition, a
 // in another cluster, or one that was deleted and recreated. The id is empty if the brokers do not
 // support topic ids.
 func (a *Admin) TopicID(ctx context.Context, topic string) (string, error) {
-	found, err := a.a.DescribeTopics(ctx, kafka.NewTopicCollectionOfTopicNames([]string{topic}), kafka.SetAdminRequestTimeout(timeout(ctx)))
+	found, err := a.describeTopics(ctx, []string{topic})
 	if err == nil && len(found.TopicDescriptions) != 1 {
 		err = fmt.Errorf("got %d topic descriptions, want 1", len(found.TopicDescriptions))
 	}
@@ -203,7 +205,10 @@ func (a *Admin) VisibleTopics(ctx context.Context, topics []string) ([]string, e
 func (a *Admin) listVisible(ctx context.Context, topics []string) error {
 	// Wait for a connection first, because the GetMetadata call below cannot be cancelled. Use DescribeCluster for
 	// that rather than Admin.Brokers, for which the library would also list all topics.
-	if _, err := a.a.DescribeCluster(ctx, kafka.SetAdminRequestTimeout(timeout(ctx))); err != nil {
+	_, err := askController(ctx, a, func(ctx context.Context) (kafka.DescribeClusterResult, error) {
+		return a.a.DescribeCluster(ctx, kafka.SetAdminRequestTimeout(timeout(ctx)))
+	})
+	if err != nil {
 		return fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
 	}
 	meta, err := a.a.GetMetadata(nil, true, int(timeout(ctx).Milliseconds()))
@@ -229,7 +234,7 @@ func (a *Admin) TopicIDs(ctx context.Context, topics []string) (map[string]strin
 	if len(topics) == 0 {
 		return map[string]string{}, nil
 	}
-	found, err := a.a.DescribeTopics(ctx, kafka.NewTopicCollectionOfTopicNames(topics), kafka.SetAdminRequestTimeout(timeout(ctx)))
+	found, err := a.describeTopics(ctx, topics)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: topics at %s: %w", a.cfg.Bootstrap, err)
 	}
@@ -240,6 +245,12 @@ func (a *Admin) TopicIDs(ctx context.Context, topics []string) (map[string]strin
 		}
 	}
 	return ids, nil
+}
+
+func (a *Admin) describeTopics(ctx context.Context, topics []string) (kafka.DescribeTopicsResult, error) {
+	return askController(ctx, a, func(ctx context.Context) (kafka.DescribeTopicsResult, error) {
+		return a.a.DescribeTopics(ctx, kafka.NewTopicCollectionOfTopicNames(topics), kafka.SetAdminRequestTimeout(timeout(ctx)))
+	})
 }
 
 // idText formats a topic id, and returns "" for the zero id.

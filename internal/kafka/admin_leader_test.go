@@ -63,6 +63,80 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	}
 }
 
+// When a broker dies, the others list it as a leader, coordinator or controller until its session expires. Requests
+// that are made before and after that must reach the successor, instead of waiting for the dead broker.
+func TestRequestsOutliveABroker(t *testing.T) {
+	t.Parallel()
+	endOffsets := func(ctx context.Context, b *fixture) error {
+		_, err := b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)})
+		return err
+	}
+	deleteRecords := func(ctx context.Context, b *fixture) error {
+		return b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): 0})
+	}
+	describeGroups := func(ctx context.Context, b *fixture) error {
+		_, err := b.admin.DescribeGroups(ctx, []string{"g"})
+		return err
+	}
+	topicID := func(ctx context.Context, b *fixture) error {
+		_, err := b.admin.TopicID(ctx, b.topic)
+		return err
+	}
+	for name, tc := range map[string]struct {
+		request func(context.Context, *fixture) error
+		// early makes the request while the dead broker is still listed.
+		early bool
+		// replace gives the dead broker's id to a new one, because kfake never elects another controller.
+		replace bool
+	}{
+		"leader":            {request: endOffsets},
+		"leader, early":     {request: endOffsets, early: true},
+		"truncation, early": {request: deleteRecords, early: true},
+		"coordinator":       {request: describeGroups},
+		"controller, early": {request: topicID, early: true, replace: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			const victim = 1 // kfake makes its last broker the controller
+			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(2)))
+			t.Cleanup(cluster.Close)
+			cfg := kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}
+			b := newFixtureOn(t, cfg, 1)
+			noError(t, cluster.MoveTopicPartition(b.topic, 0, victim))
+			for cluster.CoordinatorFor("g") != victim {
+				cluster.RehashCoordinators()
+			}
+			noError(t, tc.request(within(t, time.Minute), b)) // fills the library's caches
+
+			var replaced, dropped atomic.Bool
+			cluster.Control(func(kmsg.Request) (kmsg.Response, error, bool) {
+				cluster.KeepControl()
+				if cluster.CurrentNode() != victim || replaced.Load() {
+					return nil, nil, false
+				}
+				dropped.Store(true)
+				return nil, errors.New("the broker is dead"), true
+			})
+			ctx := within(t, 25*time.Second) // less than the library's timeout
+			var requests errgroup.Group
+			if tc.early {
+				requests.Go(func() error { return tc.request(ctx, b) })
+				await(ctx, t, "a request to the dead broker", dropped.Load)
+				time.Sleep(500 * time.Millisecond) // lets the library refresh its metadata too early
+			}
+			noError(t, cluster.RemoveNode(victim))
+			if tc.replace {
+				replaced.Store(true)
+				_, _, err := cluster.AddNode(victim, 0)
+				noError(t, err)
+			}
+			noError(t, requests.Wait())
+			must[int](t)(b.admin.Brokers(ctx)) // makes the library drop the dead broker
+			noError(t, tc.request(ctx, b))
+		})
+	}
+}
+
 // librdkafka reports no error for a partition whose leader has returned nothing. The request must be
 // repeated.
 func TestOffsetsWithoutAResponseAreRequestedAgain(t *testing.T) {
