@@ -28,9 +28,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
 func main() {
@@ -58,19 +55,10 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	r := &runner{packages: packages, versioned: map[versions]servers{}, start: time.Now(), out: os.Stdout, strict: len(args) > 0 || os.Getenv("CI") != ""}
+	r := &runner{packages: packages, running: map[versions]*servers{}, start: time.Now(), out: os.Stdout, strict: len(args) > 0 || os.Getenv("CI") != ""}
 	if r.strict {
 		r.env = append(r.env, "CI=true")
 	}
-	if os.Getenv(devpostgres.EnvPostgres) == "" {
-		s, err := devpostgres.Start(ctx, sharedPostgres())
-		if err != nil {
-			return err
-		}
-		defer func() { _ = s.Stop() }()
-		r.env = append(r.env, devpostgres.EnvPostgres+"="+s.DSN())
-	}
-	defer r.stopKafka()
 	for _, s := range todo {
 		r.say("== %s: %s (%.0fs)\n", s.name, s.what, time.Since(r.start).Seconds())
 		calls, width := s.width()
@@ -80,21 +68,12 @@ func run(ctx context.Context, args []string) error {
 			g.Go(func() error { return r.test(ctx, c, width) })
 		}
 		err := g.Wait()
-		r.stopVersions()
+		r.stopServers()
 		if err != nil {
 			return err
 		}
 	}
 	return r.summary()
-}
-
-// sharedPostgres returns the configuration of a server that all packages share.
-func sharedPostgres() devpostgres.Config {
-	return devpostgres.Config{
-		// Several packages run concurrently, and their databases are short-lived.
-		Settings: map[string]string{"max_connections": "500", "autovacuum": "off"},
-		Progress: func(what string) { fmt.Println(what) },
-	}
 }
 
 // runner runs test commands and collects their results.
@@ -105,9 +84,8 @@ type runner struct {
 	// strict makes a missing program or server a failure instead of a skip.
 	strict bool
 
-	starting  sync.Mutex // guards kafka and versioned
-	kafka     *devbroker.Kafka
-	versioned map[versions]servers
+	starting sync.Mutex // guards running
+	running  map[versions]*servers
 
 	mu     sync.Mutex // guards the fields below
 	out    io.Writer
@@ -128,21 +106,13 @@ type timing struct {
 }
 
 func (r *runner) test(ctx context.Context, c call, width int) error {
-	env := slices.Concat(os.Environ(), r.env, c.env)
-	if c.versions != (versions{}) {
-		addresses, err := r.startVersions(ctx, c)
-		if err != nil {
-			return err
-		}
-		env = append(env, addresses...)
-	} else if c.kafka {
-		if err := r.startKafka(ctx); err != nil && !r.strict {
-			r.say("SKIPPED, NOT TESTED on Apache Kafka: %v\n", err)
-			return nil
-		} else if err != nil {
-			return err
-		}
-		env = append(env, devbroker.EnvKafka+"="+r.kafka.Bootstrap())
+	addresses, err := r.startServers(ctx, c)
+	if errors.Is(err, errNoKafka) && !r.strict {
+		r.say("SKIPPED, NOT TESTED: %v\n", err)
+		return nil
+	}
+	if err != nil {
+		return err
 	}
 	args := c.command(r.packages, width)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...) //nolint:gosec // the commands are defined in slices.go
@@ -150,13 +120,13 @@ func (r *runner) test(ctx context.Context, c call, width int) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
 	cmd.WaitDelay = 20 * time.Second
-	cmd.Env = env
+	cmd.Env = slices.Concat(os.Environ(), r.env, c.env, addresses)
 	out, in := io.Pipe()
 	cmd.Stdout, cmd.Stderr = in, in
 	read := make(chan error, 1)
 	go func() { read <- r.read(out, c) }()
 	begun := time.Now()
-	err := cmd.Run()
+	err = cmd.Run()
 	_ = in.Close()
 	if state := cmd.ProcessState; state != nil {
 		r.say("-- %s: %.0fs, with %.0fs of CPU\n", c.title(), time.Since(begun).Seconds(), (state.UserTime() + state.SystemTime()).Seconds())
@@ -173,21 +143,6 @@ func (r *runner) test(ctx context.Context, c call, width int) error {
 		}
 	}
 	return nil
-}
-
-func (r *runner) startKafka(ctx context.Context) (err error) {
-	r.starting.Lock()
-	defer r.starting.Unlock()
-	if r.kafka == nil {
-		r.kafka, err = devbroker.StartKafka(ctx, devbroker.KafkaConfig{})
-	}
-	return err
-}
-
-func (r *runner) stopKafka() {
-	if r.kafka != nil {
-		_ = r.kafka.Close()
-	}
 }
 
 // read copies a command's output one package at a time. It records each package's duration, and the

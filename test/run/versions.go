@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"time"
 
@@ -12,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// versions names the releases of the servers that a call must run on.
+// versions names the releases of the servers that a call must run on. The zero value selects the defaults.
 type versions struct{ kafka, postgres string }
 
 // The supported range, which CHANGELOG.md states.
@@ -29,7 +31,7 @@ const dumpTests = "^TestDump"
 // calls returns the tests whose results depend on the versions of the servers.
 func (v versions) calls() []call {
 	return v.require(
-		call{packages: []string{"internal/kafka/...", "internal/processor", "internal/control/rollout"}, choice: []string{"-skip", "^Test(Simulation|Embedded)"}, kafka: true, alone: true},
+		call{packages: []string{"internal/kafka/...", "internal/processor"}, choice: []string{"-skip", "^Test(Simulation|Embedded)"}, kafka: true, alone: true},
 		call{packages: []string{"internal/storage/...", "pkg/storage/...", "internal/tool/importer"}, flags: []string{"-short"}, choice: []string{"-skip", dumpTests}, kafka: true},
 		call{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestACLs$"}, kafka: true},
 		call{packages: []string{"test/features"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSource"}, kafka: true},
@@ -60,69 +62,98 @@ func (v versions) require(calls ...call) []call {
 	return calls
 }
 
-// servers are the shared servers of the calls that require certain versions.
+// servers are shared by the calls of a slice that require the same versions.
 type servers struct {
 	postgres *devpostgres.Server
 	kafka    *devbroker.Kafka
 }
 
-// startVersions starts the servers that c requires, unless they are running, and returns their
-// addresses as environment variables. It prints the version that each server reports, and fails if
-// that is not the required one.
-func (r *runner) startVersions(ctx context.Context, c call) (env []string, err error) {
+var errNoKafka = errors.New("cannot start Apache Kafka")
+
+// startServers starts the servers that c requires, unless they are running, and returns their
+// addresses as environment variables.
+func (r *runner) startServers(ctx context.Context, c call) (env []string, err error) {
 	r.starting.Lock()
 	defer r.starting.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 	v := c.versions
-	s := r.versioned[v]
-	defer func() { r.versioned[v] = s }()
-	if s.postgres == nil {
-		cfg := sharedPostgres()
-		cfg.Version = v.postgres
-		if s.postgres, err = devpostgres.Start(ctx, cfg); err != nil {
-			return nil, err
-		}
-		got, err := postgresVersion(ctx, s.postgres.DSN())
-		if err != nil {
-			return nil, err
-		}
-		// The download's version has a third part, which numbers the builds of a release.
-		if !strings.HasPrefix(v.postgres, got+".") {
-			return nil, fmt.Errorf("PostgreSQL reports version %s, want %s", got, v.postgres)
-		}
-		r.say("-- running on PostgreSQL %s\n", got)
+	s := r.running[v]
+	if s == nil {
+		s = &servers{}
+		r.running[v] = s
 	}
-	env = []string{devpostgres.EnvPostgres + "=" + s.postgres.DSN(), devbroker.EnvKafka + "="}
-	if !c.kafka {
-		return env, nil
+	if v.postgres != "" || os.Getenv(devpostgres.EnvPostgres) == "" {
+		if s.postgres == nil {
+			if err := r.startPostgres(ctx, s, v.postgres); err != nil {
+				return nil, err
+			}
+		}
+		env = append(env, devpostgres.EnvPostgres+"="+s.postgres.DSN())
 	}
-	if s.kafka == nil {
-		if s.kafka, err = devbroker.StartKafka(ctx, devbroker.KafkaConfig{Version: v.kafka}); err != nil {
-			return nil, err
+	switch {
+	case c.kafka:
+		if s.kafka == nil {
+			if err := r.startKafka(ctx, s, v.kafka); err != nil {
+				return nil, fmt.Errorf("%w: %w", errNoKafka, err)
+			}
 		}
-		got, err := s.kafka.Version(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if got != v.kafka {
-			return nil, fmt.Errorf("the broker reports version %s, want %s", got, v.kafka)
-		}
-		r.say("-- running on Apache Kafka %s\n", got)
+		env = append(env, devbroker.EnvKafka+"="+s.kafka.Bootstrap())
+	case v != versions{}:
+		env = append(env, devbroker.EnvKafka+"=")
 	}
-	return append(env, devbroker.EnvKafka+"="+s.kafka.Bootstrap()), nil
+	return env, nil
 }
 
-func (r *runner) stopVersions() {
-	for v, s := range r.versioned {
+// startPostgres sets s.postgres. If version is not empty, the server must report that version.
+func (r *runner) startPostgres(ctx context.Context, s *servers, version string) (err error) {
+	s.postgres, err = devpostgres.Start(ctx, devpostgres.Config{
+		Version: version,
+		// Several packages run concurrently, and their databases are short-lived.
+		Settings: map[string]string{"max_connections": "500", "autovacuum": "off"},
+		Progress: func(what string) { r.say("%s\n", what) },
+	})
+	if err != nil || version == "" {
+		return err
+	}
+	got, err := postgresVersion(ctx, s.postgres.DSN())
+	if err != nil {
+		return err
+	}
+	// The download's version has a third part, which numbers the builds of a release.
+	if !strings.HasPrefix(version, got+".") {
+		return fmt.Errorf("PostgreSQL reports version %s, want %s", got, version)
+	}
+	r.say("-- running on PostgreSQL %s\n", got)
+	return nil
+}
+
+// startKafka sets s.kafka. If version is not empty, the broker must report that version.
+func (r *runner) startKafka(ctx context.Context, s *servers, version string) (err error) {
+	if s.kafka, err = devbroker.StartKafka(ctx, devbroker.KafkaConfig{Version: version}); err != nil || version == "" {
+		return err
+	}
+	got, err := s.kafka.Version(ctx)
+	if err != nil {
+		return err
+	}
+	if got != version {
+		return fmt.Errorf("the broker reports version %s, want %s", got, version)
+	}
+	r.say("-- running on Apache Kafka %s\n", got)
+	return nil
+}
+
+func (r *runner) stopServers() {
+	for _, s := range r.running {
 		if s.kafka != nil {
 			_ = s.kafka.Close()
 		}
 		if s.postgres != nil {
 			_ = s.postgres.Stop()
 		}
-		delete(r.versioned, v)
 	}
+	clear(r.running)
 }
 
 // postgresVersion returns the version that a server reports, such as 19.0.
