@@ -1,12 +1,13 @@
 package faults
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -86,8 +87,7 @@ func (s *soakRun) processFaults() []soakFault {
 			}},
 			soakFault{name: "worker frozen at " + string(point), victims: s.workers, begin: func(r *resident) func() {
 				s.spring(r, trap{FreezeAt: at})
-				r.signal(syscall.SIGSTOP)
-				return func() { r.signal(syscall.SIGCONT) }
+				return freeze(r)
 			}},
 		)
 	}
@@ -103,10 +103,19 @@ func (s *soakRun) spring(r *resident, t trap) {
 		s.must(os.Rename(r.trapFile+".next", r.trapFile))
 		r.signal(syscall.SIGUSR2)
 	}
-	fired := func() int { return strings.Count(r.log(64<<20), "\nchaos: ") }
-	before := fired()
+	log, err := os.Open(r.logFile)
+	s.must(err)
+	defer log.Close()
+	_, err = log.Seek(0, io.SeekEnd)
+	s.must(err)
+	var since bytes.Buffer // what the process has logged since then
+	fired := func() bool {
+		_, err := since.ReadFrom(log)
+		s.must(err)
+		return bytes.HasPrefix(since.Bytes(), []byte("chaos: ")) || bytes.Contains(since.Bytes(), []byte("\nchaos: "))
+	}
 	set(t)
-	for end := time.Now().Add(session); fired() == before; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(session); !fired(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
 			s.missed++
 			never := map[failpoint.Name]int{} // a count of 0 is never reached

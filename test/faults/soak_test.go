@@ -199,7 +199,7 @@ func (s *soakRun) load() *load { return s.rounds[len(s.rounds)-1] }
 
 func (s *soakRun) elapsed() time.Duration { return time.Since(s.began).Round(time.Second) }
 
-// startRound starts clients on new instances, and then stops those of the previous round.
+// startRound starts clients on new instances, and then stops the previous round.
 func (s *soakRun) startRound() {
 	n := s.verified + len(s.rounds)
 	l := newLoad(s.t, *seed+uint64(n), s.edgeProcesses()...)
