@@ -20,6 +20,15 @@ WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND pg_table_is_visible(c
 AND NOT starts_with(c.relname, 'rkcy_') AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
 ORDER BY c.relname`
 
+// read reads the named tables, and checks c.Choices against them.
+func (c Config) read(ctx context.Context, names []string) ([]Table, error) {
+	tables, err := Read(ctx, c.DSN, names...)
+	if err != nil {
+		return nil, err
+	}
+	return tables, c.check(tables)
+}
+
 // Select returns the messages for c.Tables. If that is empty, it returns the messages for all tables on the search
 // path that can be imported, and the reasons why the others cannot.
 func (c Config) Select(ctx context.Context) (messages []Message, skipped []string, err error) {
@@ -29,11 +38,8 @@ func (c Config) Select(ctx context.Context) (messages []Message, skipped []strin
 			return nil, nil, err
 		}
 	}
-	tables, err := Read(ctx, c.DSN, names...)
+	tables, err := c.read(ctx, names)
 	if err != nil {
-		return nil, nil, err
-	}
-	if err := c.check(tables); err != nil {
 		return nil, nil, err
 	}
 	refused := func(m Message) bool { return len(m.Refused) > 0 }

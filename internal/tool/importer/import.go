@@ -68,11 +68,8 @@ func (c Config) write(ctx context.Context, file string, stdout io.Writer) error 
 	if err != nil {
 		return refuse("go.mod not found; run this command in the project's root directory")
 	}
-	tables, err := Read(ctx, c.DSN, c.Tables...)
+	tables, err := c.read(ctx, c.Tables)
 	if err != nil {
-		return err
-	}
-	if err := c.check(tables); err != nil {
 		return err
 	}
 	messages := Decide(tables, c.Choices)
