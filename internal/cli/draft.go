@@ -81,7 +81,7 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 		return fmt.Errorf("storage target %s: %w", primary.GetName(), err)
 	}
 	if text == "" {
-		_, err := terminal.Fprintf(cmd.OutOrStdout(), "%s: the schema is up to date\n", primary.GetName())
+		_, err := terminal.Fprintf(cmd.OutOrStdout(), "%s: the schema is up to date; if you changed a .proto file, generate the code and rebuild first\n", primary.GetName())
 		return err
 	}
 	if dir == "" {

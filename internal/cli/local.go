@@ -2,6 +2,7 @@ package cli
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -71,8 +72,11 @@ func localEdge(app string) (string, error) {
 	return at.GRPC, nil
 }
 
-// brokersHint returns advice to print when the brokers are unreachable.
-func brokersHint(app string) string {
+// brokersHint returns advice to print when a command fails with err because the brokers are unreachable.
+func brokersHint(app string, err error) string {
+	if _, ok := errors.AsType[embeddedError](err); ok {
+		return "The embedded broker did not respond. Check that the machine is not overloaded and allows connections on loopback."
+	}
 	if at, ok := LocalRun(app); ok && at.Kafka != "" {
 		return fmt.Sprintf("To use the broker of the embedded run in this directory, add --kafka %s.", at.Kafka)
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -53,10 +54,13 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(run, databaseDir), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if hint := brokersHint("game"); !strings.Contains(hint, "Start it again with: game run --embedded") {
+	if hint := brokersHint("game", nil); !strings.Contains(hint, "Start it again with: game run --embedded") {
 		t.Errorf("hint for a stopped run: %s", hint)
 	}
-	if hint := brokersHint("shop"); !strings.Contains(hint, "the directory where you started it, which contains .shop") {
+	if text := formatError("game", embeddedError{&kafka.UnreachableError{Err: context.DeadlineExceeded}}); !strings.Contains(text, "The embedded broker did not respond") {
+		t.Errorf("the embedded run itself failed with %q", text)
+	}
+	if hint := brokersHint("shop", nil); !strings.Contains(hint, "the directory where you started it, which contains .shop") {
 		t.Errorf("hint for a directory without a run: %s", hint)
 	}
 	if at, err := localEdge("game"); at != "" || err != nil {

@@ -70,7 +70,7 @@ func formatError(name string, err error) string {
 		return text
 	}
 	if _, ok := errors.AsType[*kafka.UnreachableError](err); ok {
-		text += "\n" + brokersHint(name)
+		text += "\n" + brokersHint(name, err)
 	}
 	lines := strings.Split(name+": "+text, "\n")
 	for i, l := range lines[1:] {

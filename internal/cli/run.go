@@ -20,7 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -227,7 +226,11 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 		if err != nil {
 			return interrupted(ctx, err)
 		}
-		defer func() { err = errors.Join(ownBrokerError(err), servers.stop()) }()
+		defer func() {
+			if err = errors.Join(err, servers.stop()); err != nil {
+				err = embeddedError{err}
+			}
+		}()
 		useEmbeddedServers(&cfg, servers.bootstrap, servers.dsn)
 		note = servers.serversPath
 	}
@@ -253,14 +256,10 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	return serve(ctx, s)
 }
 
-// ownBrokerError rewords an error that says that the embedded broker is unreachable. The usual hint
-// would tell the user to start the command that has just failed.
-func ownBrokerError(err error) error {
-	if _, ok := errors.AsType[*kafka.UnreachableError](err); ok {
-		return errors.New("the embedded broker did not respond; check that the machine is not overloaded and allows connections on loopback: " + err.Error())
-	}
-	return err
-}
+// embeddedError marks an error of a command that runs its own broker.
+type embeddedError struct{ error }
+
+func (e embeddedError) Unwrap() error { return e.error }
 
 // interrupted returns err, or an error with exitInterrupted if the startup failed because ctx was
 // cancelled.
