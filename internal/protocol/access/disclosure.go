@@ -11,8 +11,8 @@ func WithholdsMessage(code errcode.Code) bool {
 	return code == errcode.Internal || code == errcode.DataLoss || code == errcode.Unavailable
 }
 
-// IsOutcomeDetail reports whether the error detail with the given key says whether a transaction has taken effect. An
-// end user gets these details even if the message is withheld.
+// IsOutcomeDetail reports whether the error detail with the given key describes a transaction's outcome. An end user
+// gets these details even if the message is withheld.
 func IsOutcomeDetail(key string) bool {
 	return key == errdetail.Outcome || key == errdetail.Saga || key == errdetail.Kept
 }
