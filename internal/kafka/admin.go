@@ -27,7 +27,7 @@ type Admin struct {
 	authErr atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
 
 	mu           sync.Mutex
-	coordinators *coordinatorClient
+	coordinators *coordinatorClient    // nil until a request needs it
 	groups       map[string]*groupView // by group
 	located      map[string]bool       // topics whose leaders the library has looked up
 	visible      map[string]bool       // the results of VisibleTopics
@@ -54,7 +54,6 @@ func NewAdmin(cfg Config) (*Admin, error) {
 		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
 	admin := &Admin{cfg: cfg, p: p, a: a, done: make(chan struct{})}
-	admin.coordinators = &coordinatorClient{admin: admin}
 	admin.wg.Go(func() {
 		for {
 			select {
@@ -76,7 +75,7 @@ func (a *Admin) Close() {
 		g.close()
 	}
 	a.groups = nil
-	a.closeCoordinatorClient(a.coordinators)
+	a.dropCoordinatorClient(a.coordinators)
 	a.mu.Unlock()
 	close(a.done)
 	a.wg.Wait()
@@ -213,8 +212,6 @@ func (a *Admin) Brokers(ctx context.Context) (int, error) {
 // DeleteRecordsBefore truncates each partition, deleting the records below the given offset. If the
 // brokers do not allow that, the error wraps ErrDeleteDenied.
 func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.TopicPartition]int64) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
-	defer cancel()
 	err := a.askLeaders(ctx, slices.Collect(maps.Keys(before)), func(ctx context.Context) error {
 		return a.deleteRecordsOnce(ctx, before)
 	})

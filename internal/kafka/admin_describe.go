@@ -32,8 +32,8 @@ type GroupInfo struct {
 // the assignments.
 func (g GroupInfo) Stable() bool { return g.State == "Stable" }
 
-// DescribeGroups returns the members of consumer groups and their assignments. It retries until the
-// coordinators respond or ctx is done.
+// DescribeGroups returns the members of consumer groups and their assignments. It waits up to 30 s for
+// each coordinator.
 func (a *Admin) DescribeGroups(ctx context.Context, groups []string) (map[string]GroupInfo, error) {
 	out := map[string]GroupInfo{}
 	for _, group := range groups {

@@ -78,6 +78,17 @@ func TestRequestsOutliveABroker(t *testing.T) {
 		_, err := b.admin.DescribeGroups(ctx, []string{"g"})
 		return err
 	}
+	// A processor allows each call less time than one attempt may take.
+	describeImpatiently := func(ctx context.Context, b *fixture) error {
+		for {
+			short, cancel := context.WithTimeout(ctx, time.Second)
+			err := describeGroups(short, b)
+			cancel()
+			if err == nil || ctx.Err() != nil {
+				return err
+			}
+		}
+	}
 	topicID := func(ctx context.Context, b *fixture) error {
 		_, err := b.admin.TopicID(ctx, b.topic)
 		return err
@@ -89,18 +100,20 @@ func TestRequestsOutliveABroker(t *testing.T) {
 		// replace gives the dead broker's id to a new one, because kfake never elects another controller.
 		replace bool
 	}{
-		"leader":            {request: endOffsets},
-		"leader, early":     {request: endOffsets, early: true},
-		"truncation, early": {request: deleteRecords, early: true},
-		"coordinator":       {request: describeGroups},
-		"controller, early": {request: topicID, early: true, replace: true},
+		"leader":                       {request: endOffsets},
+		"leader, early":                {request: endOffsets, early: true},
+		"truncation, early":            {request: deleteRecords, early: true},
+		"coordinator":                  {request: describeGroups},
+		"coordinator, short deadlines": {request: describeImpatiently},
+		"controller, early":            {request: topicID, early: true, replace: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const victim = 1 // kfake makes its last broker the controller
 			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(2)))
 			t.Cleanup(cluster.Close)
-			cfg := kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}
+			// The victim is also the only bootstrap broker.
+			cfg := kafka.Config{Bootstrap: cluster.ListenAddrs()[victim], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}
 			b := newFixtureOn(t, cfg, 1)
 			noError(t, cluster.MoveTopicPartition(b.topic, 0, victim))
 			for cluster.CoordinatorFor("g") != victim {
@@ -256,4 +269,25 @@ func TestDescribeGroupsWaitsForACoordinator(t *testing.T) {
 	failures.Store(4) // more lookups than librdkafka makes for one request
 	_, err := b.admin.DescribeGroups(within(t, 2*time.Minute), []string{kafkatest.Name("g")})
 	noError(t, err)
+}
+
+// On a slow network, a new client needs longer to reach a coordinator than a processor allows for one call. A later
+// call must benefit from the connections that the earlier ones have made.
+func TestDescribeGroupsWithDeadlinesShorterThanConnecting(t *testing.T) {
+	t.Parallel()
+	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
+	t.Cleanup(cluster.Close)
+	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
+	cluster.ControlKey(int16(kmsg.ApiVersions), func(kmsg.Request) (kmsg.Response, error, bool) {
+		cluster.KeepControl()
+		cluster.SleepControl(func() { time.Sleep(600 * time.Millisecond) })
+		return nil, nil, false
+	})
+	ctx := within(t, time.Minute)
+	await(ctx, t, "a response", func() bool {
+		short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+		defer cancel()
+		_, err := b.admin.DescribeGroups(short, []string{"g"})
+		return err == nil
+	})
 }

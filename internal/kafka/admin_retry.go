@@ -3,7 +3,10 @@ package kafka
 import (
 	"context"
 	"errors"
+	"net"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
@@ -18,14 +21,17 @@ const (
 	retryBackoff = 20 * time.Millisecond
 )
 
-// retry calls request until it succeeds, it fails with an error that is not transient, or ctx is done. The request
-// must be safe to repeat.
+// retry calls request until it succeeds, it fails with an error that is not transient, or ctx is done, for at most
+// 30 s. An abandoned attempt can still take effect later, so requests that create, alter or delete topics must not
+// be retried.
 //
 // librdkafka sends an admin request to the leader, coordinator or controller that it has cached. If that broker is
 // dead, the request waits for it until it times out, even after another broker has taken over. So retry abandons
-// an attempt that gets no response, and calls refresh to update the cache before the next one. Each attempt may take
-// a second longer than the last, so that a slow broker can still respond.
-func retry(ctx context.Context, request func(context.Context) error, refresh func(cause error) error) error {
+// an attempt that gets no response, and calls refresh, if not nil, to update the cache before the next one. Each
+// attempt may take a second longer than the last, so that a slow broker can still respond.
+func retry(ctx context.Context, request, refresh func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
+	defer cancel()
 	for wait := firstAttempt; ; {
 		attempt, cancel := context.WithTimeout(ctx, wait)
 		err := request(attempt)
@@ -43,8 +49,10 @@ func retry(ctx context.Context, request func(context.Context) error, refresh fun
 			return errors.Join(ctx.Err(), err)
 		case <-time.After(retryBackoff):
 		}
-		if err := refresh(err); err != nil {
-			return err
+		if refresh != nil {
+			if err := refresh(ctx); err != nil {
+				return err
+			}
 		}
 	}
 }
@@ -60,7 +68,7 @@ func (a *Admin) askLeaders(ctx context.Context, tps []record.TopicPartition, req
 	if err := a.locate(ctx, tps); err != nil {
 		return err
 	}
-	err := retry(ctx, request, func(error) error {
+	err := retry(ctx, request, func(ctx context.Context) error {
 		a.forgetLeaders(tps)
 		return a.locate(ctx, tps)
 	})
@@ -70,15 +78,13 @@ func (a *Admin) askLeaders(ctx context.Context, tps []record.TopicPartition, req
 	return err
 }
 
-// askController retries a request that the library sends to the controller, for at most 30 s. With KRaft, the
-// metadata names a random broker as the controller.
+// askController retries a request that the library sends to the controller. With KRaft, the metadata
+// names a random broker as the controller.
 func askController[T any](ctx context.Context, a *Admin, request func(context.Context) (T, error)) (result T, err error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
-	defer cancel()
 	err = retry(ctx, func(ctx context.Context) (err error) {
 		result, err = request(ctx)
 		return err
-	}, func(error) error {
+	}, func(ctx context.Context) error {
 		_, err := a.metadata(ctx, false)
 		return err
 	})
@@ -90,65 +96,94 @@ func askController[T any](ctx context.Context, a *Admin, request func(context.Co
 // after freeing it (rd_kafka_admin_coord_request). The value is the maximum that the library accepts.
 const coordinatorTimeout = time.Hour
 
+// coordinatorWarmUp is the time for which a new coordinatorClient is kept after a request was abandoned. It may still
+// be connecting, and on a slow network a caller with a short deadline would otherwise never get a response.
+const coordinatorWarmUp = 5 * time.Second
+
 // coordinatorClient is the client that an Admin uses for requests to group coordinators.
 //
 // librdkafka caches the coordinator of each group. Up to at least 2.15, an admin request does not evict the entry if
 // it fails with NOT_COORDINATOR or if the cached broker is dead, and every attempt postpones its expiry. All requests
 // for the group would therefore fail or hang. The only way to clear the cache is to replace the client.
+// Closing it also discards abandoned requests, which would otherwise outlive coordinatorTimeout.
 type coordinatorClient struct {
-	// admin is the parent Admin itself, until the first replacement.
 	admin *Admin
 	// requests counts the requests in progress.
 	requests sync.WaitGroup
+	// warm is set once the client has had a response.
+	warm atomic.Bool
 }
 
-// coordinatorRequest sends a request to a group's coordinator. It must be safe to repeat.
-type coordinatorRequest func(context.Context, *kafka.AdminClient) error
-
-// askCoordinator retries a request to a group's coordinator, for at most 30 s.
-func (a *Admin) askCoordinator(ctx context.Context, request coordinatorRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
-	defer cancel()
-	var c *coordinatorClient // the client of the last attempt
+// askCoordinator retries a request to a group's coordinator.
+func (a *Admin) askCoordinator(ctx context.Context, request func(context.Context, *kafka.AdminClient) error) error {
 	return retry(ctx, func(ctx context.Context) error {
-		a.mu.Lock()
-		c = a.coordinators
-		c.requests.Add(1)
-		a.mu.Unlock()
-		defer c.requests.Done()
-		return request(ctx, c.admin.a)
-	}, func(cause error) error {
-		if e, ok := errors.AsType[kafka.Error](cause); isUnanswered(cause) || ok && e.Code() == kafka.ErrNotCoordinator {
-			return a.forgetCoordinators(c)
+		if err := ctx.Err(); err != nil {
+			return err
 		}
-		return nil
-	})
+		c, err := a.acquireCoordinatorClient(ctx)
+		if err != nil {
+			return err
+		}
+		defer c.requests.Done()
+		err = request(ctx, c.admin.a)
+		drop := func() {
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			a.dropCoordinatorClient(c)
+		}
+		// Drop the client here instead of before the next attempt, because the caller may have no time for one.
+		abandoned := isUnanswered(err) || errors.Is(err, context.Canceled)
+		switch e, ok := errors.AsType[kafka.Error](err); {
+		case abandoned && !c.warm.Load():
+			time.AfterFunc(coordinatorWarmUp, drop)
+		case abandoned || ok && e.Code() == kafka.ErrNotCoordinator:
+			drop()
+		default:
+			c.warm.Store(true)
+		}
+		return err
+	}, nil)
 }
 
-// forgetCoordinators replaces a client whose cache is stale, unless another request has already done so.
-func (a *Admin) forgetCoordinators(stale *coordinatorClient) error {
+// acquireCoordinatorClient returns the current coordinatorClient, which it creates if there is none. The caller must
+// call Done on its requests field.
+func (a *Admin) acquireCoordinatorClient(ctx context.Context) (*coordinatorClient, error) {
+	cfg := a.cfg
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.coordinators != stale {
-		return nil
+	if a.coordinators == nil {
+		// The bootstrap brokers may be dead, so add the brokers that the parent has found.
+		a.mu.Unlock()
+		meta, err := a.a.GetMetadata(nil, false, int(min(timeout(ctx), 500*time.Millisecond).Milliseconds()))
+		a.mu.Lock()
+		if err == nil {
+			for _, b := range meta.Brokers {
+				cfg.Bootstrap += "," + net.JoinHostPort(b.Host, strconv.Itoa(b.Port))
+			}
+		}
 	}
-	fresh, err := NewAdmin(a.cfg)
-	if err != nil {
-		return err
+	if a.coordinators == nil { // unless a concurrent request has created one
+		admin, err := NewAdmin(cfg)
+		if err != nil {
+			return nil, err
+		}
+		a.coordinators = &coordinatorClient{admin: admin}
 	}
-	a.coordinators = &coordinatorClient{admin: fresh}
-	a.closeCoordinatorClient(stale)
-	return nil
+	a.coordinators.requests.Add(1)
+	return a.coordinators, nil
 }
 
-// closeCoordinatorClient closes c in the background, after its requests have returned.
-func (a *Admin) closeCoordinatorClient(c *coordinatorClient) {
-	if c.admin != a {
-		a.wg.Go(func() {
-			c.requests.Wait()
-			c.admin.Close()
-		})
+// dropCoordinatorClient closes c in the background, after its requests have returned. It does nothing unless c is the
+// current client. The caller must hold a.mu.
+func (a *Admin) dropCoordinatorClient(c *coordinatorClient) {
+	if c == nil || c != a.coordinators {
+		return
 	}
+	a.coordinators = nil
+	a.wg.Go(func() {
+		c.requests.Wait()
+		c.admin.Close()
+	})
 }
 
 // isCoordinatorChange reports whether e is a transient error of the kind seen while a group's
@@ -167,7 +202,7 @@ func isCoordinatorChange(e kafka.Error) bool {
 func isLeaderChange(e kafka.Error) bool {
 	switch e.Code() {
 	case kafka.ErrNotLeaderForPartition, kafka.ErrLeaderNotAvailable, kafka.ErrFencedLeaderEpoch, kafka.ErrUnknownLeaderEpoch,
-		kafka.ErrOffsetNotAvailable, kafka.ErrReplicaNotAvailable, kafka.ErrTransport:
+		kafka.ErrOffsetNotAvailable, kafka.ErrReplicaNotAvailable, kafka.ErrTransport, kafka.ErrDestroyBroker:
 		return true
 	default:
 		return false
