@@ -115,6 +115,7 @@ func (s *soakRun) spring(r *resident, t trap) {
 		return bytes.HasPrefix(since.Bytes(), []byte("chaos: ")) || bytes.Contains(since.Bytes(), []byte("\nchaos: "))
 	}
 	set(t)
+	s.traps++
 	for end := time.Now().Add(session); !fired(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
 			s.missed++
@@ -179,6 +180,7 @@ func (s *soakRun) brokerFaults() []soakFault {
 		{name: "leaders move", target: "leaders", begin: func(*resident) func() {
 			m := startLeaderMover(s.arena, s.cluster, s.load(), source(s.rng.Uint64()))
 			m.burst()
+			s.elections++
 			return func() { m.stop(); s.moved += int(m.moved.Load()) }
 		}},
 		{name: "group coordinators move", target: "leaders", begin: func(*resident) func() {
@@ -190,7 +192,7 @@ func (s *soakRun) brokerFaults() []soakFault {
 				all[i].leader = p.replicas[(slices.Index(p.replicas, p.leader)+1)%len(p.replicas)]
 			}
 			moved, _ := s.cluster.elect(ctx, all)
-			s.moved += moved
+			s.elections, s.moved = s.elections+1, s.moved+moved
 			return func() {}
 		}},
 	}

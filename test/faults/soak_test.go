@@ -73,6 +73,10 @@ func soak(t *testing.T) {
 	if took := time.Since(s.began).Seconds(); *soakFor >= 10*time.Minute && !t.Failed() { // a short run has too few samples
 		m.check(t, took/3, float64(s.totals.ok)/took)
 	}
+	// A single election or trap may fail because of another fault, but not all of them.
+	if s.elections >= 4 && s.moved == 0 || s.traps >= 10 && s.missed == s.traps {
+		t.Errorf("faults had no effect: %d elections moved %d leaders; %d of %d traps did not fire", s.elections, s.moved, s.missed, s.traps)
+	}
 }
 
 // resident is a place in the platform that one process after another fills. The processes reach
@@ -111,13 +115,13 @@ type soakRun struct {
 	// injected counts the faults by name.
 	injected              map[string]int
 	episodes, overlapping int
-	// missed counts the faults that killed or froze a worker at an arbitrary point, because it did not
-	// reach the intended one. It may have been a standby, for example.
-	missed int
-	// moved counts the leaders that elections have changed.
-	moved           int
-	slowestRecovery time.Duration
-	began           time.Time
+	// traps counts the faults that aim at a failpoint. missed counts those that killed or froze a worker at
+	// an arbitrary point, because it did not reach the intended one. It may have been a standby, for example.
+	traps, missed int
+	// elections counts the faults that move leaders, and moved counts the leaders that they have changed.
+	elections, moved int
+	slowestRecovery  time.Duration
+	began            time.Time
 
 	// rounds holds the unverified rounds. The last one is running.
 	rounds   []*load
@@ -349,6 +353,6 @@ func (s *soakRun) summarize() {
 	for _, name := range slices.Sorted(maps.Keys(s.injected)) {
 		fmt.Fprintf(&text, "\n%5d  %s", s.injected[name], name)
 	}
-	s.t.Logf("MEASURED soak: seed %d, %v; %v; %d faults in %d episodes (%d with several faults); %d missed their failpoint; %d leaders moved; slowest recovery %v%s",
-		*seed, s.elapsed(), s.totals, s.faultCount(), s.episodes, s.overlapping, s.missed, s.moved, s.slowestRecovery, &text)
+	s.t.Logf("MEASURED soak: seed %d, %v; %v; %d faults in %d episodes (%d with several faults); %d of %d missed their failpoint; %d leaders moved; slowest recovery %v%s",
+		*seed, s.elapsed(), s.totals, s.faultCount(), s.episodes, s.overlapping, s.missed, s.traps, s.moved, s.slowestRecovery, &text)
 }
