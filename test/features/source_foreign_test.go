@@ -192,6 +192,7 @@ func TestSourceStallsAtUndecodableBatch(t *testing.T) {
 
 		const gzip, lengthEnd, checksumEnd = 1, 12, 21
 		batch := kmsg.RecordBatch{PartitionLeaderEpoch: -1, Magic: 2, Attributes: gzip, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1, NumRecords: 1, Records: []byte("not gzip")}
+		batch.MaxTimestamp = time.Now().UnixMilli() // otherwise the batch expires at once
 		raw := batch.AppendTo(nil)
 		binary.BigEndian.PutUint32(raw[lengthEnd-4:], uint32(len(raw)-lengthEnd)) //nolint:gosec // the batch is small
 		binary.BigEndian.PutUint32(raw[checksumEnd-4:], crc32.Checksum(raw[checksumEnd:], crc32.MakeTable(crc32.Castagnoli)))
