@@ -50,12 +50,12 @@ func TestNewFromDatabase(t *testing.T) {
 	_, err = conn.Exec(t.Context(), besidePgbench)
 	must(err)
 
-	flags := []string{"--from", dsn, "--dir", dir, "--replace", root(t), "--read-only", "region"}
+	flags := []string{"--from", dsn, "--dir", dir, "--replace", root(t)}
 	err = execute(t, []string{"new", "bench"}, append([]string{"--table", "label"}, flags...))
 	if _, made := os.Stat(dir); err == nil || !strings.Contains(err.Error(), "shape is not imported") || !errors.Is(made, os.ErrNotExist) {
 		t.Fatalf("with a table that cannot be imported: %v; the directory: %v", err, made)
 	}
-	must(execute(t, []string{"new", "bench"}, flags))
+	must(execute(t, []string{"new", "bench", "--read-only", "region"}, flags))
 	env := []string{"GOFLAGS=-mod=mod -ldflags=-w", "RKCY_POSTGRES_DSN=", "RKCY_KAFKA_BOOTSTRAP="}
 	if out := inProject(t, dir, env, "gofmt", "-l", "."); out != "" {
 		t.Errorf("not formatted: %s", out)
