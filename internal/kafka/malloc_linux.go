@@ -1,0 +1,38 @@
+package kafka
+
+/*
+#include <malloc.h>
+
+static void limit_malloc(int arenas, int threshold) {
+#ifdef __GLIBC__
+	mallopt(M_ARENA_MAX, arenas);
+	mallopt(M_MMAP_THRESHOLD, threshold);
+	mallopt(M_TRIM_THRESHOLD, threshold);
+#endif
+}
+*/
+import "C"
+
+import (
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+)
+
+// init makes glibc's malloc return the buffers that librdkafka has freed, unless the environment configures malloc.
+//
+// By default, glibc spreads threads over eight arenas per core of the host, and each arena may keep twice the size of
+// the largest buffer that was ever freed. Each takeover starts new threads, which fetch megabytes at a time, so a
+// process would grow with every takeover until all arenas were full. GOMEMLIMIT does not cover that memory.
+//
+// This must run early, because glibc fixes the number of arenas once a few threads have started.
+func init() {
+	if slices.ContainsFunc(os.Environ(), func(v string) bool {
+		return strings.HasPrefix(v, "MALLOC_") || strings.HasPrefix(v, "GLIBC_TUNABLES=") && strings.Contains(v, "glibc.malloc.")
+	}) {
+		return
+	}
+	const threshold = 1 << 20 // larger buffers are unmapped when freed, and an arena is trimmed if this much is free at its end
+	C.limit_malloc(C.int(max(runtime.GOMAXPROCS(0), 2)), threshold)
+}
