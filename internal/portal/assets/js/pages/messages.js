@@ -58,7 +58,8 @@ export function messages(root, r) {
 
   function take() {
     if (!running || !pending.length) return;
-    records = pending.sort((a, b) => b.time_ms - a.time_ms || b.offset - a.offset).concat(records); // the newest first
+    // Sort all records, newest first, because one partition's old records can arrive after another's new ones.
+    records = pending.concat(records).sort((a, b) => b.time_ms - a.time_ms || b.offset - a.offset);
     pending = [];
     if (records.length > most) { dropped += records.length - most; records.length = most; }
     draw();
