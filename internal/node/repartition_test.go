@@ -113,18 +113,21 @@ func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 		b.wg.Go(func() {
 			for ; ctx.Err() == nil; pace() {
 				x, y := rng.IntN(b.characters), rng.IntN(b.characters)
+				// On a slow machine, a failed repartitioning and its retry take longer than the default deadline.
+				request, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
 				var err error
 				if rng.IntN(2) == 0 || x == y {
-					_, err = b.client.FundCharacter(context.WithoutCancel(ctx), &rpgv1.FundCharacterRequest{Id: b.id(x), Currency: &rpgv1.Currency{Gold: 1}})
+					_, err = b.client.FundCharacter(request, &rpgv1.FundCharacterRequest{Id: b.id(x), Currency: &rpgv1.Currency{Gold: 1}})
 					if err == nil {
 						b.funds[x].Add(1)
 					}
 				} else {
-					_, err = b.client.Trade(context.WithoutCancel(ctx), &rpgv1.TradeRequest{
+					_, err = b.client.Trade(request, &rpgv1.TradeRequest{
 						Lhs: &rpgv1.TradeSide{CharacterId: b.id(x), Currency: &rpgv1.Currency{Gold: 1}},
 						Rhs: &rpgv1.TradeSide{CharacterId: b.id(y)},
 					})
 				}
+				cancel()
 				switch status.Code(err) {
 				case codes.OK:
 					b.done.Add(1)
@@ -234,9 +237,17 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	old := map[string]bool{} // whether each topic of the Concern "character" outlives the grace period
 	for _, c := range version.GetConfig().GetConcerns() {
-		if c.GetGeneration() != 3 || len(c.GetRetired()) != 2 || c.GetPartitions() != 3 {
-			t.Errorf("Concern %s has generation %d, %d partitions, %d former generations", c.GetName(), c.GetGeneration(), c.GetPartitions(), len(c.GetRetired()))
+		if c.GetGeneration() < 3 || len(c.GetRetired()) != 2 || c.GetPartitions() != 3 { // a failed attempt skips a number
+			t.Fatalf("Concern %s has generation %d, %d partitions, %d former generations", c.GetName(), c.GetGeneration(), c.GetPartitions(), len(c.GetRetired()))
+		}
+		if c.GetName() == "character" {
+			old[fmt.Sprintf("process.%04d", c.GetGeneration())] = true
+			for _, r := range c.GetRetired() {
+				suffix := fmt.Sprintf(".%04d", r.GetGeneration())
+				old["process"+suffix], old["state"+suffix], old["storage"+suffix] = false, false, true
+			}
 		}
 	}
 
@@ -247,7 +258,6 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	old := map[string]bool{"process.0001": false, "process.0002": false, "state.0001": false, "state.0002": false, "storage.0001": true, "storage.0002": true, "process.0003": true}
 	exist := func(after time.Duration, targets ...string) map[string]bool {
 		t.Helper()
 		if err := n.Maintenance(admin, topology.NewRouter(version.GetConfig())).DeleteRetired(t.Context(), version.GetConfig(), targets, time.Now().Add(after)); err != nil {
@@ -298,7 +308,11 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	if have := exist(week+2*time.Hour, "main"); !maps.Equal(have, old) || kept() > 0 {
 		t.Errorf("the topics are %v, and %d expired records are left; want %v and none", have, kept(), old)
 	}
-	old["storage.0001"], old["storage.0002"] = false, false
+	for name := range old {
+		if strings.HasPrefix(name, "storage.") {
+			old[name] = false
+		}
+	}
 	eventually(t, "the old storage topics are removed", func() bool { return maps.Equal(exist(2*week+time.Hour, "main"), old) })
 }
 
