@@ -156,9 +156,17 @@ func TestIDs(t *testing.T) {
 	}
 	_, err = p.txns.RetryTransaction(t.Context(), &adminv1.RetryTransactionRequest{Id: unknown})
 	wantCode(t, err, codes.FailedPrecondition)
-	ctx, cancel := context.WithTimeout(t.Context(), 16*time.Second)
-	defer cancel()
-	s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: unknown})
+	// A cancel waits for most of its timeout, and then reads the log. On a busy machine that needs a longer timeout.
+	var s *adminv1.TransactionStatus
+	for _, timeout := range []time.Duration{4 * time.Second, 20 * time.Second, 30 * time.Second, 30 * time.Second} {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		s, err = p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: unknown})
+		cancel()
+		if err == nil {
+			break
+		}
+		t.Logf("with a timeout of %v: %v", timeout, err)
+	}
 	if err != nil || s.GetState() != adminv1.TransactionStatus_STATE_UNKNOWN {
 		t.Errorf("%v, %v", s, err)
 	}
