@@ -10,6 +10,12 @@ static void limit_malloc(int arenas, int threshold) {
 	mallopt(M_TRIM_THRESHOLD, threshold);
 #endif
 }
+
+static void trim_malloc(void) {
+#ifdef __GLIBC__
+	malloc_trim(0);
+#endif
+}
 */
 import "C"
 
@@ -18,7 +24,11 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 )
+
+// trimInterval is the time between calls to trimMalloc.
+const trimInterval = 10 * time.Second
 
 // init makes glibc's malloc return the buffers that librdkafka has freed, unless the environment configures malloc.
 //
@@ -35,4 +45,12 @@ func init() {
 	}
 	const threshold = 1 << 20 // larger buffers are unmapped when freed, and an arena is trimmed if this much is free at its end
 	C.limit_malloc(C.int(max(runtime.GOMAXPROCS(0), 2)), threshold)
+	time.AfterFunc(trimInterval, trimMalloc)
+}
+
+// trimMalloc releases the free pages inside each arena, and schedules its next call. By itself, malloc releases only
+// the end of an arena, so one small allocation there can pin megabytes.
+func trimMalloc() {
+	C.trim_malloc()
+	time.AfterFunc(trimInterval, trimMalloc)
 }
