@@ -155,7 +155,7 @@ func (a *Admin) awaitTopics(ctx context.Context, specs []TopicSpec) error {
 // Topics returns the partition count of every topic except Kafka's internal ones. The count is 0 if
 // any partition of the topic has no leader.
 func (a *Admin) Topics(ctx context.Context) (map[string]int, error) {
-	meta, err := a.metadata(ctx, true)
+	meta, err := a.metadata(ctx, nil, true)
 	if err != nil {
 		return nil, err
 	}
@@ -174,23 +174,28 @@ func (a *Admin) Topics(ctx context.Context) (map[string]int, error) {
 	return out, nil
 }
 
-// metadata retries until a broker responds or ctx is done, for at most 30 s. The library's call
-// cannot be cancelled, so each attempt is limited to one second.
-func (a *Admin) metadata(ctx context.Context, topics bool) (*kafka.Metadata, error) {
+// metadata returns the cluster's metadata: that of one topic if topic is not nil, and otherwise that of all topics or
+// of none. It retries until a broker responds or ctx is done, for at most 30 s. The library's call cannot be cancelled,
+// so an attempt is limited to one second at first, and gets longer only while a connected broker is slow to respond.
+func (a *Admin) metadata(ctx context.Context, topic *string, allTopics bool) (*kafka.Metadata, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	for {
-		meta, err := a.a.GetMetadata(nil, topics, int(min(timeout(ctx), time.Second).Milliseconds()))
+	for wait := time.Second; ; {
+		meta, err := a.a.GetMetadata(topic, allTopics, int(min(timeout(ctx), wait).Milliseconds()))
 		if err == nil {
+			a.authErr.Store(nil) // an earlier failure must not explain a later outage
 			return meta, nil
 		}
 		if authErr := a.authErr.Load(); authErr != nil {
 			return nil, a.authError(*authErr)
 		}
 		e, ok := errors.AsType[kafka.Error](err)
-		transient := ok && !e.IsFatal() && (e.Code() == kafka.ErrTransport || e.Code() == kafka.ErrTimedOut || e.Code() == kafka.ErrAllBrokersDown)
+		transient := ok && !e.IsFatal() && (isLeaderChange(e) || e.Code() == kafka.ErrTimedOut || e.Code() == kafka.ErrAllBrokersDown)
 		if !transient {
 			return nil, fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
+		}
+		if isUnanswered(err) {
+			wait = min(wait+time.Second, longestAttempt)
 		}
 		select {
 		case <-ctx.Done():
@@ -202,7 +207,7 @@ func (a *Admin) metadata(ctx context.Context, topics bool) (*kafka.Metadata, err
 
 // Brokers returns the number of brokers. It also serves as a connectivity check.
 func (a *Admin) Brokers(ctx context.Context) (int, error) {
-	meta, err := a.metadata(ctx, false)
+	meta, err := a.metadata(ctx, nil, false)
 	if err != nil {
 		return 0, err
 	}
@@ -283,19 +288,15 @@ func (a *Admin) locate(ctx context.Context, tps []record.TopicPartition) error {
 		a.mu.Lock()
 		done := a.located[tp.Topic]
 		a.mu.Unlock()
-		for !done {
-			meta, err := a.a.GetMetadata(&tp.Topic, false, int(min(timeout(ctx), time.Second).Milliseconds()))
-			if done = err == nil; done {
-				if e := meta.Topics[tp.Topic].Error; deniedCode(e.Code()) || e.Code() == kafka.ErrUnknownTopicOrPart {
-					return fmt.Errorf("kafka: leaders of %s: %w", tp.Topic, denied(e))
-				}
-				break
-			}
-			select {
-			case <-ctx.Done():
-				return fmt.Errorf("kafka: leaders of %s at %s: %w", tp.Topic, a.cfg.Bootstrap, errors.Join(ctx.Err(), err))
-			case <-time.After(20 * time.Millisecond):
-			}
+		if done {
+			continue
+		}
+		meta, err := a.metadata(ctx, &tp.Topic, false)
+		if err != nil {
+			return err
+		}
+		if e := meta.Topics[tp.Topic].Error; deniedCode(e.Code()) || e.Code() == kafka.ErrUnknownTopicOrPart {
+			return fmt.Errorf("kafka: leaders of %s: %w", tp.Topic, denied(e))
 		}
 		a.mu.Lock()
 		if a.located == nil {

@@ -89,7 +89,7 @@ func groupInfo(d kafka.ConsumerGroupDescription) GroupInfo {
 // TopicReplicas returns, for each topic, the minimum number of replicas and of in-sync replicas
 // over its partitions.
 func (a *Admin) TopicReplicas(ctx context.Context) (map[string]Replicas, error) {
-	meta, err := a.metadata(ctx, true)
+	meta, err := a.metadata(ctx, nil, true)
 	if err != nil {
 		return nil, err
 	}

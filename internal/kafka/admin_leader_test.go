@@ -78,17 +78,6 @@ func TestRequestsOutliveABroker(t *testing.T) {
 		_, err := b.admin.DescribeGroups(ctx, []string{"g"})
 		return err
 	}
-	// A processor allows each call less time than one attempt may take.
-	describeImpatiently := func(ctx context.Context, b *fixture) error {
-		for {
-			short, cancel := context.WithTimeout(ctx, time.Second)
-			err := describeGroups(short, b)
-			cancel()
-			if err == nil || ctx.Err() != nil {
-				return err
-			}
-		}
-	}
 	topicID := func(ctx context.Context, b *fixture) error {
 		_, err := b.admin.TopicID(ctx, b.topic)
 		return err
@@ -104,7 +93,7 @@ func TestRequestsOutliveABroker(t *testing.T) {
 		"leader, early":                {request: endOffsets, early: true},
 		"truncation, early":            {request: deleteRecords, early: true},
 		"coordinator":                  {request: describeGroups},
-		"coordinator, short deadlines": {request: describeImpatiently},
+		"coordinator, short deadlines": {request: describeWithShortDeadlines},
 		"controller, early":            {request: topicID, early: true, replace: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -283,11 +272,34 @@ func TestDescribeGroupsWithDeadlinesShorterThanConnecting(t *testing.T) {
 		cluster.SleepControl(func() { time.Sleep(600 * time.Millisecond) })
 		return nil, nil, false
 	})
-	ctx := within(t, time.Minute)
-	await(ctx, t, "a response", func() bool {
+	noError(t, describeWithShortDeadlines(within(t, time.Minute), b))
+}
+
+// describeWithShortDeadlines describes a group until that succeeds or ctx is done. Like a processor, it allows each call
+// less time than one of the Admin's attempts may take.
+func describeWithShortDeadlines(ctx context.Context, b *fixture) error {
+	for {
 		short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-		defer cancel()
 		_, err := b.admin.DescribeGroups(short, []string{"g"})
-		return err == nil
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+// The metadata of a large or overloaded cluster can take longer than the first attempt allows.
+func TestRequestsWaitForSlowMetadata(t *testing.T) {
+	t.Parallel()
+	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
+	t.Cleanup(cluster.Close)
+	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
+	cluster.ControlKey(int16(kmsg.Metadata), func(kmsg.Request) (kmsg.Response, error, bool) {
+		cluster.KeepControl()
+		cluster.SleepControl(func() { time.Sleep(1200 * time.Millisecond) })
+		return nil, nil, false
 	})
+	ctx := within(t, time.Minute)
+	must[int](t)(b.admin.Brokers(ctx))
+	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}))
 }

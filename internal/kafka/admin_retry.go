@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -85,7 +86,7 @@ func askController[T any](ctx context.Context, a *Admin, request func(context.Co
 		result, err = request(ctx)
 		return err
 	}, func(ctx context.Context) error {
-		_, err := a.metadata(ctx, false)
+		_, err := a.metadata(ctx, nil, false)
 		return err
 	})
 	return result, err
@@ -148,20 +149,18 @@ func (a *Admin) askCoordinator(ctx context.Context, request func(context.Context
 // acquireCoordinatorClient returns the current coordinatorClient, which it creates if there is none. The caller must
 // call Done on its requests field.
 func (a *Admin) acquireCoordinatorClient(ctx context.Context) (*coordinatorClient, error) {
+	a.mu.Lock()
+	if c := a.coordinators; c != nil {
+		c.requests.Add(1)
+		a.mu.Unlock()
+		return c, nil
+	}
+	a.mu.Unlock()
+
 	cfg := a.cfg
+	cfg.Bootstrap = a.knownBrokers(ctx) // the configured ones may all be dead
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.coordinators == nil {
-		// The bootstrap brokers may be dead, so add the brokers that the parent has found.
-		a.mu.Unlock()
-		meta, err := a.a.GetMetadata(nil, false, int(min(timeout(ctx), 500*time.Millisecond).Milliseconds()))
-		a.mu.Lock()
-		if err == nil {
-			for _, b := range meta.Brokers {
-				cfg.Bootstrap += "," + net.JoinHostPort(b.Host, strconv.Itoa(b.Port))
-			}
-		}
-	}
 	if a.coordinators == nil { // unless a concurrent request has created one
 		admin, err := NewAdmin(cfg)
 		if err != nil {
@@ -171,6 +170,18 @@ func (a *Admin) acquireCoordinatorClient(ctx context.Context) (*coordinatorClien
 	}
 	a.coordinators.requests.Add(1)
 	return a.coordinators, nil
+}
+
+// knownBrokers returns a comma-separated list of the bootstrap brokers, followed by those in the cluster's metadata
+// if that arrives within 500 ms.
+func (a *Admin) knownBrokers(ctx context.Context) string {
+	addrs := []string{a.cfg.Bootstrap}
+	if meta, err := a.a.GetMetadata(nil, false, int(min(timeout(ctx), 500*time.Millisecond).Milliseconds())); err == nil {
+		for _, b := range meta.Brokers {
+			addrs = append(addrs, net.JoinHostPort(b.Host, strconv.Itoa(b.Port)))
+		}
+	}
+	return strings.Join(addrs, ",")
 }
 
 // dropCoordinatorClient closes c in the background, after its requests have returned. It does nothing unless c is the
