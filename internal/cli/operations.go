@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -96,12 +97,16 @@ func clusterOperations() []operation {
 	}
 }
 
+// adminComments returns the comments of the admin services. Parsing them takes about 10 ms.
+var adminComments = sync.OnceValue(func() edgecmd.Comments {
+	return edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ActivityOpenAPI, adminv1.ClusterOpenAPI)
+})
+
 // addOperations adds each operation to root, or to the command group named by the first word of
 // operation.use. An existing command with the same name takes precedence.
 func addOperations(root *cobra.Command, app node.Application, list []operation) {
-	comments := edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ActivityOpenAPI, adminv1.ClusterOpenAPI)
 	for _, o := range list {
-		cmd, parent := o.command(app, comments), root
+		cmd, parent := o.command(app, adminComments()), root
 		if group, rest, _ := strings.Cut(o.use, " "); strings.HasPrefix(rest, cmd.Name()) {
 			parent = subcommand(root, group)
 		}

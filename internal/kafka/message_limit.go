@@ -2,9 +2,10 @@ package kafka
 
 import (
 	"context"
-	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -117,8 +118,7 @@ func (a *Admin) writeProbe(ctx context.Context, topic string, messageBytes int) 
 		return err
 	}
 	defer p.abandon()
-	value := make([]byte, PayloadBytes(messageBytes))
-	_, _ = rand.Read(value) // never fails; the limit applies after compression, so the value must be incompressible
+	value := incompressible(PayloadBytes(messageBytes)) // the limit applies after compression
 	d := newDelivery(1)
 	if err := p.enqueue(message(&record.Record{Topic: topic, Value: value}), d); err != nil {
 		return err
@@ -128,4 +128,14 @@ func (a *Admin) writeProbe(ctx context.Context, topic string, messageBytes int) 
 		return fmt.Errorf("%w: they reject a record of %d bytes, although its topic allows %d", ErrLowerLimit, len(value), messageBytes)
 	}
 	return err
+}
+
+// incompressible returns n pseudorandom bytes. It is several times faster than crypto/rand.
+func incompressible(n int) []byte {
+	var source rand.PCG
+	b := make([]byte, 0, n+8)
+	for len(b) < n {
+		b = binary.LittleEndian.AppendUint64(b, source.Uint64())
+	}
+	return b[:n]
 }
