@@ -52,7 +52,6 @@ func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
 			ok = ok && strings.Contains(r.out, w)
 		}
 		if !ok {
-			time.Sleep(time.Second) // poll slowly, because each call opens several connections
 			return fmt.Errorf("exit code %d:\n%s%s", r.code, r.out, r.err)
 		}
 		return nil

@@ -248,16 +248,16 @@ func (r result) want(t testing.TB, code int, words ...string) result {
 // than the patience timeout.
 func eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
 	end := time.After(patience)
 	for {
+		began := time.Now()
 		err := check()
 		if err == nil {
 			return
 		}
+		// Wait longer after an expensive check, such as a command, so that polling does not occupy a core.
 		select {
-		case <-tick.C:
+		case <-time.After(min(20*time.Millisecond+2*time.Since(began), time.Second)):
 		case <-end:
 			t.Fatalf("%s: not within %v: %v", what, patience, err)
 		}
