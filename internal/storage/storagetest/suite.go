@@ -313,7 +313,18 @@ func (s *suite) manyRows() {
 	for i := range 40 {
 		changes = append(changes, Put(s.k.Thing(fmt.Sprintf("large%d", i), map[string]any{"raw": []byte(strings.Repeat("x", 1<<20))}), 1))
 	}
-	s.apply(First, changes...)
+	// A target may abort the transaction of a writer that seems frozen. On an overloaded machine, encoding these rows
+	// can take that long, so retry as a storage worker would.
+	for attempt := 1; ; attempt++ {
+		err := WriteAll(s.Context(), s.target, batch(First, changes...))
+		if err == nil {
+			break
+		}
+		if errors.Is(err, storage.ErrPermanent) || attempt == 5 {
+			s.Fatal(err)
+		}
+		s.Logf("attempt %d: %v", attempt, err)
+	}
 	for _, i := range []int{0, 1, 1499, 2999, 3000, 3020, 3039} {
 		s.want(First, changes[i].GetKey(), changes[i])
 	}
