@@ -61,6 +61,7 @@ func (w *world) repartition(t *testing.T, ctx context.Context, n int) (*repartit
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return done, err
 		}
+		w.failedRepartitions++
 		t.Logf("retrying on a slow machine: %v", err) // retrying is safe, because the failed attempt changed nothing
 	}
 }
@@ -239,7 +240,8 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	}
 	old := map[string]bool{} // whether each topic of the Concern "character" outlives the grace period
 	for _, c := range version.GetConfig().GetConcerns() {
-		if c.GetGeneration() < 3 || len(c.GetRetired()) != 2 || c.GetPartitions() != 3 { // a failed attempt skips a number
+		// A failed attempt skips a number if it got as far as creating topics.
+		if skipped := int(c.GetGeneration()) - 3; skipped < 0 || skipped > w.failedRepartitions || len(c.GetRetired()) != 2 || c.GetPartitions() != 3 {
 			t.Fatalf("Concern %s has generation %d, %d partitions, %d former generations", c.GetName(), c.GetGeneration(), c.GetPartitions(), len(c.GetRetired()))
 		}
 		if c.GetName() == "character" {

@@ -115,8 +115,8 @@ type soakRun struct {
 	// injected counts the faults by name.
 	injected              map[string]int
 	episodes, overlapping int
-	// traps counts the faults that aim at a failpoint. missed counts those that killed or froze a worker at
-	// an arbitrary point, because it did not reach the intended one. It may have been a standby, for example.
+	// traps counts the faults that aim at a failpoint. missed counts the traps whose worker never reached
+	// the failpoint, and was killed or frozen elsewhere.
 	traps, missed int
 	// elections counts the faults that move leaders, and moved counts the leaders that they have changed.
 	elections, moved int

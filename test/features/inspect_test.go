@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
@@ -162,7 +163,7 @@ func TestIDs(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		s, err = p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: unknown})
 		cancel()
-		if err == nil {
+		if status.Code(err) != codes.DeadlineExceeded {
 			break
 		}
 		t.Logf("with a timeout of %v: %v", timeout, err)

@@ -268,27 +268,19 @@ func TestDrillBrokersHaveLowerMessageLimit(t *testing.T) {
 			t.Error("a request was acknowledged although its commit was too large")
 		}
 	})
-	update := func() (r result) {
-		eventually(t, "no process is running", func() error {
-			if r = s.command("platform", "update"); strings.Contains(r.stderr, "still running") {
-				return fmt.Errorf("exit code %d: %s", r.code, r.stderr)
-			}
-			return nil
-		})
-		return r
-	}
-	r := update()
-	// If the request was saved while it waited, it must end first. It does so at its deadline.
+	r, _ := s.offlineCommand("platform", "update")
+	// Unless the process was killed before it could save the request, the request must end first. It does so at its
+	// deadline, and the trades that wait behind it end too.
 	if strings.Contains(r.stderr, "has unfinished work") {
 		p = s.start()
-		eventually(t, "the transaction has ended", func() error {
-			if list := s.command("txn", "list"); list.code != 0 || strings.Contains(list.stdout, "CreateCharacter") {
+		eventually(t, "no transaction is left", func() error {
+			if list := s.command("txn", "list"); list.code != 0 || strings.Contains(list.stdout, "character") {
 				return fmt.Errorf("exit code %d: %s%s", list.code, list.stdout, list.stderr)
 			}
 			return nil
 		})
 		p.stop()
-		r = update()
+		r, _ = s.offlineCommand("platform", "update")
 	}
 	r.want(t, 0, "kafka.max_message_bytes")
 

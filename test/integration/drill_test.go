@@ -109,19 +109,28 @@ func (s *system) wantRed(remedy string) {
 	}
 }
 
-// tryRecover runs "recover" once the sessions of killed processes have expired.
-func (s *system) tryRecover(args ...string) (r result) {
+// offlineCommand runs a command that requires a stopped platform, once the sessions of killed processes have expired.
+// It also returns the duration of the last attempt.
+func (s *system) offlineCommand(args ...string) (r result, took time.Duration) {
 	s.t.Helper()
 	eventually(s.t, "no process is running", func() error {
 		began := time.Now()
-		if r = s.command(append([]string{"recover"}, args...)...); strings.Contains(r.stderr, "still running") {
+		if r = s.command(args...); strings.Contains(r.stderr, "still running") {
 			return fmt.Errorf("exit code %d: %s", r.code, r.stderr)
 		}
-		if r.code == 0 && !slices.Contains(args, "--dry-run") {
-			s.remedyTime += time.Since(began)
-		}
+		took = time.Since(began)
 		return nil
 	})
+	return r, took
+}
+
+// tryRecover runs "recover" as an offlineCommand, and adds the duration of a recovery to s.remedyTime.
+func (s *system) tryRecover(args ...string) result {
+	s.t.Helper()
+	r, took := s.offlineCommand(append([]string{"recover"}, args...)...)
+	if r.code == 0 && !slices.Contains(args, "--dry-run") {
+		s.remedyTime += took
+	}
 	return r
 }
 
