@@ -109,7 +109,7 @@ func (m *memory) entryFor(in *txnlog.Entry) *entry {
 	if in.ID == (txn.ID{}) || in.Broadcast || in.Released != nil || m.evicted[in.ID] {
 		return nil
 	}
-	e := &entry{Transaction: txnlog.Transaction{ID: in.ID}, submitted: in.ID.Time()}
+	e := &entry{Transaction: txnlog.Transaction{ID: in.ID}, submitted: in.ID.Time(), incomplete: !in.ID.Time().After(m.newestEvicted)}
 	m.entries[in.ID], m.sorted = e, nil
 	m.forget()
 	return e

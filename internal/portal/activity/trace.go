@@ -24,7 +24,7 @@ import (
 )
 
 // trace reconstructs a transaction from its log records. It uses the locations in the journal if it
-// has them, and otherwise scans the log. While the journal is still catching up, trace returns
+// has them all, and otherwise scans the log. While the journal is still catching up, trace returns
 // errcode.Unavailable instead of reporting an unknown state.
 func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.TransactionTrace, error) {
 	var found *entry
@@ -43,16 +43,20 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 	defer log.Close()
 	reader := txnlog.Reader{Log: log}
 	past := &history.Ended{Txn: &rkcyv1.Transaction{}}
-	if found == nil || found.frozen == txnlog.StateUnknown {
+	scan := found == nil || found.incomplete || loading
+	if scan || found.frozen == txnlog.StateUnknown {
 		if past, err = cfg.past(ctx, id, past); err != nil {
 			return nil, err
 		}
 	}
-	if found == nil {
-		if found, err = cfg.Journal.lookup(ctx, id, reader, past); err != nil {
+	if scan {
+		scanned, err := cfg.Journal.lookup(ctx, id, reader, past)
+		if err != nil {
 			return nil, err
 		}
-		if found != nil {
+		// The scan covers a limited range, so the journal knows more about a transaction that has not ended there.
+		if scanned != nil && (found == nil || scanned.Ended()) {
+			found = scanned
 			if found.frozen = found.State(); found.Outcome.Response == nil {
 				found.frozen = txnlog.StateUnknown // the response may have expired
 			}

@@ -151,3 +151,42 @@ func TestSagaChangesAreAttributedToSteps(t *testing.T) {
 		}
 	}
 }
+
+// A transaction that is evicted while it runs gets a new entry from its response. Its trace must still have the
+// earlier records.
+func TestTraceAfterEviction(t *testing.T) {
+	_, s, log, router := newJournal(t, Config{MaxTransactions: 1})
+	producer, err := kafka.NewProducer(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	// send writes a record of a transaction, and waits until the journal lists that transaction in the given state.
+	send := func(topic string, of *rkcyv1.Transaction, value []byte, state string) string {
+		t.Helper()
+		if err := producer.Send(t.Context(), topic, 0, of.GetId(), value); err != nil {
+			t.Fatal(err)
+		}
+		own, _ := protocol.IDFromBytes(of.GetId())
+		for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+			list, err := s.ListActivity(t.Context(), &adminv1.ListActivityRequest{})
+			if listed := list.GetTransactions(); len(listed) == 1 && listed[0].GetTxnId() == own.String() && listed[0].GetState() == state {
+				return own.String()
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("the journal lists %v, %v; want %v as %s", list, err, own, state)
+			}
+		}
+	}
+	process, responses := router.Names().ProcessTopic("account"), router.Names().ResponseTopic()
+	slow, fast := transaction(time.Now().Add(-time.Second), 0, "slow"), transaction(time.Now(), 1, "fast")
+	send(process, slow, marshal(visitRecord(slow, 1)), txnlog.StateRunning)
+	send(process, fast, marshal(visitRecord(fast, 1)), txnlog.StateRunning)
+	send(responses, fast, marshal(&rkcyv1.Response{TxnId: fast.GetId()}), txnlog.StateCommitted)
+	slowID := send(responses, slow, marshal(&rkcyv1.Response{TxnId: slow.GetId()}), txnlog.StateCommitted)
+
+	got, err := s.TraceTransaction(t.Context(), &adminv1.TraceTransactionRequest{Id: slowID})
+	if err != nil || got.GetState() != txnlog.StateCommitted || got.GetFunction() != "Pay" || len(got.GetRecords()) != 2 {
+		t.Errorf("got %v, %v; want a committed call of Pay with 2 records", got, err)
+	}
+}
