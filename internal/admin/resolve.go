@@ -115,6 +115,9 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 	if result := r.result(); in.GetCommit() && result != txnlog.StateCommitted || in.GetAbort() && result != txnlog.StateAborted {
 		return nil, r.reject("has a recorded outcome that contradicts the choice", "run the command without --commit and --abort")
 	}
+	if unproven := r.unproven(); r.saga && len(unproven) > 0 {
+		r.addEvidence("attempts %v also hold locks; if those remain, resolve the transaction again", unproven)
+	}
 	out.Result, out.Evidence = r.result(), r.evidence
 	if in.GetDryRun() {
 		out.Result = "would be " + out.GetResult()
@@ -448,7 +451,6 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		r.addEvidence("the saga cannot continue, and its completed steps are not undone")
 	}
 	if r.saga && len(r.unproven()) > 0 {
-		r.addEvidence("attempts %v also hold locks; resolve the transaction again", r.unproven())
 		return nil
 	}
 	r.decision.Response, r.forced = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}, true

@@ -103,6 +103,11 @@ func TestResolveAbortsLostStepOfSaga(t *testing.T) {
 	id := w.loseInSaga(func(r *rkcyv1.ProcessRecord) bool {
 		return r.GetVisit().GetSaga().GetPosition() == 1 && len(r.GetVisit().GetParticipants()) > 0
 	}, 10, 20)
+	// The state topic shows the first step's lock until the next checkpoint, and resolve would release that lock first.
+	eventually(t, "only the second step holds a lock", func() bool {
+		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
+		return err == nil && out.GetResult() == "no outcome is recorded"
+	})
 	w.resolve(id, "", "has no recorded outcome")
 	w.resolve(id, "commit", "has not committed")
 	w.resolve(id, "abort", "aborted")
