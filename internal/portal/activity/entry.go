@@ -36,7 +36,7 @@ type entry struct {
 	resumed         bool // a wait ended after the time memory.before, so the response is in the range that is read
 	places          []txnlog.Location
 	lost            bool // some locations were dropped because of maxPlaces
-	// incomplete is true if the entry may lack records, because an earlier entry for the transaction was evicted.
+	// incomplete is true if the journal may have evicted an earlier entry for the transaction, with its records.
 	incomplete bool
 	// frozen is the state that a trace reports for the transaction, such as txnlog.StateUnknown. It is set only in
 	// the private entry from which ServiceConfig.trace builds a trace, never in the journal's index.

@@ -54,13 +54,7 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 		if err != nil {
 			return nil, err
 		}
-		// The scan covers a limited range, so the journal knows more about a transaction that has not ended there.
-		if scanned != nil && (found == nil || scanned.Ended()) {
-			found = scanned
-			if found.frozen = found.State(); found.Outcome.Response == nil {
-				found.frozen = txnlog.StateUnknown // the response may have expired
-			}
-		}
+		found = mergeScan(found, scanned)
 	}
 	if past.State != "" {
 		if found == nil {
@@ -68,7 +62,7 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 		}
 		found.recall(past)
 	}
-	if loading && (found == nil || found.frozen == txnlog.StateUnknown || past.State == txnlog.StateStuck) {
+	if loading && (found == nil || found.frozen == txnlog.StateUnknown || past.State == txnlog.StateStuck && !found.Ended()) {
 		return nil, txn.Errorf(errcode.Unavailable, "the log is still being read and the transaction's outcome has not been found yet; try again")
 	}
 	if found == nil {
@@ -82,6 +76,26 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 		return nil, err
 	}
 	return t.result(), nil
+}
+
+// mergeScan combines the journal's entry for a transaction with the result of a log scan. Either may be nil. A scan
+// covers a limited range, so its state is used only if it is final or the journal has none.
+func mergeScan(known, scanned *entry) *entry {
+	if scanned == nil {
+		return known
+	}
+	if scanned.frozen = scanned.State(); scanned.Outcome.Response == nil {
+		scanned.frozen = txnlog.StateUnknown // the response may have expired
+	}
+	if known == nil {
+		return scanned
+	}
+	merged := known
+	if scanned.Ended() {
+		merged = scanned
+	}
+	merged.places = slices.Concat(known.places, scanned.places) // Reader.Fetch ignores duplicates
+	return merged
 }
 
 // past returns the transaction's entry in the history. If there is none, it returns the default
