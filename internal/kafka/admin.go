@@ -174,9 +174,9 @@ func (a *Admin) Topics(ctx context.Context) (map[string]int, error) {
 	return out, nil
 }
 
-// metadata returns the cluster's metadata: that of one topic if topic is not nil, and otherwise that of all topics or
-// of none. It retries until a broker responds or ctx is done, for at most 30 s. The library's call cannot be cancelled,
-// so an attempt is limited to one second at first, and gets longer only while a connected broker is slow to respond.
+// metadata returns the brokers, and the given topic if it is not nil, or every topic if allTopics is true. It retries
+// until a broker responds or ctx is done, for at most 30 s. The library's call cannot be cancelled, so an attempt is
+// limited to one second at first, and gets longer only while a connected broker is slow to respond.
 func (a *Admin) metadata(ctx context.Context, topic *string, allTopics bool) (*kafka.Metadata, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -186,7 +186,8 @@ func (a *Admin) metadata(ctx context.Context, topic *string, allTopics bool) (*k
 			a.authErr.Store(nil) // an earlier failure must not explain a later outage
 			return meta, nil
 		}
-		if authErr := a.authErr.Load(); authErr != nil {
+		// A timeout means that some broker is connected, even if another has failed to authenticate.
+		if authErr := a.authErr.Load(); authErr != nil && !isUnanswered(err) {
 			return nil, a.authError(*authErr)
 		}
 		e, ok := errors.AsType[kafka.Error](err)
@@ -293,7 +294,7 @@ func (a *Admin) locate(ctx context.Context, tps []record.TopicPartition) error {
 		}
 		meta, err := a.metadata(ctx, &tp.Topic, false)
 		if err != nil {
-			return err
+			return fmt.Errorf("kafka: leaders of %s: %w", tp.Topic, err)
 		}
 		if e := meta.Topics[tp.Topic].Error; deniedCode(e.Code()) || e.Code() == kafka.ErrUnknownTopicOrPart {
 			return fmt.Errorf("kafka: leaders of %s: %w", tp.Topic, denied(e))
