@@ -112,11 +112,11 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 	default:
 		return nil, r.reject("has no recorded outcome", "read the runbook partition-stalled, then choose --commit or --abort")
 	}
-	if result := r.result(); in.GetCommit() && result != txnlog.StateCommitted || in.GetAbort() && result != txnlog.StateAborted {
-		return nil, r.reject("has a recorded outcome that contradicts the choice", "run the command without --commit and --abort")
-	}
 	if unproven := r.unproven(); r.saga && len(unproven) > 0 {
 		r.addEvidence("attempts %v also hold locks; if those remain, resolve the transaction again", unproven)
+	}
+	if result := r.result(); in.GetCommit() && result != txnlog.StateCommitted || in.GetAbort() && result != txnlog.StateAborted {
+		return nil, r.reject("has a recorded outcome that contradicts the choice", "run the command without --commit and --abort")
 	}
 	out.Result, out.Evidence = r.result(), r.evidence
 	if in.GetDryRun() {
