@@ -163,7 +163,7 @@ func TestIDs(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		s, err = p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: unknown})
 		cancel()
-		if status.Code(err) != codes.DeadlineExceeded {
+		if code := status.Code(err); code != codes.DeadlineExceeded && code != codes.Unavailable { // the server reports its timeout as Unavailable
 			break
 		}
 		t.Logf("with a timeout of %v: %v", timeout, err)

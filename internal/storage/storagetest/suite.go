@@ -316,7 +316,7 @@ func (s *suite) manyRows() {
 	// A target may abort the transaction of a writer that seems frozen. On an overloaded machine, encoding these rows
 	// can take that long, so retry as a storage worker would.
 	for attempt := 1; ; attempt++ {
-		err := WriteAll(s.Context(), s.target, batch(First, changes...))
+		err := Write(s.Context(), s.target, batch(First, changes...))
 		if err == nil {
 			break
 		}
@@ -324,6 +324,9 @@ func (s *suite) manyRows() {
 			s.Fatal(err)
 		}
 		s.Logf("attempt %d: %v", attempt, err)
+	}
+	if rejected, err := s.target.RejectedRows(s.Context()); err != nil || len(rejected) > 0 {
+		s.Fatalf("the target has rejected %d rows (error %v)", len(rejected), err)
 	}
 	for _, i := range []int{0, 1, 1499, 2999, 3000, 3020, 3039} {
 		s.want(First, changes[i].GetKey(), changes[i])
