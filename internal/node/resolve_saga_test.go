@@ -1,12 +1,15 @@
 package node_test
 
 import (
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/types/known/structpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -27,15 +30,20 @@ var payOnce = txn.NewFunction("test.PayOnce", func(tx txn.Tx, in *rpgv1.TradeReq
 	return payee, err
 })
 
-// payInSteps calls payOnce for each amount in a list, and ignores its failures. It sleeps at an amount of 0.
+// payInSteps calls payOnce for each amount in a list, and ignores its failures. It sleeps at an amount of 0,
+// and charges an amount of 100 to the character "c" instead of "a".
 var payInSteps = txn.NewSaga("test.PayInSteps", func(saga txn.Saga, in *structpb.ListValue) (*rkcyv1.Empty, error) {
 	for _, amount := range in.GetValues() {
 		if amount.GetNumberValue() == 0 {
 			_ = saga.Sleep(1000 * time.Hour)
 			continue
 		}
+		payer := "a"
+		if amount.GetNumberValue() == 100 {
+			payer = "c"
+		}
 		_, _ = txn.Call(saga, txn.Invoke[*rpgv1.Character](payOnce, &rpgv1.TradeRequest{
-			Lhs: &rpgv1.TradeSide{CharacterId: keyInPartition("a", 0), Currency: &rpgv1.Currency{Gold: int64(amount.GetNumberValue())}},
+			Lhs: &rpgv1.TradeSide{CharacterId: keyInPartition(payer, 0), Currency: &rpgv1.Currency{Gold: int64(amount.GetNumberValue())}},
 			Rhs: &rpgv1.TradeSide{CharacterId: keyInPartition("b", 1)},
 		}).WithoutCompensation()).Get()
 	}
@@ -44,6 +52,12 @@ var payInSteps = txn.NewSaga("test.PayInSteps", func(saga txn.Saga, in *structpb
 
 // loseInSaga runs payInSteps while dropping the matching messages, and returns the saga's ID once it has lost one.
 func (w *lossyWorld) loseInSaga(match func(*rkcyv1.ProcessRecord) bool, amounts ...any) string {
+	w.t.Helper()
+	return w.lose("character", match, func() { w.submitSaga(amounts...) })
+}
+
+// submitSaga starts payInSteps and does not wait for its response.
+func (w *lossyWorld) submitSaga(amounts ...any) {
 	w.t.Helper()
 	producer, err := kafka.NewProducer(w.stream)
 	if err != nil {
@@ -55,11 +69,9 @@ func (w *lossyWorld) loseInSaga(match func(*rkcyv1.ProcessRecord) bool, amounts 
 		w.t.Fatal(err)
 	}
 	in, _ := structpb.NewList(amounts)
-	return w.lose("character", match, func() {
-		if _, err := client.Submit(w.t.Context(), txn.Invoke[*rkcyv1.Empty](payInSteps, in).Step); err != nil {
-			w.t.Fatal(err)
-		}
-	})
+	if _, err := client.Submit(w.t.Context(), txn.Invoke[*rkcyv1.Empty](payInSteps, in).Step); err != nil {
+		w.t.Fatal(err)
+	}
 }
 
 // The outcome of a saga says nothing about the step whose marker was lost. That step is resolved as it ended, whether
@@ -93,6 +105,10 @@ func TestResolveFollowsEachStepOfSaga(t *testing.T) {
 	}
 }
 
+func isSecondStepWithLock(r *rkcyv1.ProcessRecord) bool {
+	return r.GetVisit().GetSaga().GetPosition() == 1 && len(r.GetVisit().GetParticipants()) > 0
+}
+
 // The changes of a saga's first step are no evidence that its second step has committed.
 func TestResolveAbortsLostStepOfSaga(t *testing.T) {
 	if testing.Short() {
@@ -100,9 +116,7 @@ func TestResolveAbortsLostStepOfSaga(t *testing.T) {
 	}
 	t.Parallel()
 	w := newLossyWorld(t)
-	id := w.loseInSaga(func(r *rkcyv1.ProcessRecord) bool {
-		return r.GetVisit().GetSaga().GetPosition() == 1 && len(r.GetVisit().GetParticipants()) > 0
-	}, 10, 20)
+	id := w.loseInSaga(isSecondStepWithLock, 10, 20)
 	// The state topic shows the first step's lock until the next checkpoint, and resolve would release that lock first.
 	eventually(t, "only the second step holds a lock", func() bool {
 		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
@@ -110,6 +124,40 @@ func TestResolveAbortsLostStepOfSaga(t *testing.T) {
 	})
 	w.resolve(id, "", "has no recorded outcome")
 	w.resolve(id, "commit", "has not committed")
+	w.resolve(id, "abort", "aborted")
+	w.wantBalances(90, 110)
+}
+
+// A resolution releases only the locks of proven steps, so it must tell the operator about the others.
+func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a platform for one rare case")
+	}
+	t.Parallel()
+	w := newLossyWorld(t)
+	if _, err := audit.Call(t.Context(), w.client.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		Id: keyInPartition("c", 0), PlayerId: "p", Fullname: "c", Currency: &rpgv1.Currency{Gold: 100},
+	}}); err != nil {
+		t.Fatal(err)
+	}
+	var visitLost atomic.Bool
+	id := w.lose("character", func(r *rkcyv1.ProcessRecord) bool {
+		if isSecondStepWithLock(r) {
+			visitLost.Store(true)
+			return true
+		}
+		return isMarker(r)
+	}, func() {
+		w.submitSaga(10, 100)
+		eventually(t, "the second step is lost", visitLost.Load)
+	})
+	eventually(t, "the evidence names the second step", func() bool {
+		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
+		return err == nil && out.GetResult() == "would be committed" && strings.Contains(strings.Join(out.GetEvidence(), "\n"), "also hold locks")
+	})
+	w.resolve(id, "abort", "has a recorded outcome that contradicts")
+	w.resolve(id, "", "committed")
+	eventually(t, "only the second step holds a lock", func() bool { return len(w.lockHolders()) == 1 })
 	w.resolve(id, "abort", "aborted")
 	w.wantBalances(90, 110)
 }
