@@ -269,8 +269,8 @@ func TestDrillBrokersHaveLowerMessageLimit(t *testing.T) {
 		}
 	})
 	r, _ := s.offlineCommand("platform", "update")
-	// Unless the process was killed before it could save the request, the request must end first. It does so at its
-	// deadline, and the trades that wait behind it end too.
+	// Unless the process was killed before it could save the request, the request must end first. It ends at its
+	// deadline, which unblocks the queued trades.
 	if strings.Contains(r.stderr, "has unfinished work") {
 		p = s.start()
 		eventually(t, "no transaction is left", func() error {

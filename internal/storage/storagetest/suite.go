@@ -325,8 +325,8 @@ func (s *suite) manyRows() {
 		}
 		s.Logf("attempt %d: %v", attempt, err)
 	}
-	if rejected, err := s.target.RejectedRows(s.Context()); err != nil || len(rejected) > 0 {
-		s.Fatalf("the target has rejected %d rows (error %v)", len(rejected), err)
+	if err := checkNoRejectedRows(s.Context(), s.target); err != nil {
+		s.Fatal(err)
 	}
 	for _, i := range []int{0, 1, 1499, 2999, 3000, 3020, 3039} {
 		s.want(First, changes[i].GetKey(), changes[i])

@@ -26,6 +26,10 @@ func WriteAll(ctx context.Context, target storage.Target, batches ...storage.Bat
 	if err := Write(ctx, target, batches...); err != nil {
 		return err
 	}
+	return checkNoRejectedRows(ctx, target)
+}
+
+func checkNoRejectedRows(ctx context.Context, target storage.Target) error {
 	rejected, err := target.RejectedRows(ctx)
 	if len(rejected) > 0 {
 		return fmt.Errorf("the target has rejected %d rows, for example %v", len(rejected), rejected[0])
