@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
 	"regexp"
 	"runtime"
 	"slices"
@@ -33,6 +34,9 @@ type call struct {
 	// If alone is true, all calls of the slice run one at a time. Otherwise, tests that compile
 	// programs and start brokers would not get enough CPU time.
 	alone bool
+	// If keep is true, the test binaries stay in build/test, and are relinked only when they change.
+	// The go command does not cache them, and linking takes a fifth of the time of a short run.
+	keep bool
 	// versions, if not zero, gives the call servers of these versions instead of the default ones.
 	versions versions
 }
@@ -44,14 +48,18 @@ var platformPackages = []string{
 
 // push is the slice that contributors run before each push, with small workloads (-short). Long
 // calls come first and short ones last, to keep the cores busy until the end. A call tests one
-// package at a time on two cores, so each package that takes long has its own.
+// package at a time on two cores, so each package that takes long has its own. Calls that start
+// many platforms alternate with calls that start none, because every running platform adds overhead.
 var push = slice{"push", "every package once", once(
 	short("internal/cli"),
-	short("internal/node"),
-	short("test/integration"),
 	short("internal/storage/pg"),
+	short("internal/node"),
+	// The engine starts no goroutines, so it needs no race detector.
+	short("internal/engine/..."),
 	short("internal/storage/..."),
 	short("internal/control/..."),
+	short("internal/tool/..."),
+	short("test/integration"),
 	short("test/features"),
 	short("test/portal"),
 	short("pkg/platform/...", "pkg/storage/..."),
@@ -61,18 +69,16 @@ var push = slice{"push", "every package once", once(
 	short("pkg/edge"),
 	short("test/indexes"),
 	short("test/guide"),
+	short("test/isolation"),
+	short("test/..."),
+	short("examples/shop/..."),
 	short("examples/..."),
 	shortRace("internal/processor"),
-	short("test/isolation"),
 	short("internal/dev/..."),
 	short("internal/kafka/...", "internal/admin"),
 	// The tests of these packages need no servers, and so are fast even with the race detector.
 	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel"),
-	short("test/..."),
-	// The engine starts no goroutines, so it needs no race detector.
-	short("internal/engine/..."),
 	shortRace("internal/portal/...", "pkg/txn", "internal/protocol", "internal/protocol/txnlimit", "internal/protocol/txnclient", "internal/txnlog"),
-	short("internal/tool/..."),
 	short("internal/edge/..."),
 	short("internal/flows/...", "internal/txnlog/..."),
 	short("internal/base/..."),
@@ -94,11 +100,11 @@ func once(calls ...call) []call {
 }
 
 func short(packages ...string) call {
-	return call{packages: packages, flags: []string{"-short"}, env: lessGC}
+	return call{packages: packages, flags: []string{"-short"}, env: lessGC, keep: true}
 }
 
 func shortRace(packages ...string) call {
-	return call{packages: packages, flags: []string{"-race", "-short"}, env: lessGC}
+	return call{packages: packages, flags: []string{"-race", "-short"}, env: lessGC, keep: true}
 }
 
 // lessGC makes the garbage collector run less often, which speeds up the linker and the tests at
@@ -207,21 +213,35 @@ func (s slice) width() (calls, packages int) {
 }
 
 // command returns the call's command line. The packages argument lists all packages that have
-// tests, and width is the value for go test's -p flag. The command omits DWARF information, which
+// tests, and width is the value for go test's -p flag. The command omits debug information, which
 // halves the link time, and skips vet, which lint already runs.
 func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
 	}
-	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=40m", "-vet=off", "-ldflags=-w"}
+	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=40m", "-vet=off", "-ldflags=-s"}
+	var tested []string
+	binaries := map[string]bool{}
 	for _, pattern := range c.packages {
 		for _, name := range packages {
-			if matches(name, []string{pattern}) && !matches(name, c.but) && !slices.Contains(args, module+name) {
-				args = append(args, module+name)
+			if matches(name, []string{pattern}) && !matches(name, c.but) && !slices.Contains(tested, module+name) {
+				tested, binaries[path.Base(name)] = append(tested, module+name), true
 			}
 		}
 	}
-	return slices.Concat(args, c.flags, c.choice) // the packages must precede any flags of the test binary
+	if c.keep && len(binaries) == len(tested) { // go test rejects -o if two binaries have the same name
+		args = append(args, "-o="+c.binaryDir()+"/")
+	}
+	return slices.Concat(args, tested, c.flags, c.choice) // the packages must precede any flags of the test binary
+}
+
+// binaryDir returns the directory for the call's test binaries, relative to c.dir().
+func (c call) binaryDir() string {
+	dir := path.Join("build/test/packages", strings.ReplaceAll(c.packages[0], "...", "all"))
+	if c.dir() != "." {
+		return path.Join("..", dir)
+	}
+	return dir
 }
 
 // dir returns the directory of the module that contains the call's packages.
