@@ -1,6 +1,9 @@
 package node_test
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -135,8 +138,9 @@ func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
 	}
 	t.Parallel()
 	w := newLossyWorld(t)
+	secondPayer := keyInPartition("c", 0)
 	if _, err := audit.Call(t.Context(), w.client.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-		Id: keyInPartition("c", 0), PlayerId: "p", Fullname: "c", Currency: &rpgv1.Currency{Gold: 100},
+		Id: secondPayer, PlayerId: "p", Fullname: "c", Currency: &rpgv1.Currency{Gold: 100},
 	}}); err != nil {
 		t.Fatal(err)
 	}
@@ -153,11 +157,20 @@ func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
 	})
 	eventually(t, "the evidence names the second step", func() bool {
 		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
-		return err == nil && out.GetResult() == "would be committed" && strings.Contains(strings.Join(out.GetEvidence(), "\n"), "also hold locks")
+		if err != nil || out.GetResult() != "would be committed" {
+			return false
+		}
+		return slices.ContainsFunc(out.GetAt(), func(at *adminv1.WaitingTransaction) bool {
+			hint := fmt.Sprintf("attempts [%d] also hold locks", cmp.Or(at.GetSagaAttempt(), at.GetAttempt()))
+			return at.GetKey() == secondPayer && strings.Contains(strings.Join(out.GetEvidence(), "\n"), hint)
+		})
 	})
 	w.resolve(id, "abort", "has a recorded outcome that contradicts")
 	w.resolve(id, "", "committed")
 	eventually(t, "only the second step holds a lock", func() bool { return len(w.lockHolders()) == 1 })
 	w.resolve(id, "abort", "aborted")
 	w.wantBalances(90, 110)
+	if got := gold(t, w.client, secondPayer); got != 100 {
+		t.Errorf("the payer of the aborted step has %d gold, want 100", got)
+	}
 }
