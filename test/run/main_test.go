@@ -96,6 +96,9 @@ func TestPushTestsEachPackageOnce(t *testing.T) {
 		if c.kafka {
 			continue
 		}
+		if !slices.Contains(c.command(names, 1), "-o="+c.binaryDir()+"/") {
+			t.Errorf("%s relinks its test binaries on every run; if two packages have the same name, give one its own call", c.title())
+		}
 		for _, name := range tested {
 			if seen[name] {
 				t.Errorf("%s tests %s again", c.title(), name)

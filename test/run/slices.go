@@ -35,7 +35,7 @@ type call struct {
 	// programs and start brokers would not get enough CPU time.
 	alone bool
 	// If keep is true, the test binaries stay in build/test, and are relinked only when they change.
-	// The go command does not cache them, and linking takes a fifth of the time of a short run.
+	// Otherwise, the go command relinks them on every run, which takes a fifth of the CPU time of "make test".
 	keep bool
 	// versions, if not zero, gives the call servers of these versions instead of the default ones.
 	versions versions
@@ -48,8 +48,8 @@ var platformPackages = []string{
 
 // push is the slice that contributors run before each push, with small workloads (-short). Long
 // calls come first and short ones last, to keep the cores busy until the end. A call tests one
-// package at a time on two cores, so each package that takes long has its own. Calls that start
-// many platforms alternate with calls that start none, because every running platform adds overhead.
+// package at a time on two cores, so each package that takes long has its own. The first calls
+// include some that start no platform, because even an idle platform uses CPU time.
 var push = slice{"push", "every package once", once(
 	short("internal/cli"),
 	short("internal/storage/pg"),
@@ -213,8 +213,8 @@ func (s slice) width() (calls, packages int) {
 }
 
 // command returns the call's command line. The packages argument lists all packages that have
-// tests, and width is the value for go test's -p flag. The command omits debug information, which
-// halves the link time, and skips vet, which lint already runs.
+// tests, and width is the value for go test's -p flag. The command strips the binaries, which
+// go test would not do with -o, and skips vet, which lint already runs.
 func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
