@@ -52,6 +52,8 @@ func newApprentice(t *testing.T) *apprentice {
 		a.env = append(a.env, name+"="+strings.TrimSpace(string(out)))
 	}
 	a.env = append(append(os.Environ(), a.env...), "HOME="+home, "GOFLAGS=-mod=mod -ldflags=-w")
+	// If make started this test, the tutorial's make would inherit its flags and print "Entering directory".
+	a.env = append(a.env, "MAKELEVEL=", "MAKEFLAGS=")
 	if out, code := a.shell("go build -C " + at + " -o " + filepath.Join(checkout, "build", "bin", "rkcy") + " ./cmd/rkcy"); code != 0 {
 		t.Fatal(out)
 	}
