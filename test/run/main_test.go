@@ -64,17 +64,21 @@ func TestSlicesCoverEveryPackage(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, tier := range [][]slice{{push}, all} {
-		got := map[string]bool{}
+		got := map[string][]string{} // the -run and -skip flags of each package's calls
 		for _, s := range tier {
 			for _, c := range s.calls {
 				for _, a := range c.command(want, 1) {
-					got[a] = got[a] || len(c.choice) == 0
+					got[a] = append(got[a], strings.Join(c.choice, " "))
 				}
 			}
 		}
 		for _, name := range want {
-			if !got[module+name] {
-				t.Errorf("%s is tested by no slice of %s…", name, tier[0].name)
+			choices := got[module+name]
+			if !slices.ContainsFunc(choices, func(choice string) bool {
+				skipped, skips := strings.CutPrefix(choice, "-skip ")
+				return choice == "" || skips && slices.Contains(choices, "-run "+skipped)
+			}) {
+				t.Errorf("%s is not fully tested by the slices %s…", name, tier[0].name)
 			}
 		}
 	}

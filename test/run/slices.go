@@ -111,13 +111,21 @@ func shortRace(packages ...string) call {
 // the cost of memory.
 var lessGC = []string{"GOGC=400"}
 
-// all is the full suite, in slices of a few minutes. Each continuous integration run includes one
+// all is the full suite, in slices of up to half an hour. Each continuous integration run includes one
 // of them.
 var all = []slice{
 	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/engine/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "pkg/service", "internal/edge/...")},
 	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
-	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, but: []string{"test/access"}, flags: []string{"-race"}, alone: true}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages), flags: []string{"-race"}}}},
+	{"race-other", "the other packages of the main module, with the race detector", []call{{
+		packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages),
+		flags: []string{"-race"},
+	}}},
+	{"race-suites", "the guides and the other suites in test/, with the race detector", []call{{
+		packages: []string{"test/..."}, but: []string{"test/access", "test/integration"}, flags: []string{"-race"},
+	}}},
+	{"race-programs", "the example programs, with the race detector", []call{{packages: []string{"test/integration"}, choice: []string{"-skip", drills}, flags: []string{"-race"}}}},
+	{"race-drill", "the drills, with the race detector", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}, flags: []string{"-race"}}}},
 	{"kafka-core", "the packages that use a broker, on Apache Kafka", []call{{
 		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
 		flags:    []string{"-race"}, kafka: true,
@@ -149,12 +157,15 @@ var all = []slice{
 	{"faults-networks", "networks fail, and records arrive late or twice", chaos("all", "-run", networks)},
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
 	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, functions, brokers, networks, unguarded}, "|"))},
-	{"drill", "disasters and operator mistakes, each followed by its remedy", []call{{packages: []string{"test/integration"}, choice: []string{"-run", "^TestDrill"}}}},
+	{"drill", "disasters and operator mistakes, each followed by its remedy", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}}}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
 }
 
 func raced(packages ...string) []call { return []call{{packages: packages, flags: []string{"-race"}}} }
+
+// drills matches the names of the disaster drills in test/integration.
+const drills = "^TestDrill"
 
 // Groups of fault scenarios. Each is a regular expression that matches subtest names of TestChaos in test/faults.
 const (
