@@ -295,10 +295,11 @@ func (s *system) resetOffsets(admin *kafka.Admin, groups []string, latest bool) 
 	}
 }
 
-// "platform update" repairs these mistakes while the platform runs.
+// "platform update" repairs these mistakes while the platform runs, unless the broker has already
+// deleted records; TestDrillStateTopicCompacted covers that case.
 func TestDrillUpdateRepairsTopics(t *testing.T) {
 	longDrill(t)
-	d, p := newDrill(t, "")
+	d, p := newDrillWithBroker(t, "", map[string]string{"log.cleaner.backoff.ms": "3600000"})
 	admin, names := d.kafkaAdmin(), d.names()
 	for _, c := range []struct {
 		topic string
@@ -333,6 +334,23 @@ func TestDrillUpdateRepairsTopics(t *testing.T) {
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 	p.stop()
+}
+
+// Compaction can delete the checkpoint that decides who owns a partition. The next takeover must therefore
+// fail, even if the setting has been repaired by then.
+func TestDrillStateTopicCompacted(t *testing.T) {
+	longDrill(t)
+	d, p := newDrillWithBroker(t, "", map[string]string{"log.cleaner.backoff.ms": "10"})
+	d.crashWithDatabaseBehind(p)
+	topic := d.names().StateTopic("character")
+	d.require(d.kafkaAdmin().AlterTopics(t.Context(), map[string]map[string]string{topic: {"cleanup.policy": "compact"}}))
+	d.wantRed("topic " + topic) // takes many times the cleaner's interval
+	d.require(d.kafkaAdmin().AlterTopics(t.Context(), map[string]map[string]string{topic: {"cleanup.policy": "delete"}}))
+	p = d.launch()
+	d.awaitRed("is missing state records")
+	p.kill()
+	d.runRecover("--yes")
+	d.checkRecovered(d.ledger)
 }
 
 // truncate empties tables of the database.

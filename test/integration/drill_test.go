@@ -33,13 +33,21 @@ type drill struct {
 	*system
 	ledger *ledger
 	broker *devbroker.Embedded
+	// brokerProperties overrides the settings of every broker that the drill starts.
+	brokerProperties map[string]string
 }
 
 // newDrill returns a drill whose broker keeps its data in dir, and a running process. The database
 // has some trades and their idempotency records.
 func newDrill(t *testing.T, dir string) (*drill, *process) {
 	t.Helper()
-	d := &drill{system: newSystem(t)}
+	return newDrillWithBroker(t, dir, nil)
+}
+
+// newDrillWithBroker is like newDrill, but overrides settings of the broker.
+func newDrillWithBroker(t *testing.T, dir string, properties map[string]string) (*drill, *process) {
+	t.Helper()
+	d := &drill{system: newSystem(t), brokerProperties: properties}
 	d.startBroker(dir)
 	d.dsn = devpostgres.Test(t).NewDatabase(t)
 	d.prepare()
@@ -62,7 +70,7 @@ func longDrill(t *testing.T) {
 // startBroker starts a broker on a new port.
 func (d *drill) startBroker(dir string) {
 	d.t.Helper()
-	broker, err := devbroker.StartEmbedded(d.t.Context(), devbroker.EmbeddedConfig{DataDir: dir})
+	broker, err := devbroker.StartEmbedded(d.t.Context(), devbroker.EmbeddedConfig{DataDir: dir, Properties: d.brokerProperties})
 	if err != nil {
 		d.t.Fatal(err)
 	}
