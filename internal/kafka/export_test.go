@@ -14,3 +14,6 @@ func (p *Producer) Break() {
 	defer p.mu.Unlock()
 	p.cur.p.TestFatalError(kafka.ErrOutOfOrderSequenceNumber, "a test")
 }
+
+// Assignment returns the assigned partitions, with the offsets at which the library was told to begin.
+func (g *Group) Assignment() ([]kafka.TopicPartition, error) { return g.c.Assignment() }

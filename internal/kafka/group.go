@@ -188,11 +188,7 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 			return nil // the library accepts and then revokes the assignment itself
 		}
 		e.Partitions = g.inUse(e.Partitions)
-		// Set a placeholder offset, which Start replaces. Otherwise the library would fetch the
-		// committed offsets, and that fetch could finish after Start and override it.
-		for i := range e.Partitions {
-			e.Partitions[i].Offset = 0
-		}
+		g.setPlaceholders(e.Partitions)
 		if err := g.assign(e.Partitions); err != nil {
 			return err
 		}
@@ -216,6 +212,28 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 		return g.unassign(e.Partitions)
 	}
 	return nil
+}
+
+// setPlaceholders gives newly assigned partitions an offset, which Start replaces. Without one, or with a logical
+// offset, the library would look the offset up, and that lookup could finish after Start and override it.
+//
+// The library may fetch from the placeholder before the partition is paused. An offset outside the log is fatal
+// if GroupConfig.Foreign is set, so such a member uses the first offset of the log instead of 0.
+func (g *Group) setPlaceholders(tps []kafka.TopicPartition) {
+	var firsts []kafka.TopicPartition
+	if g.group.Foreign && len(tps) > 0 {
+		for i := range tps {
+			tps[i].Offset = kafka.OffsetBeginning
+		}
+		var err error
+		if firsts, err = g.c.OffsetsForTimes(tps, 5000); err != nil { // at worst, Poll fails and the member restarts
+			g.cfg.Logger.Info("cannot look up the first offsets of assigned partitions", "group", g.group.Group, "error", err)
+		}
+	}
+	offsets := positions(nil, firsts)
+	for i, tp := range fromKafkaPartitions(tps) {
+		tps[i].Offset = kafka.Offset(offsets[tp].Offset)
+	}
 }
 
 // inUse returns tps without the partitions that GroupConfig.Partitions excludes.

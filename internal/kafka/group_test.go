@@ -77,6 +77,40 @@ func TestGroupStartsPaused(t *testing.T) {
 	}
 }
 
+// The library may fetch from a partition before it is paused. For a foreign topic, that fetch must be within the log.
+func TestForeignGroupIsAssignedWithinLog(t *testing.T) {
+	t.Parallel()
+	b, ctx := newFixture(t, 2), within(t, time.Minute)
+	for _, v := range numbered(5) {
+		b.write(ctx, t, b.record(0, v))
+	}
+	admin := must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
+	defer admin.Close()
+	want := map[record.TopicPartition]int64{b.tp(0): 3}
+	noError(t, admin.DeleteRecordsBefore(ctx, want))
+	m := &member{}
+	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name("g"), Topics: []string{b.topic}, Foreign: true}, m))
+	defer func() { noError(t, m.Close()) }()
+	for len(m.owns()) == 0 {
+		noError(t, ctx.Err())
+		must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
+	}
+	for _, tp := range must[[]confluent.TopicPartition](t)(m.Assignment()) {
+		if first := want[b.tp(tp.Partition)]; int64(tp.Offset) != first {
+			t.Errorf("partition %d was assigned at offset %v, want %d", tp.Partition, tp.Offset, first)
+		}
+	}
+	noError(t, m.Start(b.tp(0), 4))
+	var got []record.Record
+	for len(got) == 0 {
+		noError(t, ctx.Err())
+		got = must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
+	}
+	if got[0].Offset != 4 {
+		t.Errorf("the first record has offset %d, want 4", got[0].Offset)
+	}
+}
+
 // withBothProtocols runs a test with eager and with cooperative rebalancing.
 func withBothProtocols(t *testing.T, test func(t *testing.T, cooperative bool)) {
 	for name, cooperative := range map[string]bool{"eager": false, "cooperative": true} {
