@@ -50,7 +50,10 @@ type Recorder struct {
 	assigned []record.TopicPartition
 	// read holds, for each started partition, the range of offsets that has been read but not yet
 	// written.
-	read     map[int32]span
+	read map[int32]span
+	// reached holds the highest offset that each started partition has reached. Reading can return to the
+	// beginning of the log, when the topic is recreated or when the client library resets an offset late.
+	reached  map[int32]int64
 	list     []pendingEntry
 	bytes    int
 	lastDrop time.Time
@@ -67,7 +70,7 @@ func (r *Recorder) Assigned(tps []record.TopicPartition) { r.assigned = append(r
 func (r *Recorder) Revoked([]record.TopicPartition, bool) { r.forget() }
 
 func (r *Recorder) forget() {
-	r.assigned, r.read, r.list, r.bytes = nil, map[int32]span{}, nil, 0
+	r.assigned, r.read, r.reached, r.list, r.bytes = nil, map[int32]span{}, map[int32]int64{}, nil, 0
 }
 
 // Run records transactions until ctx is done or an error occurs. After an error it may be called
@@ -161,6 +164,7 @@ func (r *Recorder) take(records []record.Record) {
 		in := &records[i]
 		s := r.read[in.Partition]
 		r.read[in.Partition] = span{s.from, in.Next()}
+		r.reached[in.Partition] = max(r.reached[in.Partition], s.next)
 		one, err := entryOf(in.Value, in.Time)
 		if errors.Is(err, errNoTransaction) {
 			continue
@@ -169,7 +173,7 @@ func (r *Recorder) take(records []record.Record) {
 			r.cfg.Logger.Warn("omitting a malformed response from the history", "partition", in.Partition, "offset", in.Offset, "error", err)
 			continue
 		}
-		one.resent = slices.ContainsFunc(in.Headers, func(h record.Header) bool { return h.Key == record.Again })
+		one.resent = in.Offset < r.reached[in.Partition] || slices.ContainsFunc(in.Headers, func(h record.Header) bool { return h.Key == record.Again })
 		r.list = append(r.list, one)
 		r.bytes += len(one.response)
 	}

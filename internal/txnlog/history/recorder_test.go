@@ -93,6 +93,21 @@ func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 	send(100)
 	await(len(sent))
 	stop()
+
+	// In a shorter log, the recorder rewinds to the beginning. It must store the new responses, and only those.
+	topic = kafkatest.Name("response")
+	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 2, Replication: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	again := trade(t, sent[0], "", "a", "b0", nil)
+	again.Topic = topic
+	if _, err := producer.Deliver(t.Context(), []record.Record{again}).Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	send(2)
+	stop = rec(topic)
+	await(len(sent))
+	stop()
 	got := found()
 	slices.SortFunc(got, compare)
 	slices.SortFunc(sent, compare)
