@@ -15,5 +15,5 @@ func (p *Producer) Break() {
 	p.cur.p.TestFatalError(kafka.ErrOutOfOrderSequenceNumber, "a test")
 }
 
-// Assignment returns the assigned partitions, with the offsets at which the library was told to begin.
+// Assignment returns the assigned partitions and their placeholder offsets.
 func (g *Group) Assignment() ([]kafka.TopicPartition, error) { return g.c.Assignment() }
