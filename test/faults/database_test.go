@@ -39,21 +39,15 @@ func database(t *testing.T) {
 		if wait := 3*time.Second - went; wait > 0 {
 			<-time.After(wait)
 		}
+		if f.struck != nil {
+			eventually(t, f.name, f.struck)
+		}
 		end()
 		began = time.Now()
 		rows(a, 15)
 		t.Logf("%s: 50 operations succeeded in %v; after recovery, storage resumed within %v", f.name,
 			went.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 	}
-	eventually(t, "there were deadlocks", func() error {
-		conn, err := pgx.Connect(t.Context(), a.directDSN)
-		if err != nil {
-			return err
-		}
-		defer func() { _ = conn.Close(t.Context()) }()
-		var n int
-		return conn.QueryRow(t.Context(), "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database() AND deadlocks > 0").Scan(&n)
-	})
 	l.stop()
 	l.verify(a, 300, edge)
 }
@@ -62,6 +56,8 @@ func database(t *testing.T) {
 type databaseFault struct {
 	name  string
 	begin func() (end func())
+	// struck, if not nil, returns an error until the fault has had an effect. It is set for faults that depend on chance.
+	struck func() error
 }
 
 // databaseFaults returns the faults of the server s. The processes must connect through the given links.
@@ -96,15 +92,15 @@ func databaseFaults(a *arena, s *devpostgres.Server, through ...*link) []databas
 		}
 	}
 	return []databaseFault{
-		{"shut down", func() func() { must(s.Shutdown()); return restart }},
-		{"killed", func() func() { must(s.Kill()); return restart }},
-		{"frozen", func() func() { must(s.Pause()); return func() { must(s.Resume()) } }},
-		{"slow, 300 ms each way", func() func() { slow(300 * time.Millisecond); return func() { slow(0) } }},
-		{"a table locked by others", func() func() {
+		{name: "shut down", begin: func() func() { must(s.Shutdown()); return restart }},
+		{name: "killed", begin: func() func() { must(s.Kill()); return restart }},
+		{name: "frozen", begin: func() func() { must(s.Pause()); return func() { must(s.Resume()) } }},
+		{name: "slow, 300 ms each way", begin: func() func() { slow(300 * time.Millisecond); return func() { slow(0) } }},
+		{name: "a table locked by others", begin: func() func() {
 			conn, tx := other("LOCK TABLE chaos_left IN ACCESS EXCLUSIVE MODE")
 			return func() { must(errors.Join(tx.Rollback(ctx), conn.Close(ctx))) }
 		}},
-		{"deadlocks with others", func() func() {
+		{name: "deadlocks with others", begin: func() func() {
 			var stop atomic.Bool
 			var wg sync.WaitGroup
 			wg.Go(func() {
@@ -113,7 +109,7 @@ func databaseFaults(a *arena, s *devpostgres.Server, through ...*link) []databas
 				}
 			})
 			return func() { stop.Store(true); wg.Wait() }
-		}},
+		}, struck: func() error { return checkDeadlocked(ctx, a.directDSN) }},
 	}
 }
 
@@ -126,6 +122,23 @@ func deadlock(ctx context.Context, dsn string) {
 	}
 	defer func() { _ = conn.Close(ctx) }()
 	_, _ = conn.Exec(ctx, "BEGIN; SELECT id FROM chaos_left FOR UPDATE; SELECT pg_sleep(0.2); SELECT read_epoch FROM rkcy_position FOR UPDATE; ROLLBACK")
+}
+
+// checkDeadlocked returns an error unless PostgreSQL has detected a deadlock in the database.
+func checkDeadlocked(ctx context.Context, dsn string) error {
+	conn, err := pgx.Connect(ctx, dsn)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	var n int
+	if err := conn.QueryRow(ctx, "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()").Scan(&n); err != nil {
+		return err
+	}
+	if n == 0 {
+		return errors.New("PostgreSQL has counted no deadlock")
+	}
+	return nil
 }
 
 // diskFull fills the database's file system, a small tmpfs, and then frees the space.
