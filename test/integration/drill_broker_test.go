@@ -344,13 +344,34 @@ func TestDrillStateTopicCompacted(t *testing.T) {
 	d.crashWithDatabaseBehind(p)
 	topic := d.names().StateTopic("character")
 	d.require(d.kafkaAdmin().AlterTopics(t.Context(), map[string]map[string]string{topic: {"cleanup.policy": "compact"}}))
-	d.wantRed("topic " + topic) // takes many times the cleaner's interval
+	d.wantRed("topic " + topic)
+	eventually(t, "the cleaner has deleted a state record", func() error { return d.checkCompacted(topic) })
 	d.require(d.kafkaAdmin().AlterTopics(t.Context(), map[string]map[string]string{topic: {"cleanup.policy": "delete"}}))
 	p = d.launch()
 	d.awaitRed("is missing state records")
 	p.kill()
 	d.runRecover("--yes")
 	d.checkRecovered(d.ledger)
+}
+
+// checkCompacted returns an error unless a partition of the topic has a gap between its records.
+func (s *system) checkCompacted(topic string) error {
+	reader, err := kafka.NewReader(s.stream())
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	for _, tp := range record.Partitions(topic, int32(s.topics()[topic])) {
+		last, gap := int64(-1), false
+		if _, err := reader.ReadTo(s.t.Context(), tp, kafka.OffsetBeginning, func(r record.Record) error {
+			gap = gap || last >= 0 && r.Offset > last+1
+			last = r.Offset
+			return nil
+		}); err != nil || gap {
+			return err
+		}
+	}
+	return fmt.Errorf("%s has no gap", topic)
 }
 
 // truncate empties tables of the database.
