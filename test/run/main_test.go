@@ -1,6 +1,7 @@
 package main
 
 import (
+	"path"
 	"slices"
 	"strings"
 	"testing"
@@ -100,10 +101,12 @@ func TestPushTestsEachPackageOnce(t *testing.T) {
 		if c.kafka {
 			continue
 		}
-		if !slices.Contains(c.command(names, 1), "-o="+c.binaryDir()+"/") {
-			t.Errorf("%s relinks its test binaries on every run; if two packages have the same name, give one its own call", c.title())
-		}
+		binaries := map[string]bool{}
 		for _, name := range tested {
+			if binaries[path.Base(name)] {
+				t.Errorf("%s has two packages named %s, which go test -o rejects; give one its own call", c.title(), path.Base(name))
+			}
+			binaries[path.Base(name)] = true
 			if seen[name] {
 				t.Errorf("%s tests %s again", c.title(), name)
 			}

@@ -232,15 +232,14 @@ func (c call) command(packages []string, width int) []string {
 	}
 	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=40m", "-vet=off", "-ldflags=-s"}
 	var tested []string
-	binaries := map[string]bool{}
 	for _, pattern := range c.packages {
 		for _, name := range packages {
 			if matches(name, []string{pattern}) && !matches(name, c.but) && !slices.Contains(tested, module+name) {
-				tested, binaries[path.Base(name)] = append(tested, module+name), true
+				tested = append(tested, module+name)
 			}
 		}
 	}
-	if c.keep && len(binaries) == len(tested) { // go test rejects -o if two binaries have the same name
+	if c.keep {
 		args = append(args, "-o="+c.binaryDir()+"/")
 	}
 	return slices.Concat(args, tested, c.flags, c.choice) // the packages must precede any flags of the test binary
