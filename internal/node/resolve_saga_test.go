@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -34,19 +33,20 @@ var payOnce = txn.NewFunction("test.PayOnce", func(tx txn.Tx, in *rpgv1.TradeReq
 })
 
 // payInSteps calls payOnce for each amount in a list, and ignores its failures. It sleeps at an amount of 0,
-// and charges an amount of 100 to the character "c" instead of "a".
+// and a string in the list names the payer of the amounts that follow it.
 var payInSteps = txn.NewSaga("test.PayInSteps", func(saga txn.Saga, in *structpb.ListValue) (*rkcyv1.Empty, error) {
+	payer := keyInPartition("a", 0)
 	for _, amount := range in.GetValues() {
+		if id := amount.GetStringValue(); id != "" {
+			payer = id
+			continue
+		}
 		if amount.GetNumberValue() == 0 {
 			_ = saga.Sleep(1000 * time.Hour)
 			continue
 		}
-		payer := "a"
-		if amount.GetNumberValue() == 100 {
-			payer = "c"
-		}
 		_, _ = txn.Call(saga, txn.Invoke[*rpgv1.Character](payOnce, &rpgv1.TradeRequest{
-			Lhs: &rpgv1.TradeSide{CharacterId: keyInPartition(payer, 0), Currency: &rpgv1.Currency{Gold: int64(amount.GetNumberValue())}},
+			Lhs: &rpgv1.TradeSide{CharacterId: payer, Currency: &rpgv1.Currency{Gold: int64(amount.GetNumberValue())}},
 			Rhs: &rpgv1.TradeSide{CharacterId: keyInPartition("b", 1)},
 		}).WithoutCompensation()).Get()
 	}
@@ -139,11 +139,7 @@ func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
 	t.Parallel()
 	w := newLossyWorld(t)
 	secondPayer := keyInPartition("c", 0)
-	if _, err := audit.Call(t.Context(), w.client.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-		Id: secondPayer, PlayerId: "p", Fullname: "c", Currency: &rpgv1.Currency{Gold: 100},
-	}}); err != nil {
-		t.Fatal(err)
-	}
+	w.createCharacter(secondPayer)
 	var visitLost atomic.Bool
 	id := w.lose("character", func(r *rkcyv1.ProcessRecord) bool {
 		if isSecondStepWithLock(r) {
@@ -152,7 +148,7 @@ func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
 		}
 		return isMarker(r)
 	}, func() {
-		w.submitSaga(10, 100)
+		w.submitSaga(10, secondPayer, 100)
 		eventually(t, "the second step is lost", visitLost.Load)
 	})
 	eventually(t, "the evidence names the second step", func() bool {

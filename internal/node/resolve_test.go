@@ -80,15 +80,20 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 	if _, err := audit.Call(t.Context(), w.client.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
-	for _, id := range []string{w.payer, w.payee} {
-		if _, err := audit.Call(t.Context(), w.client.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
-			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
-		}}); err != nil {
-			t.Fatal(err)
-		}
-	}
+	w.createCharacter(w.payer)
+	w.createCharacter(w.payee)
 	w.wantBalances(100, 100)
 	return w
+}
+
+// createCharacter creates a character with 100 gold.
+func (w *lossyWorld) createCharacter(id string) {
+	w.t.Helper()
+	if _, err := audit.Call(w.t.Context(), w.client.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
+	}}); err != nil {
+		w.t.Fatal(err)
+	}
 }
 
 func keyInPartition(prefix string, partition int32) string {
