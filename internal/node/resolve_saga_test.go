@@ -1,9 +1,7 @@
 package node_test
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -140,26 +138,22 @@ func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
 	w := newLossyWorld(t)
 	secondPayer := keyInPartition("c", 0)
 	w.createCharacter(secondPayer)
-	var visitLost atomic.Bool
+	// The step may lock its payer or its payee first, depending on the partition where the saga starts.
+	var lostAttempt atomic.Uint32
 	id := w.lose("character", func(r *rkcyv1.ProcessRecord) bool {
 		if isSecondStepWithLock(r) {
-			visitLost.Store(true)
+			lostAttempt.Store(r.GetVisit().GetAttempt())
 			return true
 		}
 		return isMarker(r)
 	}, func() {
 		w.submitSaga(10, secondPayer, 100)
-		eventually(t, "the second step is lost", visitLost.Load)
+		eventually(t, "the second step is lost", func() bool { return lostAttempt.Load() != 0 })
 	})
+	hint := fmt.Sprintf("attempts [%d] also hold locks", lostAttempt.Load())
 	eventually(t, "the evidence names the second step", func() bool {
 		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
-		if err != nil || out.GetResult() != "would be committed" {
-			return false
-		}
-		return slices.ContainsFunc(out.GetAt(), func(at *adminv1.WaitingTransaction) bool {
-			hint := fmt.Sprintf("attempts [%d] also hold locks", cmp.Or(at.GetSagaAttempt(), at.GetAttempt()))
-			return at.GetKey() == secondPayer && strings.Contains(strings.Join(out.GetEvidence(), "\n"), hint)
-		})
+		return err == nil && out.GetResult() == "would be committed" && strings.Contains(strings.Join(out.GetEvidence(), "\n"), hint)
 	})
 	w.resolve(id, "abort", "has a recorded outcome that contradicts")
 	w.resolve(id, "", "committed")
