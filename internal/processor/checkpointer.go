@@ -85,8 +85,12 @@ func (p *Processor) storageOf(tp record.TopicPartition) record.TopicPartition {
 	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.Storage, Partition: tp.Partition}
 }
 
-// due reports whether checkpointInterval has passed since the last checkpoint batch.
-func (cp *checkpointer) due() bool { return time.Since(cp.lastBatch) >= checkpointInterval }
+// due reports whether checkpointInterval has passed since the last checkpoint batch, and c has
+// delivered that batch. A flush ends at a checkpoint batch, so without the second condition, flushes
+// that take longer than the interval would never catch up. It returns false if c is nil.
+func (cp *checkpointer) due(c *committer) bool {
+	return c != nil && c.checkpoints.Load() == 0 && time.Since(cp.lastBatch) >= checkpointInterval
+}
 
 // begin reports whether the batch that is about to be closed becomes a checkpoint batch. It does if
 // the caller wants a checkpoint and there is progress to record. The changed argument is true if

@@ -77,6 +77,8 @@ type committer struct {
 	flushQueue chan *committedBatch
 	// unacknowledged counts the batches whose responses respondLoop has yet to release.
 	unacknowledged atomic.Int64
+	// checkpoints counts the checkpoint batches that are committed but not delivered.
+	checkpoints atomic.Int64
 	// updating has an element for each batch whose updates of parents may not be in the log yet. Nothing is relayed
 	// meanwhile; see engine.CutAfterUpdates.
 	updating chan struct{}
@@ -191,6 +193,9 @@ func (c *committer) commit(b *engine.Batch) error {
 	c.mu.Lock()
 	c.undelivered++
 	c.mu.Unlock()
+	if b.Checkpoint {
+		c.checkpoints.Add(1)
+	}
 	if len(c.updating) == 0 {
 		s.relayed = c.relay.start(c.ctx, b.Messages)
 	}
@@ -374,6 +379,9 @@ func (c *committer) flushLoop() {
 			c.capacity.Release(s.bytes)
 		}
 		failpoint.Hit(failpoint.CommitSent)
+		if batches[len(batches)-1].batch.Checkpoint {
+			c.checkpoints.Add(-1)
+		}
 		c.mu.Lock()
 		c.undelivered -= len(batches)
 		c.delivered = append(c.delivered, batches...)

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
@@ -157,6 +159,51 @@ func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
 			t.Errorf("the flush has %d batches, want 2", len(batches))
 		}
 	}
+}
+
+// A flush ends at a checkpoint batch. If the worker started one every checkpointInterval while flushes
+// took longer than that, the changes would fall further behind with every flush.
+func TestSlowFlushesCatchUp(t *testing.T) {
+	r := newRig(t, 1)
+	defer r.run(r.config(0))()
+	run := func(command string) {
+		t.Helper()
+		if _, err := txn.Do(t.Context(), r.client, listStep(command, "k")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// hold blocks the flush loop after n more flushes, until release is called.
+	hold := func(n int) (release func()) {
+		released := make(chan struct{})
+		failpoint.Set(failpoint.CommitSent, n, func() { <-released })
+		return sync.OnceFunc(func() { close(released) })
+	}
+	defer failpoint.Reset()
+	release := hold(1)
+	defer release()
+	run(txn.CommandCreate)
+	await(t, "the flush loop is blocked", func() bool { return !failpoint.Armed(failpoint.CommitSent) })
+	const appends = 5
+	for range appends {
+		time.Sleep(checkpointInterval)
+		run("Append")
+	}
+	// One flush may end at a checkpoint batch. The next must include everything else.
+	defer hold(2)()
+	release()
+	reader, err := kafka.NewReader(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	await(t, "two flushes deliver all changes", func() bool {
+		var last uint64
+		_, err := reader.ReadTo(t.Context(), r.partitionsOf("storage")[0], 0, func(r record.Record) error {
+			last = r.Sequence
+			return nil
+		})
+		return err == nil && last == 1+appends
+	})
 }
 
 // Although batches share flushes, each partition receives its records in order, even when immediate

@@ -234,7 +234,7 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		began := time.Now()
 		w.engine.Tick()
 		w.database.startLoads(w.engine)
-		w.startCommit(w.checkpointer.due())
+		w.startCommit(w.checkpointer.due(w.pipeline.committer.Load()))
 		w.status.addBusy(began)
 		w.publish()
 	}
