@@ -128,8 +128,10 @@ func (s *standby) status() (w Warmth) {
 func (s *standby) run(ctx context.Context, m *member) {
 	defer s.closeFollower()
 	for ctx.Err() == nil {
-		until := time.Now().Add(s.p.cfg.AppliedOffsetInterval)
+		began := time.Now()
 		err := s.review(ctx, m)
+		// The review waits for the brokers. However slow they are, spend at least half of the time reading.
+		until := time.Now().Add(max(s.p.cfg.AppliedOffsetInterval, time.Since(began)))
 		if err == nil {
 			err = s.read(ctx, until)
 		}

@@ -223,6 +223,18 @@ func TestStandbyTakesOverWithoutDatabase(t *testing.T) {
 	}
 }
 
+// A standby keeps reading even if every request for the applied offsets takes longer than the interval between them.
+func TestStandbyReadsWhileOffsetRequestsAreSlow(t *testing.T) {
+	t.Parallel()
+	r := newStandbyRig(t, 1)
+	r.join("active", nil)
+	standby, _ := r.join("standby", func(cfg *Config) { cfg.AppliedOffsetInterval = time.Microsecond })
+	await(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 1 })
+	r.must(txn.CommandCreate, "a", "b")
+	r.db.apply(r.rig, 2)
+	r.awaitFlushed(standby, 2)
+}
+
 // A standby that has missed changes, which retention has since deleted, must not serve its older values.
 func TestStandbyDiscardsCopyAfterGap(t *testing.T) {
 	t.Parallel()
