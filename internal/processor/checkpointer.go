@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// checkpointInterval is the time between the checkpoints of a busy worker. It determines how much
-// of the journal the next owner has to replay after a crash.
+// checkpointInterval is the minimum time between the periodic checkpoints of a worker. It determines
+// how much of the journal the next owner has to replay after a crash.
 const checkpointInterval = 500 * time.Millisecond
 
 // checkpointTimeout bounds the wait for a checkpoint write, which can delay a rebalance. A timeout
@@ -89,7 +89,7 @@ func (p *Processor) storageOf(tp record.TopicPartition) record.TopicPartition {
 // delivered that batch. A flush ends at a checkpoint batch, so without the second condition, flushes
 // that take longer than the interval would never catch up. It returns false if c is nil.
 func (cp *checkpointer) due(c *committer) bool {
-	return c != nil && c.checkpoints.Load() == 0 && time.Since(cp.lastBatch) >= checkpointInterval
+	return c != nil && c.checkpointBatches.Load() == 0 && time.Since(cp.lastBatch) >= checkpointInterval
 }
 
 // begin reports whether the batch that is about to be closed becomes a checkpoint batch. It does if

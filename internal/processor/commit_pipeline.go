@@ -47,7 +47,7 @@ import (
 //     failed send the log may have a gap. In both cases the worker discards the committer and the
 //     engine, and takes its partitions over from the log, as it would after another worker's crash.
 //   - The worker starts a periodic checkpoint batch only after the previous one is delivered. Flushes
-//     therefore grow when the brokers are slow, and the changes stay within a few flushes of their commits.
+//     therefore grow when the brokers are slow, up to the size that flushLimit allows.
 //   - Undelivered batches are bounded by maxUndeliveredBatches and maxUndeliveredBytes. At either
 //     limit stage 2 blocks, the open batch fills up, and the worker stops taking input.
 //

@@ -39,13 +39,15 @@ const maxUpdatingBatches = 4
 // Large batches indicate that requests are queueing, so CPU time is better spent on them than on
 // flushes. The pause therefore grows by its base length for every busyBatchResponses responses in
 // the average batch, up to checkpointInterval. It ends early when a checkpoint batch arrives or the
-// collected batches reach flushBytes.
+// collected batches reach the size limit, which is between minFlushBytes and maxFlushBytes; see
+// flushLimit.
 const (
 	flushInterval             = 20 * time.Millisecond
 	flushIntervalPerPartition = time.Millisecond
 	maxFlushInterval          = 200 * time.Millisecond
 	maxFlushCredit            = time.Second
-	flushBytes                = 16 << 20
+	minFlushBytes             = 1 << 20
+	maxFlushBytes             = 16 << 20
 	busyBatchResponses        = 24
 )
 
@@ -77,8 +79,8 @@ type committer struct {
 	flushQueue chan *committedBatch
 	// unacknowledged counts the batches whose responses respondLoop has yet to release.
 	unacknowledged atomic.Int64
-	// checkpoints counts the checkpoint batches that are committed but not delivered.
-	checkpoints atomic.Int64
+	// checkpointBatches counts the checkpoint batches that are committed but not delivered.
+	checkpointBatches atomic.Int64
 	// updating has an element for each batch whose updates of parents may not be in the log yet. Nothing is relayed
 	// meanwhile; see engine.CutAfterUpdates.
 	updating chan struct{}
@@ -194,7 +196,7 @@ func (c *committer) commit(b *engine.Batch) error {
 	c.undelivered++
 	c.mu.Unlock()
 	if b.Checkpoint {
-		c.checkpoints.Add(1)
+		c.checkpointBatches.Add(1)
 	}
 	if len(c.updating) == 0 {
 		s.relayed = c.relay.start(c.ctx, b.Messages)
@@ -325,8 +327,9 @@ func (c *committer) sendResponses() {
 }
 
 // gather returns the batches of the next flush. It waits for the first batch, and then collects
-// more until the given time. It returns nil if the committer has stopped.
-func (c *committer) gather(until time.Time) (batches []*committedBatch) {
+// more until the given time, or until they reach limit bytes. It returns nil if the committer has
+// stopped.
+func (c *committer) gather(until time.Time, limit int64) (batches []*committedBatch) {
 	var due <-chan time.Time
 	var bytes int64
 	for expired := false; !expired || len(c.flushQueue) > 0; {
@@ -335,7 +338,7 @@ func (c *committer) gather(until time.Time) (batches []*committedBatch) {
 			batches, bytes = append(batches, s), bytes+s.bytes
 			// A checkpoint batch must be the last of its flush, because its checkpoints use the
 			// offsets that the flush returns.
-			if s.batch.Checkpoint || bytes >= flushBytes {
+			if s.batch.Checkpoint || bytes >= limit {
 				return batches
 			}
 			if due == nil {
@@ -360,27 +363,44 @@ func flushPause(batches []*committedBatch, partitions int) time.Duration {
 	return min(pause+pause*time.Duration(responses)/time.Duration(len(batches)*busyBatchResponses), checkpointInterval)
 }
 
+// flushLimit returns the size limit for the flush that follows one of the given size and duration. The
+// brokers must acknowledge all records of a flush within sendTimeout, so the limit is what they would
+// accept in a quarter of that time at the same speed. A short flush mostly measures latency, so it does
+// not lower the old limit.
+func flushLimit(old, bytes int64, took time.Duration) int64 {
+	limit := float64(bytes) * float64(sendTimeout/4) / float64(max(took, 1))
+	if took < checkpointInterval {
+		limit = max(limit, float64(old))
+	}
+	return int64(min(max(limit, minFlushBytes), maxFlushBytes))
+}
+
 // flushLoop flushes the remaining effects of batches, and reports the delivered batches to the
 // worker.
 func (c *committer) flushLoop() {
 	var next time.Time // when the next flush is due
+	limit := int64(maxFlushBytes)
 	for {
-		batches := c.gather(next)
+		batches := c.gather(next, limit)
 		if batches == nil {
 			return
 		}
+		began := time.Now()
 		last, err := c.flush(batches)
 		if err != nil {
 			c.fail(err)
 			return
 		}
 		batches[len(batches)-1].last = last
+		var bytes int64
 		for _, s := range batches {
-			c.capacity.Release(s.bytes)
+			bytes += s.bytes
 		}
+		c.capacity.Release(bytes)
+		limit = flushLimit(limit, bytes, time.Since(began))
 		failpoint.Hit(failpoint.CommitSent)
 		if batches[len(batches)-1].batch.Checkpoint {
-			c.checkpoints.Add(-1)
+			c.checkpointBatches.Add(-1)
 		}
 		c.mu.Lock()
 		c.undelivered -= len(batches)

@@ -148,15 +148,37 @@ func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	}
 }
 
-// A checkpoint batch, or batches that reach flushBytes together, end the pause between flushes.
+// A checkpoint batch, or batches that reach the size limit together, end the pause between flushes.
 func TestCheckpointOrSizeLimitStartsFlushEarly(t *testing.T) {
-	for _, last := range []*committedBatch{{batch: &engine.Batch{Checkpoint: true}}, {batch: &engine.Batch{}, bytes: flushBytes}} {
+	for _, last := range []*committedBatch{{batch: &engine.Batch{Checkpoint: true}}, {batch: &engine.Batch{}, bytes: minFlushBytes}} {
 		c := &committer{ctx: t.Context(), flushQueue: make(chan *committedBatch, 3)}
 		for _, s := range []*committedBatch{{batch: &engine.Batch{}}, last, {batch: &engine.Batch{}}} {
 			c.flushQueue <- s
 		}
-		if batches := c.gather(time.Now().Add(time.Hour)); len(batches) != 2 {
+		if batches := c.gather(time.Now().Add(time.Hour), minFlushBytes); len(batches) != 2 {
 			t.Errorf("the flush has %d batches, want 2", len(batches))
+		}
+	}
+}
+
+// A flush must stay small enough for slow brokers to acknowledge it within sendTimeout.
+func TestFlushLimit(t *testing.T) {
+	const old = 6 << 20
+	for _, test := range []struct {
+		bytes int64
+		took  time.Duration
+		want  int64
+	}{
+		{4 << 20, 100 * time.Millisecond, maxFlushBytes},
+		{4 << 20, 0, maxFlushBytes},
+		{2 << 20, time.Second, 5 << 20},
+		{8 << 20, 5 * time.Second, 4 << 20},
+		{1 << 10, 5 * time.Second, minFlushBytes},
+		{1 << 10, 100 * time.Millisecond, old},
+		{0, 0, old},
+	} {
+		if got := flushLimit(old, test.bytes, test.took); got != test.want {
+			t.Errorf("flushLimit(%d, %d, %v) = %d, want %d", old, test.bytes, test.took, got, test.want)
 		}
 	}
 }

@@ -164,7 +164,7 @@ func Catalogue() []Metric {
 		{"rkcy.partitions.preloading", gauge, "{partition}", processor, nil, "Partitions whose instances are being preloaded from the primary target."},
 		{"rkcy.partitions.owned", gauge, "{partition}", processor, labels(LabelConcern), "Partitions that the process owns."},
 		{"rkcy.partitions.restoring", gauge, "{partition}", processor, nil, "Assigned partitions that are still being restored."},
-		{"rkcy.partition.lag", gauge, "{offset}", processor, labels(LabelConcern, LabelPartition), "Distance from the committed offset of a process partition to its end. The offset is committed twice a second."},
+		{"rkcy.partition.lag", gauge, "{offset}", processor, labels(LabelConcern, LabelPartition), "Distance from the committed offset of a process partition to its end. The offset is committed up to twice a second."},
 
 		{"rkcy.storage.apply.duration", histogram, "s", storage, labels(LabelConcern, LabelTarget, LabelOutcome), "Duration of database transactions, each of which writes one batch."},
 		{"rkcy.storage.delay", histogram, "s", storage, labels(LabelConcern, LabelTarget), "Time from the arrival of a batch's oldest change in the log to its commit in the target."},
