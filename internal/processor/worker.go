@@ -304,7 +304,7 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 // flight.
 func (w *worker) startCommit(checkpoint bool) {
 	c := w.pipeline.committer.Load() // nil until a partition is taken over
-	checkpoint = w.checkpointer.begin(checkpoint && c != nil, w.engine.Dirty() || checkpoint && w.engine.CheckpointDue())
+	checkpoint = w.checkpointer.begin(checkpoint, w.engine.Dirty() || checkpoint && w.engine.CheckpointDue())
 	b, err := w.engine.Ready(checkpoint)
 	if err != nil {
 		w.stopPartition(err)
