@@ -138,6 +138,8 @@ func child(s site) error {
 		Application: application(s.Release), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
 		Store:  resultcache.StoreConfig{MemoryBytes: s.ResultBytes},
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		// A node may start during a broker outage, and no supervisor restarts it if it gives up.
+		StartTimeout: patience,
 	})
 	if err != nil {
 		return err
