@@ -50,7 +50,7 @@ func NewAdmin(cfg Config) (*Admin, error) {
 	}
 	a, err := kafka.NewAdminClientFromProducer(p)
 	if err != nil {
-		p.Close()
+		cfg.closeProducer(p)
 		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
 	admin := &Admin{cfg: cfg, p: p, a: a, done: make(chan struct{})}
@@ -80,7 +80,7 @@ func (a *Admin) Close() {
 	close(a.done)
 	a.wg.Wait()
 	a.a.Close()
-	a.p.Close()
+	a.cfg.closeProducer(a.p)
 }
 
 // TopicSpec describes a topic.

@@ -72,11 +72,7 @@ func (g *groupView) drain() {
 	}
 }
 
-func (g *groupView) close() {
-	if err := g.c.Close(); err != nil {
-		g.cfg.Logger.Debug("group offset reader did not close cleanly", "error", err)
-	}
-}
+func (g *groupView) close() { g.cfg.closeConsumer(g.c) }
 
 // GroupOffsets is like GroupPositions but returns only the offsets.
 func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {

@@ -1,6 +1,10 @@
 package kafka
 
-import "github.com/confluentinc/confluent-kafka-go/v2/kafka"
+import (
+	"context"
+
+	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+)
 
 // Exported for the tests in package kafka_test.
 var (
@@ -17,3 +21,20 @@ func (p *Producer) Break() {
 
 // Assignment returns the assigned partitions and their placeholder offsets.
 func (g *Group) Assignment() ([]kafka.TopicPartition, error) { return g.c.Assignment() }
+
+// BlockClose makes the library's Close block until release is closed. It subscribes to the topic
+// with a callback that waits when the partitions are revoked, and returns once they are assigned.
+func (f *Follower) BlockClose(ctx context.Context, topic string, release <-chan struct{}) error {
+	assigned := false
+	err := f.c.Subscribe(topic, func(_ *kafka.Consumer, e kafka.Event) error {
+		if _, assigned = e.(kafka.AssignedPartitions); !assigned {
+			<-release
+		}
+		return nil
+	})
+	for err == nil && !assigned {
+		f.c.Poll(100)
+		err = ctx.Err()
+	}
+	return err
+}

@@ -12,7 +12,7 @@ import (
 // Follower reads a changing set of partitions without joining a consumer group. It is not safe for
 // concurrent use.
 type Follower struct {
-	reader  *Reader
+	cfg     Config
 	c       *kafka.Consumer
 	started map[record.TopicPartition]bool
 }
@@ -41,7 +41,7 @@ func newFollower(cfg Config, settings kafka.ConfigMap) (*Follower, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Follower{reader: r, c: c, started: map[record.TopicPartition]bool{}}, nil
+	return &Follower{cfg: r.cfg, c: c, started: map[record.TopicPartition]bool{}}, nil
 }
 
 // Started reports whether a partition is being read.
@@ -82,10 +82,10 @@ func (f *Follower) Poll(to []record.Record, wait time.Duration) ([]record.Record
 		if e.IsFatal() || IsDenied(e) {
 			return to, fmt.Errorf("kafka: follow: %w", denied(e))
 		}
-		f.reader.cfg.Logger.Debug("follower", "error", e)
+		f.cfg.Logger.Debug("follower", "error", e)
 	}
 	return to, nil
 }
 
 // Close closes the Follower's client.
-func (f *Follower) Close() { f.reader.closeClient(f.c) }
+func (f *Follower) Close() { f.cfg.closeConsumer(f.c) }

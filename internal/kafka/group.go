@@ -563,19 +563,10 @@ func (g *Group) Close() error {
 	return nil
 }
 
-// errCloseTimeout means that closing the consumer took longer than leaveGrace.
-var errCloseTimeout = errors.New("timed out waiting for the client library")
-
-// leaveGrace limits the time for leaving a group. Leaving normally takes well under a second, or a
-// few seconds if the brokers are unreachable.
-const leaveGrace = 15 * time.Second
-
-// leave closes the consumer, waiting at most leaveGrace. The library can hang if an assignment
-// arrives while it is closing. In that case the consumer is abandoned, and the coordinator removes
-// it when its session expires.
+// leave closes the consumer. The library can hang if an assignment arrives while it is closing. In
+// that case closeClient abandons the consumer, and the coordinator removes it when its session expires.
 func (g *Group) leave() error {
-	done := make(chan error, 1)
-	go func() {
+	return g.cfg.closeClient(func() error {
 		g.c.Poll(0) // handle a pending assignment first
 		if g.group.Cooperative {
 			// Closing does not make a cooperative member without partitions leave. The next rebalance would
@@ -584,15 +575,6 @@ func (g *Group) leave() error {
 				_ = g.c.Unsubscribe() // on failure, the session expires
 			}
 		}
-		done <- g.c.Close()
-	}()
-	grace := time.NewTimer(leaveGrace)
-	defer grace.Stop()
-	select {
-	case err := <-done:
-		return err
-	case <-grace.C:
-		g.cfg.Logger.Error("closing a consumer timed out; abandoning it")
-		return errCloseTimeout
-	}
+		return g.c.Close()
+	})
 }

@@ -152,7 +152,7 @@ func (i *idempotent) close() {
 func (i *idempotent) abandon() {
 	close(i.done)
 	i.wg.Wait()
-	i.p.Close()
+	i.cfg.closeProducer(i.p)
 }
 
 // current returns the producer to use.

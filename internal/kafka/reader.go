@@ -56,7 +56,8 @@ func (r *Reader) open() error {
 	}
 	a, err := kafka.NewAdminClientFromConsumer(c)
 	if err != nil {
-		return errors.Join(fmt.Errorf("kafka: reader: %w", err), c.Close())
+		r.cfg.closeConsumer(c)
+		return fmt.Errorf("kafka: reader: %w", err)
 	}
 	r.c, r.admin = c, &Admin{cfg: r.cfg, a: a}
 	return nil
@@ -250,7 +251,7 @@ func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int6
 // Close closes the reader's clients. A later read opens new ones.
 func (r *Reader) Close() {
 	r.closeBounded()
-	r.closeClient(r.follower)
+	r.cfg.closeConsumer(r.follower)
 	r.follower = nil
 }
 
@@ -259,15 +260,6 @@ func (r *Reader) closeBounded() {
 	if r.admin != nil {
 		r.admin.a.Close()
 	}
-	r.closeClient(r.c)
+	r.cfg.closeConsumer(r.c)
 	r.c, r.admin = nil, nil
-}
-
-func (r *Reader) closeClient(c *kafka.Consumer) {
-	if c == nil {
-		return
-	}
-	if err := c.Close(); err != nil {
-		r.cfg.Logger.Debug("reader did not close cleanly", "error", err)
-	}
 }

@@ -100,3 +100,24 @@ func TestFollow(t *testing.T) {
 		noError(t, <-done)
 	}
 }
+
+// librdkafka sometimes hangs while it closes a client. That must not block the client's owner.
+func TestCloseAbandonsAHungClient(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("takes more than 15 s")
+	}
+	b := newFixture(t, 1)
+	ctx := within(t, time.Minute)
+	f := must[*kafka.Follower](t)(kafka.NewFollower(b.cfg))
+	release := make(chan struct{})
+	defer close(release)
+	noError(t, f.BlockClose(ctx, b.topic, release))
+	closed := make(chan struct{})
+	go func() { f.Close(); close(closed) }()
+	select {
+	case <-closed:
+	case <-ctx.Done():
+		t.Fatal("Close is still waiting for the library")
+	}
+}

@@ -84,9 +84,7 @@ func NewSharedReader(cfg Config, admin *Admin) (*SharedReader, error) {
 func (s *SharedReader) Close() {
 	close(s.closed)
 	s.wg.Wait()
-	if err := s.c.Close(); err != nil {
-		s.cfg.Logger.Debug("reader did not close cleanly", "error", err)
-	}
+	s.cfg.closeConsumer(s.c)
 }
 
 // readUntil implements Reader.ReadUntil. It calls fn on another goroutine, but not after it has returned.
