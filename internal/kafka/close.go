@@ -29,7 +29,7 @@ func (c Config) closeClient(f func() error) error {
 	}
 }
 
-// closeConsumer closes a consumer that is not a group member. It does nothing if consumer is nil.
+// closeConsumer closes a consumer through closeClient. It does nothing if consumer is nil.
 func (c Config) closeConsumer(consumer *kafka.Consumer) {
 	if consumer == nil {
 		return
@@ -39,7 +39,7 @@ func (c Config) closeConsumer(consumer *kafka.Consumer) {
 	}
 }
 
-// closeProducer closes a producer without waiting for records in flight.
+// closeProducer closes a producer through closeClient, without waiting for records in flight.
 func (c Config) closeProducer(p *kafka.Producer) {
 	_ = c.closeClient(func() error { p.Close(); return nil }) // closeClient logs the only possible error
 }

@@ -12,6 +12,9 @@ var (
 	ErrNoOffset = errNoOffset
 )
 
+// CloseTimeout is exported for the tests in package kafka_test.
+const CloseTimeout = closeTimeout
+
 // Break injects a fatal error into the library's producer.
 func (p *Producer) Break() {
 	p.mu.Lock()
@@ -22,13 +25,13 @@ func (p *Producer) Break() {
 // Assignment returns the assigned partitions and their placeholder offsets.
 func (g *Group) Assignment() ([]kafka.TopicPartition, error) { return g.c.Assignment() }
 
-// BlockClose makes the library's Close block until release is closed. It subscribes to the topic
+// BlockClose makes the library's Close block until ctx is done. It subscribes to the topic
 // with a callback that waits when the partitions are revoked, and returns once they are assigned.
-func (f *Follower) BlockClose(ctx context.Context, topic string, release <-chan struct{}) error {
+func (f *Follower) BlockClose(ctx context.Context, topic string) error {
 	assigned := false
 	err := f.c.Subscribe(topic, func(_ *kafka.Consumer, e kafka.Event) error {
 		if _, assigned = e.(kafka.AssignedPartitions); !assigned {
-			<-release
+			<-ctx.Done()
 		}
 		return nil
 	})

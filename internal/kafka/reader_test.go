@@ -2,7 +2,9 @@ package kafka_test
 
 import (
 	"context"
+	"runtime/pprof"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -108,16 +110,24 @@ func TestCloseAbandonsAHungClient(t *testing.T) {
 		t.Skip("takes more than 15 s")
 	}
 	b := newFixture(t, 1)
-	ctx := within(t, time.Minute)
+	b.cfg.Extra = map[string]string{"group.id": kafkatest.Name("g")} // BlockClose joins the group
+	ctx := within(t, 2*time.Minute)
 	f := must[*kafka.Follower](t)(kafka.NewFollower(b.cfg))
-	release := make(chan struct{})
-	defer close(release)
-	noError(t, f.BlockClose(ctx, b.topic, release))
-	closed := make(chan struct{})
-	go func() { f.Close(); close(closed) }()
-	select {
-	case <-closed:
-	case <-ctx.Done():
-		t.Fatal("Close is still waiting for the library")
+	blocked, release := context.WithCancel(ctx)
+	defer release()
+	noError(t, f.BlockClose(blocked, b.topic))
+	began := time.Now()
+	f.Close()
+	if ctx.Err() != nil {
+		t.Fatal("Close waited for the library")
 	}
+	if took := time.Since(began); took < kafka.CloseTimeout {
+		t.Errorf("Close took %v, so the library did not hang", took)
+	}
+	release()
+	await(ctx, t, "the abandoned client is closed", func() bool {
+		var stacks strings.Builder
+		noError(t, pprof.Lookup("goroutine").WriteTo(&stacks, 1))
+		return !strings.Contains(stacks.String(), "kafka.(*Consumer).Close")
+	})
 }
