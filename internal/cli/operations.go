@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -65,8 +66,8 @@ func operations() []operation {
 		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--function Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
 		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unfinishedTransaction},
-		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
-		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
+		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: cancelFailure},
+		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: stuckTransaction},
 		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
@@ -248,10 +249,23 @@ func unfinishedTransaction(out proto.Message) error {
 	switch t, _ := out.(*adminv1.TransactionStatus); t.GetState() {
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
 		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
-		return txn.Errorf(errcode.DeadlineExceeded, "transaction %s has not ended yet; wait again, or pass a longer --timeout", t.GetId())
+		return txn.Errorf(errcode.DeadlineExceeded, `transaction %s has not ended yet; run "txn wait" with a longer --timeout to get its outcome`, t.GetId())
 	default:
 		return unknownTransaction(out)
 	}
+}
+
+// stuckTransaction is like unknownTransaction, but also returns an error for a stuck saga.
+func stuckTransaction(out proto.Message) error {
+	if t, _ := out.(*adminv1.TransactionStatus); t.GetState() == adminv1.TransactionStatus_STATE_STUCK {
+		return txn.Errorf(errcode.FailedPrecondition, `saga %s is still stuck: it keeps failing, or no processor has handled the request yet; follow it with "txn status"`, t.GetId())
+	}
+	return unknownTransaction(out)
+}
+
+// cancelFailure returns an error unless the transaction has committed or aborted.
+func cancelFailure(out proto.Message) error {
+	return cmp.Or(unfinishedTransaction(out), stuckTransaction(out))
 }
 
 func statusFailure(out proto.Message) error {

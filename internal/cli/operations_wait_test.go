@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -8,19 +9,25 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-func TestWaitFailsUnlessTransactionHasEnded(t *testing.T) {
-	for state, want := range map[adminv1.TransactionStatus_State]errcode.Code{
-		adminv1.TransactionStatus_STATE_COMMITTED: 0,
-		adminv1.TransactionStatus_STATE_ABORTED:   0,
-		adminv1.TransactionStatus_STATE_STUCK:     0,
-		adminv1.TransactionStatus_STATE_UNKNOWN:   errcode.NotFound,
-		adminv1.TransactionStatus_STATE_RUNNING:   errcode.DeadlineExceeded,
-		adminv1.TransactionStatus_STATE_DELAYED:   errcode.DeadlineExceeded,
-		adminv1.TransactionStatus_STATE_SLEEPING:  errcode.DeadlineExceeded,
-		adminv1.TransactionStatus_STATE_AWAITING:  errcode.DeadlineExceeded,
+func TestTransactionCommandsFailByState(t *testing.T) {
+	const late, stuck = errcode.DeadlineExceeded, errcode.FailedPrecondition
+	commands := [...]string{"txn wait ID", "txn cancel ID", "txn retry ID"}
+	all := operations()
+	for state, want := range map[adminv1.TransactionStatus_State][len(commands)]errcode.Code{
+		adminv1.TransactionStatus_STATE_COMMITTED: {0, 0, 0},
+		adminv1.TransactionStatus_STATE_ABORTED:   {0, 0, 0},
+		adminv1.TransactionStatus_STATE_STUCK:     {0, stuck, stuck},
+		adminv1.TransactionStatus_STATE_UNKNOWN:   {errcode.NotFound, errcode.NotFound, errcode.NotFound},
+		adminv1.TransactionStatus_STATE_RUNNING:   {late, late, 0},
+		adminv1.TransactionStatus_STATE_DELAYED:   {late, late, 0},
+		adminv1.TransactionStatus_STATE_SLEEPING:  {late, late, 0},
+		adminv1.TransactionStatus_STATE_AWAITING:  {late, late, 0},
 	} {
-		if err := unfinishedTransaction(&adminv1.TransactionStatus{Id: exampleID, State: state}); txn.CodeOf(err) != want {
-			t.Errorf("%v: got %v, want %v", state, err, want)
+		for i, use := range commands {
+			op := all[slices.IndexFunc(all, func(o operation) bool { return o.use == use })]
+			if err := op.failure(&adminv1.TransactionStatus{Id: exampleID, State: state}); txn.CodeOf(err) != want[i] {
+				t.Errorf("%s in %v: got %v, want %v", use, state, err, want[i])
+			}
 		}
 	}
 }

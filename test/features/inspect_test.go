@@ -13,6 +13,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
@@ -214,13 +215,9 @@ func TestCancelRacesCommit(t *testing.T) {
 	w.wantGold(p, 100-2*committed, 100+2*committed)
 }
 
-// The command line supports the same transaction operations as the API.
-func TestCommandLine(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
-	run := func(args ...string) (string, error) {
+// commandLine returns a function that runs a command against the edge of p, and returns its output.
+func commandLine(t *testing.T, w *world, p *peer) func(args ...string) (string, error) {
+	return func(args ...string) (string, error) {
 		root := cli.New(w.application(nil))
 		var out bytes.Buffer
 		root.SetOut(&out)
@@ -229,12 +226,37 @@ func TestCommandLine(t *testing.T) {
 		err := root.ExecuteContext(t.Context())
 		return out.String(), err
 	}
-	id := delayed(t, w, time.Now().Add(time.Minute)).String()
+}
+
+// A cancel command that no processor has answered must fail, because the transaction may still commit.
+func TestUnansweredCancelFails(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	edge := w.start(node.Roles{Edge: true})
+	id := delayed(t, w, time.Now().Add(4*time.Minute)).String()
+	await(t, edge, id, adminv1.TransactionStatus_STATE_DELAYED)
+	p.stop()
+	run := commandLine(t, w, edge)
+	if out, err := run("txn", "cancel", id, "--timeout", "4s"); cli.ExitCode(err) != edgecmd.ExitUnavailable {
+		t.Errorf("cancel without a processor: got %v, want a timeout\n%s", err, out)
+	}
+}
+
+// The command line supports the same transaction operations as the API.
+func TestCommandLine(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	run := commandLine(t, w, p)
+	id := delayed(t, w, time.Now().Add(4*time.Minute)).String()
 	await(t, p, id, adminv1.TransactionStatus_STATE_DELAYED)
 	for _, c := range []struct{ command, want string }{
 		{"status", "DELAYED"}, {"cancel", "CANCELLED"}, {"wait", "CANCELLED"}, {"status", "STATE_ABORTED"},
 	} {
-		if out, err := run("txn", c.command, id); err != nil || !strings.Contains(out, c.want) {
+		if out, err := run("txn", c.command, id, "--timeout", "2m"); err != nil || !strings.Contains(out, c.want) {
 			t.Errorf("%s: %v\n%s", c.command, err, out)
 		}
 	}
