@@ -431,12 +431,18 @@ func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
 	w.pay(2)
 	w.deleteBefore(maxInFlight + 1)
 	resume()
-	w.await("the status reports the deleted record", func() bool {
-		if at := w.position(w.tp); at.Offset > maxInFlight {
-			t.Fatalf("the source has skipped offset %d and is at %v", maxInFlight, at)
-		}
-		return w.reports("source wages[0] is stalled (offset_lost")
-	})
+	// The source reads again once half of the records have run, one at a time. That can take minutes on a
+	// busy machine, so keep waiting while it makes progress.
+	for offset, stalled := int64(0), false; !stalled; {
+		previous := offset
+		w.await(fmt.Sprintf("the source passes offset %d or reports the deleted record", previous), func() bool {
+			if offset = w.position(w.tp).Offset; offset > maxInFlight {
+				t.Fatalf("the source has skipped offset %d and is at %d", maxInFlight, offset)
+			}
+			stalled = w.reports("source wages[0] is stalled (offset_lost")
+			return stalled || offset > previous
+		})
+	}
 }
 
 // A redrive that failed before its first transaction has no idempotency record. It must not be
