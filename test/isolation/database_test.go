@@ -49,7 +49,8 @@ func newRegisters(t *testing.T) *registers {
 				rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 			},
 		},
-		DSN: platformtest.Database(t), Processors: 2,
+		// The clients do not retry, and authentication can take seconds under the race detector.
+		DSN: platformtest.Database(t) + "&connect_timeout=30", Processors: 2,
 	})}
 	for i := range 6 {
 		r.keys = append(r.keys, isolation.Object{Concern: rpgv1.CharacterConcern, Key: fmt.Sprint("c", i)})

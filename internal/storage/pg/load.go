@@ -90,8 +90,11 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 		t.breaker.leave(unknown)
 	case classify(err) == classUnavailable || errors.Is(ctx.Err(), context.DeadlineExceeded):
 		// The pool's other connections may be dead too, so close them. After a failover, new
-		// connections can reach the new primary.
-		t.pool.Reset()
+		// connections can reach the new primary. A reset also discards connections that are being opened,
+		// so skip it if the read seems to have waited for one. Otherwise, no slow connection would survive.
+		if connecting := ctx.Err() != nil && t.pool.Stat().ConstructingConns() > 0; !connecting {
+			t.pool.Reset()
+		}
 		t.breaker.leave(silent)
 	default:
 		t.breaker.leave(answered)

@@ -272,6 +272,28 @@ func TestBlackHole(t *testing.T) {
 	}
 }
 
+// With connect_timeout in the DSN, loads succeed even if connecting always outlasts a load.
+func TestLoadWithSlowConnect(t *testing.T) {
+	t.Parallel()
+	cfg := ready(t, storagetest.Mappings(storagetest.NewKind())).cfg
+	cfg.DSN += "&post_auth_delay=3" // in seconds
+	if err := open(t, cfg).Ping(t.Context()); err == nil {
+		t.Error("the default timeout allowed 3 s to connect")
+	}
+	cfg.DSN += "&connect_timeout=60"
+	target := open(t, cfg)
+	// A load can borrow a connection that is then discarded, so require several successes in a row.
+	for successes, deadline := 0, time.Now().Add(time.Minute); successes < 5; time.Sleep(50 * time.Millisecond) {
+		successes++
+		if _, err := target.Load(t.Context(), storagetest.First, []string{"a"}); err != nil {
+			if time.Now().After(deadline) {
+				t.Fatal(err)
+			}
+			successes = 0
+		}
+	}
+}
+
 // A caller with a short deadline does not open the circuit breaker for other callers.
 func TestShortDeadlineDoesNotOpenBreaker(t *testing.T) {
 	server := devpostgres.Own(t)

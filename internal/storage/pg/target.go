@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+const (
+	// defaultConnectTimeout limits one connection attempt, unless the DSN has a positive connect_timeout.
+	defaultConnectTimeout = 2 * time.Second
+	// pingTimeout limits the check of an idle connection before it is reused.
+	pingTimeout = 2 * time.Second
 )
 
 // Target is a PostgreSQL database. It implements storage.Target and loads instances for processors.
@@ -51,8 +59,8 @@ func Open(cfg Config) (*Target, error) {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	pc.MaxConns, pc.MinConns, pc.MinIdleConns = cfg.MaxConns, 0, 0
-	pc.ConnConfig.ConnectTimeout = cfg.ConnectTimeout
-	pc.PingTimeout = cfg.ConnectTimeout
+	pc.ConnConfig.ConnectTimeout = cmp.Or(pc.ConnConfig.ConnectTimeout, defaultConnectTimeout)
+	pc.PingTimeout = pingTimeout
 	pool, err := pgxpool.NewWithConfig(context.Background(), pc)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
@@ -100,8 +108,6 @@ type Config struct {
 	MaxConns int32
 	// LoadTimeout limits the duration of one Load. The default is 2 s.
 	LoadTimeout time.Duration
-	// ConnectTimeout limits one connection attempt. The default is 2 s.
-	ConnectTimeout time.Duration
 	// BreakerPause is the time for which Load fails immediately after finding the database
 	// unresponsive. The default is 500 ms.
 	BreakerPause time.Duration
@@ -119,9 +125,6 @@ func (c Config) WithDefaults() Config {
 	if c.LoadTimeout == 0 {
 		c.LoadTimeout = defaults.LoadTimeout
 	}
-	if c.ConnectTimeout == 0 {
-		c.ConnectTimeout = 2 * time.Second
-	}
 	if c.BreakerPause == 0 {
 		c.BreakerPause = 500 * time.Millisecond
 	}
@@ -137,8 +140,8 @@ func (c Config) Validate() error {
 	if _, err := ParseDSN(c.DSN); err != nil {
 		errs = append(errs, err)
 	}
-	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.ConnectTimeout < 0 || c.BreakerPause < 0 {
-		errs = append(errs, errors.New("MaxConns, LoadTimeout, ConnectTimeout and BreakerPause must not be negative"))
+	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.BreakerPause < 0 {
+		errs = append(errs, errors.New("MaxConns, LoadTimeout and BreakerPause must not be negative"))
 	}
 	concerns, tables := map[string]bool{}, map[string]string{}
 	for _, m := range c.Mappings {

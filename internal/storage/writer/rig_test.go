@@ -424,7 +424,7 @@ func database(r *rig, dsn string) *pg.Target {
 	if _, err := pg.Migrate(r.Context(), dsn, app, nil); err != nil {
 		r.Fatal(err)
 	}
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings, LoadTimeout: time.Minute, ConnectTimeout: 30 * time.Second})
+	target, err := pg.Open(pg.Config{DSN: dsn + "&connect_timeout=30", Mappings: mappings, LoadTimeout: time.Minute})
 	if err != nil {
 		r.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -41,7 +42,8 @@ func OpenSequence(dsn, name string) (*Sequence, error) {
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: sequence %s: %w", name, err)
 	}
-	cfg.MaxConns, cfg.MinConns, cfg.MinIdleConns, cfg.ConnConfig.ConnectTimeout = 1, 0, 0, 5*time.Second
+	cfg.MaxConns, cfg.MinConns, cfg.MinIdleConns = 1, 0, 0
+	cfg.ConnConfig.ConnectTimeout = cmp.Or(cfg.ConnConfig.ConnectTimeout, 5*time.Second)
 	pool, err := pgxpool.NewWithConfig(context.Background(), cfg)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: sequence %s: %w", name, err)
