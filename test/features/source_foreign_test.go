@@ -71,6 +71,10 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 		response, err := request.RequestWith(t.Context(), owner)
 		w.require(err)
 		w.require(kerr.ErrorForCode(response.Topics[0].ErrorCode))
+		w.await("the metadata lists the new partition", func() bool {
+			topics, err := w.admin.Topics(t.Context())
+			return err == nil && topics[w.tp.Topic] == 2
+		})
 		w.payWith(w.owner(), added.Partition, 10)
 	})
 	w.reaches(added, 1)
