@@ -91,6 +91,9 @@ func given(dsn string) (*Server, error) {
 	if err != nil || u.Scheme == "" || u.Host == "" {
 		return nil, fmt.Errorf("%s must have the form postgres://user:password@host:port/name", EnvPostgres)
 	}
+	if u.RawQuery == "" {
+		u.RawQuery = "client_encoding=UTF8" // tests append "&name=value", so the query must not be empty
+	}
 	return &Server{given: u, addr: u.Host}, nil
 }
 
