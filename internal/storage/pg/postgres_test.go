@@ -275,7 +275,9 @@ func TestBlackHole(t *testing.T) {
 // With connect_timeout in the DSN, loads succeed even if connecting always outlasts a load.
 func TestLoadWithSlowConnect(t *testing.T) {
 	t.Parallel()
-	cfg := ready(t, storagetest.Mappings(storagetest.NewKind())).cfg
+	// A signal ends post_auth_delay early, and on a shared server every DROP DATABASE sends one.
+	cfg := Config{DSN: devpostgres.Own(t).NewDatabase(t), Mappings: storagetest.Mappings(storagetest.NewKind())}
+	readyAt(t, cfg)
 	cfg.DSN += "&post_auth_delay=3" // in seconds
 	if err := open(t, cfg).Ping(t.Context()); err == nil {
 		t.Error("the default timeout allowed 3 s to connect")
