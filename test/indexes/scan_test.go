@@ -6,7 +6,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -92,6 +94,36 @@ func TestScansSeeNoPhantoms(t *testing.T) {
 	p.StartProcessor()
 	wantList(t, p, "ann", upTo(n)...)
 	wantList(t, p, "bob")
+	p.Verify()
+}
+
+// A read that has waited for the database stays in the state topic until the next checkpoint. Verify must not
+// report it as a leftover waiter.
+func TestVerifyAfterSlowLoad(t *testing.T) {
+	dsn := platformtest.Database(t)
+	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: dsn})
+	wantList(t, p, "ann")
+	conn, err := pgx.Connect(t.Context(), dsn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Exec(t.Context(), "BEGIN; LOCK TABLE rkcy_shipment_by_customer"); err != nil {
+		t.Fatal(err)
+	}
+	done := make(chan error, 1)
+	go func() {
+		_, err := list(t.Context(), p, "bob")
+		done <- err
+	}()
+	for len(done) == 0 && len(p.Waiting()) == 0 {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if err := conn.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := <-done; err != nil && txn.CodeOf(err) != errcode.Unavailable { // the load may time out on a busy machine
+		t.Fatal(err)
+	}
 	p.Verify()
 }
 

@@ -141,7 +141,8 @@ func (p *Platform) scheduled(ctx context.Context) (words []string, err error) {
 	return words, nil
 }
 
-// Waiting returns the transactions that hold a lock, or are waiting for a lock or a timer.
+// Waiting returns the transactions that hold a lock, or are waiting for a lock, the database or a timer.
+// It reflects the last checkpoint, so it may include transactions that have just ended.
 func (p *Platform) Waiting() []*adminv1.WaitingTransaction {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
@@ -254,12 +255,24 @@ func Sum[M proto.Message](p *Platform, name string, of func(M) int64) (sum int64
 	return sum
 }
 
+// checkpointWait is how long Verify waits for a checkpoint to remove a waiter. It is shorter than the default
+// timeout of a transaction, so that a forgotten waiter is reported before it expires.
+const checkpointWait = 10 * time.Second
+
 // Verify waits until the platform is idle, and fails the test if a transaction still holds or waits
 // for a lock, or if the database differs from the log.
 func (p *Platform) Verify() {
 	p.t.Helper()
 	p.Idle()
-	for _, w := range p.Waiting() {
+	waiting := p.Waiting()
+	// A read that has waited for the database ends without a record that Idle could wait for, and is
+	// listed until the next checkpoint.
+	isWaiter := func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateWaiting }
+	for deadline := time.Now().Add(checkpointWait); slices.ContainsFunc(waiting, isWaiter) && time.Now().Before(deadline); {
+		p.Idle()
+		waiting = p.Waiting()
+	}
+	for _, w := range waiting {
 		if w.GetState() == txnlog.StatePrepared || w.GetState() == txnlog.StateWaiting {
 			p.t.Errorf("transaction %s is still in state %q at %s %q, although the platform is idle", w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
 		}
