@@ -196,11 +196,21 @@ func (c *crashTracker) enterHandler() {
 	}
 }
 
-func (c *crashTracker) endAttempt() {
-	if a := c.attempt; a.recorded {
-		c.clear(a.part, a.visit)
-		c.env.cfg.Exclusive.Unlock()
+// endAttempt records that the process has survived the current attempt. If the attempt did not finish its
+// unit, the earlier attempts still count: it may have stopped at a cache miss or a lock, before the code
+// that crashed them.
+func (c *crashTracker) endAttempt(finished bool) {
+	a := c.attempt
+	if !a.recorded {
+		return
 	}
+	if s := a.part.suspects.find(a.visit); !finished && s != nil && s.attempts > 1 {
+		s.attempts--
+		c.save(a.part)
+	} else {
+		c.clear(a.part, a.visit)
+	}
+	c.env.cfg.Exclusive.Unlock()
 }
 
 // abandonAttempt is called when the running handler times out. It counts the attempt as unfinished,

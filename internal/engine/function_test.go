@@ -515,30 +515,38 @@ func TestStrictReplayFindsMismatch(t *testing.T) {
 
 // A function that kills its process is dead-lettered, and the other transactions of its partition succeed.
 func TestLethalFunctionIsDeadLettered(t *testing.T) {
-	for _, saga := range []bool{false, true} {
-		x := newTable(t)
-		x.makeLethal(true)
-		x.rejectUndo = nil
-		s := x.submitFunc(request{saga: saga}, func(tx txn.Tx) (proto.Message, error) {
-			if _, err := lines("alpha/k0 Append", "beta/k0 Append")(tx); err != nil {
-				return nil, err
-			}
-			return nil, x.kill(tx.ID())
-		})
-		other := x.send(0, "beta/k1 Append", "beta/k1 Look")
-		for range 20 {
-			for _, c := range simConcerns {
-				x.cluster.adopt(x.engines[c], true)
-				x.work(c)
-			}
+	for name, first := range map[string]string{
+		"after a hop": "alpha/k0",
+		// Every new owner first runs the function until it misses the cache, and survives that run.
+		"after a cache miss": "beta/k1",
+	} {
+		for _, saga := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/saga=%v", name, saga), func(t *testing.T) {
+				x := newTable(t)
+				x.makeLethal(true)
+				x.rejectUndo = nil
+				s := x.submitFunc(request{saga: saga}, func(tx txn.Tx) (proto.Message, error) {
+					if _, err := lines(first+" Append", "beta/k0 Append")(tx); err != nil {
+						return nil, err
+					}
+					return nil, x.kill(tx.ID())
+				})
+				other := x.send(0, "beta/k1 Append", "beta/k1 Look")
+				for range 40 {
+					for _, c := range simConcerns {
+						x.cluster.adopt(x.engines[c], true)
+						x.work(c)
+					}
+				}
+				if letters := x.deadLetters("beta"); len(letters) != 1 || x.lethal.kills[s.id] != recordAfterCrashes+maxVisitAttempts {
+					t.Fatalf("%d dead letters after %d crashes", len(letters), x.lethal.kills[s.id])
+				}
+				wantFunctionError(t, s, errcode.Internal, "crashed its process")
+				wantCode(t, other, 0)
+				x.wantPaths(s, 0, first, "beta/k0")
+				x.wantFree()
+			})
 		}
-		wantFunctionError(t, s, errcode.Internal, "crashed its process")
-		wantCode(t, other, 0)
-		if letters := x.deadLetters("beta"); len(letters) != 1 || x.lethal.kills[s.id] != recordAfterCrashes+maxVisitAttempts {
-			t.Errorf("%d dead letters after %d crashes", len(letters), x.lethal.kills[s.id])
-		}
-		x.wantPaths(s, 0, "alpha/k0", "beta/k0")
-		x.wantFree()
 	}
 }
 

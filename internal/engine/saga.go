@@ -47,7 +47,7 @@ func (d *sagaDriver) replay(p *partition, v *rkcyv1.Visit) {
 	out := d.env.cfg.Functions.RunSaga(v)
 	x.runner.endFunction(watch)
 	x.runner.functionFinished(p, v, call, out)
-	x.crashes.endAttempt()
+	x.crashes.endAttempt(true) // a replay depends on neither the cache nor locks
 	switch out.State {
 	case function.Returned:
 		if err := d.env.cfg.checkResponse(out.Result); err != nil {

@@ -71,7 +71,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		v.Target = protocol.Placement(v)
 	}
 	out := r.run()
-	x.crashes.endAttempt()
+	x.crashes.endAttempt(out.State != function.Suspended)
 	if out.State == function.Suspended && r.canReload() {
 		x.reload(r)
 		return

@@ -14,7 +14,7 @@ import (
 )
 
 // lethal runs a handler that exits its process, and restarts the process each time, as a supervisor
-// would. After four crashes the transaction must be dead-lettered, and the load must continue
+// would. After a few crashes the transaction must be dead-lettered, and the load must continue
 // without loss.
 func lethal(t *testing.T) {
 	a := shared(t)
@@ -44,9 +44,13 @@ func lethal(t *testing.T) {
 			waiting = false
 		}
 	}
-	if status.Code(err) != codes.Internal || !strings.Contains(err.Error(), "crashed its process") || deaths != 4 {
-		t.Fatalf("got %v after %d deaths, want INTERNAL after 4", err, deaths)
+	// Two crashes start the recording, and then each visit has two attempts. Depending on the locks
+	// of the load, the handler runs in the first or second visit, in either of the two partitions.
+	// The engine's TestLethalFunctionIsDeadLettered checks the exact count for one visit.
+	if status.Code(err) != codes.Internal || !strings.Contains(err.Error(), "crashed its process") || deaths < 4 || deaths > 10 {
+		t.Fatalf("got %v after %d deaths, want INTERNAL after 4 to 10", err, deaths)
 	}
+	t.Logf("dead-lettered after %d deaths", deaths)
 	l.succeed(30)
 	l.stop()
 	l.verify(a, 60, edge)
