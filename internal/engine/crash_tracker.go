@@ -25,6 +25,9 @@ const (
 	// stableAfterMs is the time that an owner must survive after catching up before the crash count
 	// is reset.
 	stableAfterMs = 3000
+	// inheritedLoadsMs limits how long loads can postpone that reset. It allows for a visit's key lookup,
+	// load and reloads, but keeps a long queue of due timers from prolonging the slow recording.
+	inheritedLoadsMs = 15_000
 	// suspectLifeMs is the time after which a suspect is dropped if its visit has not run again.
 	suspectLifeMs = 3_600_000
 	// attemptsPerBatch limits the number of handler attempts that one batch records in checkpoints. Recording
@@ -65,6 +68,8 @@ type suspect struct {
 type suspectList struct {
 	// crashes counts the owners that have died in a row.
 	crashes uint32
+	// caughtUpMs is the time at which this owner finished the partition's backlog, in Unix ms.
+	caughtUpMs int64
 	// stableMs is the time at which the crash count will be reset, in Unix ms.
 	stableMs int64
 	list     []suspect
@@ -296,13 +301,23 @@ func (c *crashTracker) review(p *partition) {
 	switch {
 	case l.crashes == 0:
 	case p.hasBacklog() || l.stableMs == 0:
-		l.stableMs = nowMs + stableAfterMs
+		l.caughtUpMs, l.stableMs = nowMs, nowMs+stableAfterMs
 	case nowMs < l.stableMs:
-	case hasInheritedCalls(p):
+	case hasInheritedCalls(p), nowMs < l.caughtUpMs+inheritedLoadsMs && hasInheritedLoads(p):
 		l.stableMs = nowMs + stableAfterMs
 	default:
 		l.crashes, p.touched = 0, true
 	}
+}
+
+// hasInheritedLoads reports whether a visit that may have killed the previous owner is waiting for the database.
+func hasInheritedLoads(p *partition) bool {
+	for w := range p.loads.waiters {
+		if w.visit.GetTxn().GetSubmitTimeMs() <= p.suspects.caughtUpMs {
+			return true
+		}
+	}
+	return p.loads.timers > 0
 }
 
 // hasInheritedCalls reports whether an external call that may have killed the previous owner has yet to return.

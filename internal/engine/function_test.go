@@ -550,6 +550,34 @@ func TestLethalFunctionIsDeadLettered(t *testing.T) {
 	}
 }
 
+// An owner is not stable while a visit that may have crashed its predecessor waits for the database.
+func TestSlowLoadKeepsCrashCount(t *testing.T) {
+	for _, delayed := range []bool{false, true} {
+		x := newTable(t)
+		x.makeLethal(true)
+		x.database.held = true
+		var r request
+		if delayed {
+			r.notBefore = x.now.Add(time.Second)
+		}
+		x.submitFunc(r, lines("alpha/k0 Append"))
+		x.rest()
+		x.takeOver("alpha")
+		crashesAfter := func(ms int) uint32 {
+			for range ms / 1000 {
+				x.advance(time.Second)
+			}
+			return x.part("alpha").suspects.crashes
+		}
+		if n := crashesAfter(3 * stableAfterMs); n != 1 {
+			t.Errorf("delayed=%v: %d crashes during the load, want 1", delayed, n)
+		}
+		if n := crashesAfter(inheritedLoadsMs); n != 0 {
+			t.Errorf("delayed=%v: %d crashes after the time limit, want 0", delayed, n)
+		}
+	}
+}
+
 func TestExplainedTransactionIsRolledBack(t *testing.T) {
 	x := newTable(t)
 	s := &simTxn{id: x.nextID()}
