@@ -36,7 +36,7 @@ func TestMessagesThatShareAnOffset(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := w.open(t)
-	p.visit("#/messages?kind=response")
+	p.visit("#/messages?kind=response&since=3600000")
 	p.await("all are listed", "document.querySelectorAll('.recs .vrow').length === 3")
 	for _, row := range []string{"0", "1", "2"} {
 		p.key("j")

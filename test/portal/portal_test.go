@@ -189,7 +189,7 @@ func TestPages(t *testing.T) {
 
 	p.scheme("dark")
 	for hash, name := range map[string]string{
-		"#/transactions": "transactions-dark", "#/concerns": "concerns-dark", "#/transactions/" + trade: "transaction-dark", "#/messages": "", "#/dead-letters": "", "#/platform/history": "", "#/storage": "", "#/flows": "", "#/instances": "",
+		"#/transactions": "transactions-dark", "#/concerns": "concerns-dark", "#/transactions/" + trade: "transaction-dark", "#/messages?since=3600000": "", "#/dead-letters": "", "#/platform/history": "", "#/storage": "", "#/flows": "", "#/instances": "",
 	} {
 		p.visit(hash)
 		p.await("it is loaded", "!document.querySelector('[aria-busy]') && !document.querySelector('.vrow.waiting') && document.querySelector('.vrow, .card')")
