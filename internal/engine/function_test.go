@@ -517,7 +517,7 @@ func TestStrictReplayFindsMismatch(t *testing.T) {
 func TestLethalFunctionIsDeadLettered(t *testing.T) {
 	for name, first := range map[string]string{
 		"after a hop": "alpha/k0",
-		// Every new owner first runs the function until it misses the cache, and survives that run.
+		// An owner with a cold cache survives its first run, which stops at the cache miss.
 		"after a cache miss": "beta/k1",
 	} {
 		for _, saga := range []bool{false, true} {

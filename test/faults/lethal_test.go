@@ -44,8 +44,8 @@ func lethal(t *testing.T) {
 			waiting = false
 		}
 	}
-	// Two crashes start the recording, and then each visit has two attempts. Depending on the locks
-	// of the load, the handler runs in the first or second visit, in either of the two partitions.
+	// Two crashes start the recording, and then each visit has two attempts. Depending on lock
+	// contention, the handler runs in the first or second visit, in either of the two partitions.
 	// The engine's TestLethalFunctionIsDeadLettered checks the exact count for one visit.
 	if status.Code(err) != codes.Internal || !strings.Contains(err.Error(), "crashed its process") || deaths < 4 || deaths > 10 {
 		t.Fatalf("got %v after %d deaths, want INTERNAL after 4 to 10", err, deaths)

@@ -255,8 +255,8 @@ func Sum[M proto.Message](p *Platform, name string, of func(M) int64) (sum int64
 	return sum
 }
 
-// checkpointWait is how long Verify waits for a checkpoint to remove a waiter. It is shorter than the default
-// timeout of a transaction, so that a forgotten waiter is reported before it expires.
+// checkpointWait is the maximum time that Verify waits for a checkpoint to remove a waiter. It is shorter than
+// the default transaction timeout, so that a forgotten waiter is reported before it expires.
 const checkpointWait = 10 * time.Second
 
 // Verify waits until the platform is idle, and fails the test if a transaction still holds or waits
