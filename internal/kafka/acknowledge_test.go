@@ -15,7 +15,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -35,15 +37,14 @@ func newScriptedFixture(t *testing.T) (*fixture, *scriptedBroker) {
 	s := &scriptedBroker{second: make(chan struct{})}
 	seen := sync.OnceFunc(func() { close(s.second) })
 	listen := func(network, address string) (net.Listener, error) {
-		l, err := new(net.ListenConfig).Listen(t.Context(), network, address)
+		l, err := devbroker.Listen(network, address)
 		return readAheadListener{l, func(data []byte) {
 			if bytes.Contains(data, []byte("second")) {
 				seen()
 			}
 		}}, err
 	}
-	s.Cluster = must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.ListenFn(listen), kfake.GroupMinSessionTimeout(time.Second)))
-	t.Cleanup(s.Close)
+	s.Cluster = kafkatest.Cluster(t, kfake.NumBrokers(1), kfake.ListenFn(listen), kfake.GroupMinSessionTimeout(time.Second))
 	b := newFixtureOn(t, kafka.Config{Bootstrap: s.ListenAddrs()[0]}, 1)
 	// Write a record first: while a partition is empty, this broker accepts only sequence number 0
 	// (KAFKA-15591).

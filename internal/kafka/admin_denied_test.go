@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -32,8 +33,7 @@ func TestDeleteRecordsReportsDenials(t *testing.T) {
 		{"other error", kerr.OffsetOutOfRange, kversion.Stable(), 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.MaxVersions(c.versions)))
-			defer cluster.Close()
+			cluster := kafkatest.Cluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.MaxVersions(c.versions))
 			cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DeleteRecords}, Err: c.response, Count: -1})
 			admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}))
 			defer admin.Close()
@@ -48,8 +48,7 @@ func TestDeleteRecordsReportsDenials(t *testing.T) {
 // A client must not make the brokers replace a deleted topic with an empty one.
 func TestClientsDoNotCreateTopics(t *testing.T) {
 	t.Parallel()
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.AllowAutoTopicCreation()))
-	defer cluster.Close()
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}))
 	defer admin.Close()
 	if _, err := admin.EndOffsets(t.Context(), []record.TopicPartition{{Topic: "gone"}}); err == nil || cluster.TopicInfo("gone") != nil {

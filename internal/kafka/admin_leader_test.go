@@ -49,8 +49,7 @@ func TestOffsetsNearDeadline(t *testing.T) {
 
 func TestOffsetsFollowALeaderMove(t *testing.T) {
 	t.Parallel()
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(2)))
-	t.Cleanup(cluster.Close)
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(2))
 	// The periodic refresh must not hide a stale leader.
 	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}, 1)
 	ctx := within(t, 30*time.Second)
@@ -99,8 +98,7 @@ func TestRequestsOutliveABroker(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const victim = 1 // kfake makes its last broker the controller
-			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(2)))
-			t.Cleanup(cluster.Close)
+			cluster := kafkatest.Cluster(t, kfake.NumBrokers(2))
 			// The victim is also the only bootstrap broker.
 			cfg := kafka.Config{Bootstrap: cluster.ListenAddrs()[victim], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}
 			b := newFixtureOn(t, cfg, 1)
@@ -143,8 +141,7 @@ func TestRequestsOutliveABroker(t *testing.T) {
 // repeated.
 func TestOffsetsWithoutAResponseAreRequestedAgain(t *testing.T) {
 	t.Parallel()
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
-	t.Cleanup(cluster.Close)
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(1))
 	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
 	ctx := within(t, time.Minute)
 	b.write(ctx, t, b.record(0, "v"))
@@ -212,8 +209,7 @@ func TestOffsetsOfMissingTopicFail(t *testing.T) {
 // The former coordinator stays up, as it does after a preferred leader election.
 func TestGroupRequestsFollowACoordinatorMove(t *testing.T) {
 	t.Parallel()
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(2)))
-	t.Cleanup(cluster.Close)
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(2))
 	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
 	ctx := within(t, 2*time.Minute)
 	groups := []string{kafkatest.Name("g")}
@@ -242,8 +238,7 @@ func TestGroupRequestsFollowACoordinatorMove(t *testing.T) {
 // A new cluster has no coordinator until it has created its offsets topic, which the first lookup triggers.
 func TestDescribeGroupsWaitsForACoordinator(t *testing.T) {
 	t.Parallel()
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
-	t.Cleanup(cluster.Close)
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(1))
 	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
 	var failures atomic.Int32 // the number of lookups that are still to fail
 	cluster.ControlKey(int16(kmsg.FindCoordinator), func(r kmsg.Request) (kmsg.Response, error, bool) {
@@ -264,8 +259,7 @@ func TestDescribeGroupsWaitsForACoordinator(t *testing.T) {
 // call must benefit from the connections that the earlier ones have made.
 func TestDescribeGroupsWithDeadlinesShorterThanConnecting(t *testing.T) {
 	t.Parallel()
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
-	t.Cleanup(cluster.Close)
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(1))
 	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
 	cluster.ControlKey(int16(kmsg.ApiVersions), func(kmsg.Request) (kmsg.Response, error, bool) {
 		cluster.KeepControl()
@@ -291,8 +285,7 @@ func describeWithShortDeadlines(ctx context.Context, b *fixture) error {
 // The metadata of a large or overloaded cluster can take longer than the first attempt allows.
 func TestRequestsWaitForSlowMetadata(t *testing.T) {
 	t.Parallel()
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
-	t.Cleanup(cluster.Close)
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(1))
 	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
 	cluster.ControlKey(int16(kmsg.Metadata), func(kmsg.Request) (kmsg.Response, error, bool) {
 		cluster.KeepControl()

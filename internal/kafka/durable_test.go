@@ -36,8 +36,7 @@ func TestEmbeddedProducerRequestsAllAcks(t *testing.T) {
 		"acks=1":  {unsafeAcks(), []int16{1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t")))
-			defer cluster.Close()
+			cluster := kafkatest.Cluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 			var mu sync.Mutex
 			asked := map[int16]bool{}
 			cluster.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -119,8 +120,7 @@ func TestUpdateDetectsLowerBrokerLimit(t *testing.T) {
 		},
 	} {
 		t.Run(text, func(t *testing.T) {
-			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
-			defer cluster.Close()
+			cluster := kafkatest.Cluster(t, kfake.NumBrokers(1))
 			cluster.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
 				cluster.KeepControl()
 				response := service(r)
@@ -163,8 +163,7 @@ func TestUpdateRepairsOnlyLowerTopicLimits(t *testing.T) {
 }
 
 func TestLoweringMessageLimitNoticesProcessDuringScan(t *testing.T) {
-	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1)))
-	defer cluster.Close()
+	cluster := kafkatest.Cluster(t, kfake.NumBrokers(1))
 	log := kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}
 	_, v := registrytest.Update(t, log, registrytest.Small)
 	u := must[*rollout.Update](t)(rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, limited)))

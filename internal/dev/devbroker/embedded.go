@@ -94,7 +94,7 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 			if err != nil {
 				return nil, err
 			}
-			return joinListener{cfg.Links.listener(l)}, nil
+			return wrappingListener{cfg.Links.listener(l), newJoinConn}, nil
 		}),
 		kfake.GroupMinSessionTimeout(minSession),
 		kfake.BrokerConfigs(properties(cfg.Properties)),

@@ -1,7 +1,6 @@
 package devbroker
 
 import (
-	"bufio"
 	"context"
 	"encoding/binary"
 	"net"
@@ -118,24 +117,10 @@ func (s *sessions) close() {
 	s.client.Close()
 }
 
-// joinListener wraps each accepted connection in a joinConn.
-type joinListener struct{ net.Listener }
-
-// Accept implements net.Listener.
-func (l joinListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return &joinConn{Conn: c, in: bufio.NewReader(c), closed: make(chan struct{})}, nil
-}
-
 // joinConn is the broker's end of a connection. It delays read errors while a JoinGroup request is
 // pending. One goroutine reads, and one writes.
 type joinConn struct {
 	net.Conn
-	in   *bufio.Reader
-	left int // unread bytes of the current request
 
 	mu            sync.Mutex
 	correlationID uint32        // correlation id of the last JoinGroup request
@@ -146,25 +131,27 @@ type joinConn struct {
 	closed chan struct{}
 }
 
-// Read implements net.Conn. A request starts with its size, API key, version and correlation id, of
-// 4, 2, 2 and 4 bytes.
-func (c *joinConn) Read(p []byte) (int, error) {
-	if c.left == 0 {
-		head, err := c.in.Peek(12)
-		if err != nil {
-			return 0, c.ended(err)
-		}
-		c.left = 4 + int(binary.BigEndian.Uint32(head))
-		if binary.BigEndian.Uint16(head[4:]) == uint16(kmsg.JoinGroup) {
-			c.mu.Lock()
-			c.correlationID, c.joinDone = binary.BigEndian.Uint32(head[8:]), make(chan struct{})
-			c.stopTimer()
-			c.overdue = time.AfterFunc(longSession, func() { _ = c.Conn.Close() })
-			c.mu.Unlock()
-		}
+func newJoinConn(conn net.Conn) net.Conn {
+	c := &joinConn{closed: make(chan struct{})}
+	c.Conn = newRequestConn(conn, c.observe)
+	return c
+}
+
+// observe records the start of a JoinGroup request.
+func (c *joinConn) observe(key kmsg.Key, correlationID uint32) {
+	if key != kmsg.JoinGroup {
+		return
 	}
-	n, err := c.in.Read(p[:min(len(p), c.left)])
-	c.left -= n
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.correlationID, c.joinDone = correlationID, make(chan struct{})
+	c.stopTimer()
+	c.overdue = time.AfterFunc(longSession, func() { _ = c.Conn.Close() })
+}
+
+// Read implements net.Conn.
+func (c *joinConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
 	if err != nil {
 		err = c.ended(err)
 	}

@@ -55,21 +55,9 @@ func (l *Links) listener(of net.Listener) net.Listener {
 	if l == nil {
 		return of
 	}
-	return linkListener{of, l}
-}
-
-type linkListener struct {
-	net.Listener
-	links *Links
-}
-
-// Accept implements net.Listener.
-func (l linkListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return &linkConn{Conn: c, links: l.links, in: bufio.NewReader(c), closed: make(chan struct{}), known: make(chan struct{})}, nil
+	return wrappingListener{of, func(c net.Conn) net.Conn {
+		return &linkConn{Conn: c, links: l, in: bufio.NewReader(c), closed: make(chan struct{}), known: make(chan struct{})}
+	}}
 }
 
 // linkConn is the broker's end of a connection. One goroutine reads, one writes.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kfake"
+
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
@@ -27,6 +29,18 @@ func Broker(t testing.TB) string {
 	}
 	t.Cleanup(b.Close)
 	return b.Bootstrap()
+}
+
+// Cluster returns a kfake cluster that runs until the test ends, for tests that inject faults or need
+// several brokers. It ignores EnvKafka. A kfake.ListenFn among opts must call devbroker.Listen.
+func Cluster(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
+	t.Helper()
+	c, err := kfake.NewCluster(append([]kfake.Opt{kfake.ListenFn(devbroker.Listen)}, opts...)...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
 }
 
 // Config returns a client configuration for Broker(t).

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -65,11 +66,7 @@ func Broker(t *testing.T, n int) kafka.Config {
 // Cluster is like Broker, but also returns the cluster, so that a test can inject faults.
 func Cluster(t *testing.T, n int) (*kfake.Cluster, kafka.Config) {
 	t.Helper()
-	c, err := kfake.NewCluster(kfake.NumBrokers(n))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(c.Close)
+	c := kafkatest.Cluster(t, kfake.NumBrokers(n))
 	return c, kafka.Config{Bootstrap: strings.Join(c.ListenAddrs(), ",")}
 }
 

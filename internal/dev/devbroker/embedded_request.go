@@ -1,0 +1,76 @@
+package devbroker
+
+import (
+	"bufio"
+	"encoding/binary"
+	"fmt"
+	"net"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// maxRequestSize is Apache Kafka's default for socket.request.max.bytes.
+const maxRequestSize = 100 << 20
+
+// Listen is like net.Listen, but its connections reject data that is not a Kafka request. Tests
+// that use kfake directly must pass it to kfake.ListenFn; see requestConn for the reason.
+func Listen(network, address string) (net.Listener, error) {
+	l, err := net.Listen(network, address)
+	if err != nil {
+		return nil, err
+	}
+	return wrappingListener{l, func(c net.Conn) net.Conn { return newRequestConn(c, nil) }}, nil
+}
+
+// wrappingListener passes each accepted connection through wrap.
+type wrappingListener struct {
+	net.Listener
+	wrap func(net.Conn) net.Conn
+}
+
+// Accept implements net.Listener.
+func (l wrappingListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return l.wrap(c), nil
+}
+
+// requestConn is the broker's end of a connection. It validates the header of each request, because
+// kfake allocates the declared size, up to 4 GiB, and panics on an unknown API key. Clients of other
+// protocols do connect: a browser, or a node that retries the port of a dead gossip peer.
+// One goroutine reads.
+type requestConn struct {
+	net.Conn
+	in   *bufio.Reader
+	left int // unread bytes of the current request
+	// observe, if not nil, is called before the first byte of each request is returned.
+	observe func(key kmsg.Key, correlationID uint32)
+}
+
+func newRequestConn(c net.Conn, observe func(key kmsg.Key, correlationID uint32)) *requestConn {
+	return &requestConn{Conn: c, in: bufio.NewReader(c), observe: observe}
+}
+
+// Read implements net.Conn. A request starts with its size, API key, version and correlation id, of
+// 4, 2, 2 and 4 bytes.
+func (c *requestConn) Read(p []byte) (int, error) {
+	if c.left == 0 {
+		head, err := c.in.Peek(12)
+		if err != nil {
+			return 0, err
+		}
+		size, key := binary.BigEndian.Uint32(head), kmsg.Key(binary.BigEndian.Uint16(head[4:]))
+		if size > maxRequestSize || key.Request() == nil {
+			return 0, fmt.Errorf("not a Kafka request: size %d, API key %d", size, key)
+		}
+		c.left = 4 + int(size)
+		if c.observe != nil {
+			c.observe(key, binary.BigEndian.Uint32(head[8:]))
+		}
+	}
+	n, err := c.in.Read(p[:min(len(p), c.left)])
+	c.left -= n
+	return n, err
+}

@@ -1,0 +1,54 @@
+package devbroker_test
+
+import (
+	"errors"
+	"net"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+)
+
+// A broker that accepted one of these sizes would allocate it, and keep the connection open while
+// it waits for the rest of the request.
+func TestBrokerDisconnectsOtherProtocols(t *testing.T) {
+	t.Parallel()
+	embedded, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{})
+	noError(t, err)
+	t.Cleanup(embedded.Close)
+	for broker, addr := range map[string]string{
+		"embedded": embedded.Bootstrap(),
+		"kfake":    kafkatest.Cluster(t, kfake.NumBrokers(1)).ListenAddrs()[0],
+	} {
+		for name, data := range map[string]string{
+			"HTTP":            "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n",
+			"TLS":             "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\x00",
+			"gossip":          "\xf4\x0arpg.dev.id",
+			"over the limit":  "\x06\x40\x00\x01" + "\x00\x12\x00\x00\x00\x00\x00\x01",
+			"unknown API key": "\x00\x00\x00\x0a" + "\x7f\xff\x00\x00\x00\x00\x00\x01\xff\xff",
+		} {
+			t.Run(broker+"/"+name, func(t *testing.T) {
+				conn, err := net.Dial("tcp", addr)
+				noError(t, err)
+				defer conn.Close()
+				noError(t, conn.SetDeadline(time.Now().Add(30*time.Second)))
+				_, err = conn.Write([]byte(data))
+				noError(t, err)
+				if n, err := conn.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
+					t.Fatalf("Read = %d, %v; want a closed connection", n, err)
+				}
+			})
+		}
+		client, err := kgo.NewClient(kgo.SeedBrokers(addr))
+		noError(t, err)
+		if err := client.Ping(t.Context()); err != nil {
+			t.Errorf("%s no longer serves Kafka clients: %v", broker, err)
+		}
+		client.Close()
+	}
+}
