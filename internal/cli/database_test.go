@@ -65,3 +65,15 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	run(0, []string{"DELETE 0"}, "sql", "--write", "SET LOCAL rkcy.writer = 'on'; DELETE FROM player")
 	run(3, []string{"nonsense"}, "sql", "SELECT nonsense;\nSELECT 1 AS later;")
 }
+
+func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
+	t.Parallel()
+	s := newServers(t)
+	s.want(t, 0, nil, "platform", "update")
+	for _, command := range []string{"db eject", "db resume", "db status", "db migrate", "erase player p1 --dry-run"} {
+		args := append(strings.Fields(command), "--postgres", "postgres://x@127.0.0.1:1/y")
+		if r := s.want(t, 4, []string{"127.0.0.1:1"}, args...); strings.Contains(r.err, "--force") {
+			t.Errorf("%s suggests --force, which skips only the checks of the log: %s", command, r.err)
+		}
+	}
+}

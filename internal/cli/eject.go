@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -50,7 +51,13 @@ commands, running sagas or delayed transactions.`,
 				var closeLog func() error
 				advice := "If the log still exists, delete it: the application would write its changes to the tables again."
 				if !force {
-					published, err := checkDrained(cmd.Context(), cfg, log, target)
+					ctx, cancel := context.WithTimeout(cmd.Context(), time.Minute)
+					defer cancel()
+					at, err := target.Position(ctx)
+					if err != nil {
+						return fmt.Errorf("nothing was dropped: %w", err)
+					}
+					published, err := checkDrained(ctx, cfg, log, at)
 					if err != nil {
 						return fmt.Errorf("nothing was dropped: %w; if the log is lost, use --force", err)
 					}
@@ -91,15 +98,9 @@ func forbidReplay(ctx context.Context, log kafka.Config, published *rkcyv1.Platf
 	})
 }
 
-// checkDrained returns an error unless the platform has stopped and the database has all its changes. It also
-// returns the published version.
-func checkDrained(ctx context.Context, cfg platformfile.Config, log kafka.Config, target *pg.Target) (*rkcyv1.PlatformVersion, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	at, err := target.Position(ctx)
-	if err != nil {
-		return nil, err
-	}
+// checkDrained returns an error unless the platform has stopped and a database at the given position has all
+// its changes. It also returns the published version.
+func checkDrained(ctx context.Context, cfg platformfile.Config, log kafka.Config, at storage.Position) (*rkcyv1.PlatformVersion, error) {
 	state, err := registry.Read(ctx, log, cfg.Names())
 	if err != nil {
 		return nil, err

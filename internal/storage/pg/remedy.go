@@ -69,10 +69,20 @@ func hbaRemedy(err error) string {
 	return strings.TrimPrefix(says, "; ")
 }
 
+// CodeOf is like txn.CodeOf, but also classifies a failed connection attempt that has no code. Any
+// query can fail that way, because the pool connects on demand.
+func CodeOf(err error) errcode.Code {
+	code := txn.CodeOf(err)
+	if _, ok := errors.AsType[*pgconn.ConnectError](err); ok && code == errcode.Internal {
+		return txn.CodeOf(unavailable(err))
+	}
+	return code
+}
+
 // IsUnavailable reports whether err means that the database could not be queried, because it is
 // unavailable (errcode.Unavailable) or rejected the login (errcode.Unauthenticated).
 func IsUnavailable(err error) bool {
-	code := txn.CodeOf(err)
+	code := CodeOf(err)
 	return code == errcode.Unavailable || code == errcode.Unauthenticated
 }
 
