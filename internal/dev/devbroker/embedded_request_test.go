@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 )
 
-// A broker that accepted one of these sizes would allocate it, and keep the connection open while
-// it waits for the rest of the request.
+// Without validation, the broker allocates the size that the first four bytes declare and waits for
+// the rest of the request, or panics on the API key.
 func TestBrokerDisconnectsOtherProtocols(t *testing.T) {
 	t.Parallel()
 	embedded, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{})
@@ -28,6 +28,8 @@ func TestBrokerDisconnectsOtherProtocols(t *testing.T) {
 		for name, data := range map[string]string{
 			"HTTP":            "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n",
 			"TLS":             "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\x00",
+			"PostgreSQL":      "\x00\x00\x00\x08\x04\xd2\x16\x2f",
+			"empty request":   "\x00\x00\x00\x00\x00\x00",
 			"gossip":          "\xf4\x0arpg.dev.id",
 			"over the limit":  "\x06\x40\x00\x01" + "\x00\x12\x00\x00\x00\x00\x00\x01",
 			"unknown API key": "\x00\x00\x00\x0a" + "\x7f\xff\x00\x00\x00\x00\x00\x01\xff\xff",

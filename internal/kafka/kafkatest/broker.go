@@ -33,6 +33,7 @@ func Broker(t testing.TB) string {
 
 // Cluster returns a kfake cluster that runs until the test ends, for tests that inject faults or need
 // several brokers. It ignores EnvKafka. A kfake.ListenFn among opts must call devbroker.Listen.
+// kfake.TLS is not supported, because that listener would reject the handshake.
 func Cluster(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 	t.Helper()
 	c, err := kfake.NewCluster(append([]kfake.Opt{kfake.ListenFn(devbroker.Listen)}, opts...)...)
