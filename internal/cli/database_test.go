@@ -2,6 +2,7 @@ package cli_test
 
 import (
 	"bytes"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -76,4 +77,11 @@ func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
 			t.Errorf("%s suggests --force, which skips only the checks of the log: %s", command, r.err)
 		}
 	}
+	// This server accepts connections but never responds, and the command gives up before the driver.
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	s.want(t, 4, nil, "db", "resume", "--timeout", "100ms", "--postgres", "postgres://x@"+silent.Addr().String()+"/y")
 }

@@ -65,8 +65,11 @@ func classify(err error) class {
 const migrateHint = "have the migrations been run?"
 
 // Describe adds context to a database error: a remedy if one is known, and the table, column and
-// constraint that the server named. It never adds row values.
+// constraint that the server named. It never adds row values. It also marks an outage for CodeOf.
 func Describe(err error) error {
+	if isOutage(err) {
+		err = outageError{err}
+	}
 	if todo := connectRemedy(err); todo != "" {
 		return fmt.Errorf("%w; %s", err, todo)
 	}

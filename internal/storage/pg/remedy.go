@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"io"
@@ -69,14 +70,32 @@ func hbaRemedy(err error) string {
 	return strings.TrimPrefix(says, "; ")
 }
 
-// CodeOf is like txn.CodeOf, but also classifies a failed connection attempt that has no code. Any
-// query can fail that way, because the pool connects on demand.
-func CodeOf(err error) errcode.Code {
-	code := txn.CodeOf(err)
-	if _, ok := errors.AsType[*pgconn.ConnectError](err); ok && code == errcode.Internal {
-		return txn.CodeOf(unavailable(err))
+// outageError marks a driver error for which isOutage is true. It does not change the message.
+type outageError struct{ error }
+
+func (e outageError) Unwrap() error { return e.error }
+
+// isOutage reports whether a driver error means that the connection could not be established, was
+// lost or timed out. Unlike classify, it does not assume that of an error that it does not recognize.
+func isOutage(err error) bool {
+	if _, ok := errors.AsType[*pgconn.ConnectError](err); ok {
+		return true
 	}
-	return code
+	if _, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return classify(err) == classUnavailable
+	}
+	_, network := errors.AsType[*net.OpError](err)
+	return network || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, pgconn.ErrConnClosed)
+}
+
+// CodeOf is like txn.CodeOf, but if err has no code and was caused by a database outage, it returns
+// errcode.Unavailable, or errcode.Unauthenticated for a rejected login. Any query can fail that way.
+func CodeOf(err error) errcode.Code {
+	_, coded := errors.AsType[*txn.Error](err)
+	if _, outage := errors.AsType[outageError](err); outage && !coded {
+		err = unavailable(err)
+	}
+	return txn.CodeOf(err)
 }
 
 // IsUnavailable reports whether err means that the database could not be queried, because it is
