@@ -15,7 +15,11 @@ import (
 
 // Every trade is between a character of each partition. One processor forecasts that, and two report it.
 func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
-	t.Parallel()
+	// The advice needs ten trades per second. When other tests keep the Go scheduler busy, a trade
+	// across workers takes most of a second, so the full test runs alone, and -short omits the advice.
+	if testing.Short() {
+		t.Parallel()
+	}
 	s, c, _ := healthyPlatform(t)
 	ids := []string{"brock", "thora"}
 	for _, id := range ids {
@@ -48,7 +52,7 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	s.node(t, node.Roles{Processor: true})
 	s.shows(t, "WITH 3 ACTIVE", "status")
 	if testing.Short() {
-		return // the advice needs ten trades per second, which an overloaded machine may not reach
+		return
 	}
 	s.shows(t, "use one active processor", "doctor", "--data-dir", t.TempDir())
 }
