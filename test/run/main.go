@@ -162,7 +162,8 @@ func (r *runner) read(from io.Reader, c call) error {
 			failed = append(failed, strings.Fields(name)[0])
 		}
 		f := strings.Fields(line)
-		ends := len(f) >= 3 && (f[0] == "ok" || f[0] == "FAIL") // the last line of a package
+		// The last line of a package is not indented, unlike the output of its tests.
+		ends := len(f) >= 3 && (strings.HasPrefix(line, "ok  \t") || strings.HasPrefix(line, "FAIL\t"))
 		if ends || len(c.targets) > 0 || err != nil {
 			r.say("%s", said)
 			said = ""

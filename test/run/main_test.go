@@ -11,6 +11,7 @@ func TestReadCollectsRerunCommands(t *testing.T) {
 	const said = `ok  	github.com/rocketcycle/rocketcycle/pkg/txn	1.500s
 --- FAIL: TestWhole (0.01s)
     a_test.go:9: run it again with -sim.seed=42
+        ok       output of a command
 --- FAIL: TestParts (0.02s)
     --- PASS: TestParts/good (0.00s)
     --- FAIL: TestParts/a_(b)/c (0.00s)
