@@ -76,7 +76,7 @@ type outageError struct{ error }
 func (e outageError) Unwrap() error { return e.error }
 
 // isOutage reports whether a driver error means that the connection could not be established, was
-// lost or timed out. Unlike classify, it does not assume that of an error that it does not recognize.
+// lost or timed out. Unlike classify, it does not treat unrecognized errors as outages.
 func isOutage(err error) bool {
 	if _, ok := errors.AsType[*pgconn.ConnectError](err); ok {
 		return true
