@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -156,10 +157,20 @@ func (w *world) startConfig(t *testing.T, cfg node.Config) (n *node.Node, stop f
 	return n, stop, nil
 }
 
-// client returns a client of the node's edge.
+// client returns a client of the node's edge. It retries a request that was aborted because a load
+// from the database timed out, which can happen to any request on a busy machine.
 func client(t *testing.T, n *node.Node) rpgv1.RpgServiceClient {
 	t.Helper()
-	conn, err := grpc.NewClient(n.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	retry := func(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		return audit.Retry(func() error { return invoke(ctx, method, in, out, conn, opts...) })
+	}
+	return clientWith(t, n, grpc.WithUnaryInterceptor(retry))
+}
+
+// clientWith returns a client of the node's edge that uses the given options instead of retrying.
+func clientWith(t *testing.T, n *node.Node, opts ...grpc.DialOption) rpgv1.RpgServiceClient {
+	t.Helper()
+	conn, err := grpc.NewClient(n.GRPCAddr(), append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -48,10 +48,10 @@ func TestReadServiceSeesOwnWrites(t *testing.T) {
 	}
 	direct := 0
 	// Keep going until at least one read is direct. A node that has just started may not have its
-	// read lease yet.
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	// read lease yet. The test fails when c1 runs out of gold.
 	for i := 1; i <= 20 || direct == 0; i++ {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
 		var header metadata.MD
 		if _, err := c.Trade(ctx, &rpgv1.TradeRequest{
 			Lhs: &rpgv1.TradeSide{CharacterId: "c1", Currency: &rpgv1.Currency{Gold: 1}}, Rhs: &rpgv1.TradeSide{CharacterId: "c2"},

@@ -57,9 +57,8 @@ func TestRepartitionWaitsForProcessorsToResume(t *testing.T) {
 	}
 	run := func(partitions int) (*repartition.Result, []string) {
 		t.Helper()
-		u := w.prepare(t, t.Context(), partitions)
 		var told []string
-		done, err := repartition.Run(t.Context(), w.stream, w.cfg, u, "test", func(line string) { told = append(told, line) })
+		done, err := w.repartitionWithProgress(t, t.Context(), partitions, func(line string) { told = append(told, line) })
 		if err != nil {
 			t.Fatal(err)
 		}

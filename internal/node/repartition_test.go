@@ -56,8 +56,14 @@ func (w *world) prepare(t *testing.T, ctx context.Context, n int) *rollout.Updat
 
 func (w *world) repartition(t *testing.T, ctx context.Context, n int) (*repartition.Result, error) {
 	t.Helper()
+	return w.repartitionWithProgress(t, ctx, n, func(line string) { t.Log(line) })
+}
+
+// repartitionWithProgress changes every Concern to n partitions, and retries after a timeout.
+func (w *world) repartitionWithProgress(t *testing.T, ctx context.Context, n int, progress func(string)) (*repartition.Result, error) {
+	t.Helper()
 	for {
-		done, err := repartition.Run(ctx, w.stream, w.cfg, w.prepare(t, ctx, n), "test", func(line string) { t.Log(line) })
+		done, err := repartition.Run(ctx, w.stream, w.cfg, w.prepare(t, ctx, n), "test", progress)
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return done, err
 		}
