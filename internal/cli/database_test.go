@@ -64,6 +64,7 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	run(3, []string{"read-only"}, "sql", "DELETE FROM player")
 	run(3, []string{"DELETE of table player is reserved for the Concern player"}, "sql", "--write", "DELETE FROM player")
 	run(0, []string{"DELETE 0"}, "sql", "--write", "SET LOCAL rkcy.writer = 'on'; DELETE FROM player")
+	run(4, []string{"may have been committed"}, "sql", "--write", "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)")
 	run(3, []string{"nonsense"}, "sql", "SELECT nonsense;\nSELECT 1 AS later;")
 }
 

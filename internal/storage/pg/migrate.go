@@ -200,6 +200,9 @@ func withProviders(
 		providers = append(providers, p)
 	}
 	if err := do(pool, providers); err != nil {
+		if isDisconnect(err) {
+			err = unavailable(err)
+		}
 		return fmt.Errorf("postgres: migrations: %w", err)
 	}
 	return nil

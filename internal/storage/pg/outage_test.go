@@ -7,11 +7,14 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"strings"
 	"syscall"
 	"testing"
+	"testing/fstest"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -36,6 +39,49 @@ func TestCodeOfRecognizesOutages(t *testing.T) {
 	} {
 		if got := pg.CodeOf(c.err); got != c.want {
 			t.Errorf("%s: CodeOf(%v) = %v, want %v", name, c.err, got, c.want)
+		}
+	}
+}
+
+// disconnect ends its own session with the error that a server sends when it shuts down.
+const disconnect = "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60);"
+
+// missingFile fails with SQLSTATE 58P01, which is in the class of system errors, but keeps the session.
+const missingFile = "SELECT pg_read_file('missing');"
+
+func TestSessionDistinguishesDisconnectFromRejection(t *testing.T) {
+	t.Parallel()
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	for _, write := range []bool{false, true} {
+		s, err := pg.OpenSession(t.Context(), dsn, write)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close(t.Context())
+		if _, err := s.Exec(t.Context(), missingFile, 1); pg.CodeOf(err) != errcode.FailedPrecondition {
+			t.Errorf("write=%t: missing file: got %v (%v), want FailedPrecondition", write, err, pg.CodeOf(err))
+		}
+		_, err = s.Exec(t.Context(), disconnect, 1)
+		if pg.CodeOf(err) != errcode.Unavailable || strings.Contains(err.Error(), "may have been committed") != write {
+			t.Errorf("write=%t: disconnect: got %v (%v), want Unavailable, with a warning only for writes", write, err, pg.CodeOf(err))
+		}
+		if _, err := s.Tables(t.Context(), "any"); pg.CodeOf(err) != errcode.Unavailable {
+			t.Errorf("write=%t: Tables after the disconnect: got %v (%v), want Unavailable", write, err, pg.CodeOf(err))
+		}
+	}
+}
+
+func TestMigrateDistinguishesDisconnectFromFailure(t *testing.T) {
+	t.Parallel()
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	for text, want := range map[string]errcode.Code{
+		"-- +goose Up\n" + missingFile:                          errcode.Internal,
+		"-- +goose Up\n" + disconnect:                           errcode.Unavailable,
+		"-- +goose NO TRANSACTION\n-- +goose Up\n" + disconnect: errcode.Unavailable,
+	} {
+		_, err := pg.Migrate(t.Context(), dsn, fstest.MapFS{"00001_a.sql": {Data: []byte(text)}}, nil)
+		if pg.CodeOf(err) != want || !strings.Contains(err.Error(), "00001_a.sql") {
+			t.Errorf("%q: got %v (%v), want %v and the name of the migration", text, err, pg.CodeOf(err), want)
 		}
 	}
 }

@@ -1,8 +1,10 @@
 package pg
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
+	"database/sql/driver"
 	"errors"
 	"io"
 	"net"
@@ -86,6 +88,26 @@ func isOutage(err error) bool {
 	}
 	_, network := errors.AsType[*net.OpError](err)
 	return network || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, pgconn.ErrConnClosed)
+}
+
+// isDisconnect reports whether a statement failed because its connection was lost. It excludes
+// errors that leave the session open, such as a missing file, which isOutage cannot distinguish
+// from a failing server.
+func isDisconnect(err error) bool {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		severity := cmp.Or(e.SeverityUnlocalized, e.Severity)
+		return severity == "FATAL" || severity == "PANIC"
+	}
+	return isOutage(err) || errors.Is(err, driver.ErrBadConn)
+}
+
+// statementError assigns a code to the error of a statement: errcode.Unavailable if the connection
+// was lost, and errcode.FailedPrecondition otherwise.
+func statementError(err error) error {
+	if isDisconnect(err) {
+		return unavailable(err)
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 }
 
 // CodeOf is like txn.CodeOf, but if err has no code and was caused by a database outage, it returns

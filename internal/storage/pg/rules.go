@@ -24,7 +24,7 @@ var ErrUnsafeSchema = errors.New("the tables have features that the application 
 func (s *Session) Tables(ctx context.Context, names ...string) ([]*catalog.Table, error) {
 	tables, err := catalog.Read(ctx, s.conn, names...)
 	if err != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", Describe(err))
+		return nil, statementError(Describe(err))
 	}
 	return tables, nil
 }

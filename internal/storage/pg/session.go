@@ -45,7 +45,8 @@ func (s *Session) Close(ctx context.Context) error { return s.conn.Close(ctx) }
 
 // Exec runs semicolon-separated statements and returns the results of the successful ones. The last
 // argument limits the number of rows in each result. Behind a connection pooler, Exec rejects
-// statements that change the session.
+// statements that change the session. If the connection is lost, the error has the code Unavailable
+// and the outcome of a write is unknown.
 func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Result, err error) {
 	if isPooled(s.conn) {
 		if err := rejectSessionState(sql); err != nil {
@@ -57,10 +58,14 @@ func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Res
 	} else {
 		answers, err = s.execReadOnly(ctx, sql, most)
 	}
-	if err != nil {
-		return answers, txn.Errorf(errcode.FailedPrecondition, "%w", Describe(err))
+	if err == nil {
+		return answers, nil
 	}
-	return answers, nil
+	err = Describe(err)
+	if s.write && isDisconnect(err) {
+		err = fmt.Errorf("%w; the statements may have been committed, so check the data before you repeat them", err)
+	}
+	return answers, statementError(err)
 }
 
 // execReadOnly runs statements in a read-only transaction, and begins another one whenever a

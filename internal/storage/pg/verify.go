@@ -52,10 +52,10 @@ func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time,
 	work := &pgx.Batch{}
 	t.tables[concern].queueVisible(work)
 	if err := tx.SendBatch(ctx, work).Close(); err != nil {
-		return out, txn.Errorf(errcode.FailedPrecondition, "postgres: verify: %w", Describe(err))
+		return out, statementError(fmt.Errorf("postgres: verify: %w", Describe(err)))
 	}
 	if err := verify(ctx, tx, m, fit, &out); err != nil {
-		return out, txn.Errorf(errcode.FailedPrecondition, "postgres: verify table %s: %w", nameOf(m), Describe(err))
+		return out, statementError(fmt.Errorf("postgres: verify table %s: %w", nameOf(m), Describe(err)))
 	}
 	return out, nil
 }
