@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,11 +28,11 @@ import (
 // people creates a player, and characters with 100 gold each.
 func people(t *testing.T, c rpgv1.RpgServiceClient, ids ...string) {
 	t.Helper()
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range ids {
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
 		}}); err != nil {
 			t.Fatal(err)

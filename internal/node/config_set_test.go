@@ -12,7 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -75,11 +74,11 @@ func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 	two, stopTwo := start()
 	clients := []rpgv1.RpgServiceClient{client(t, one), client(t, two)}
 	const characters = 8
-	if _, err := audit.Call(t.Context(), clients[0].CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := clients[0].CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	for i := range characters {
-		if _, err := audit.Call(t.Context(), clients[0].CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := clients[0].CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: fmt.Sprint(i), PlayerId: "p", Fullname: "x", Currency: &rpgv1.Currency{},
 		}}); err != nil {
 			t.Fatal(err)

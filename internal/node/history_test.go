@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -25,14 +24,14 @@ func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	c := client(t, n)
 	sword := []*rpgv1.Item{{Id: "s1", Description: "a rusty sword"}}
 	for name, player := range map[string]string{"anna": "p1", "bert": "p2"} {
-		if _, err := audit.Call(t.Context(), c.CreatePlayer, newPlayer(player, name)); err != nil {
+		if _, err := c.CreatePlayer(t.Context(), newPlayer(player, name)); err != nil {
 			t.Fatal(err)
 		}
 		r := newCharacter("c"+player, player)
 		if player == "p1" {
 			r.Character.Items = sword
 		}
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, r); err != nil {
+		if _, err := c.CreateCharacter(t.Context(), r); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -39,11 +38,11 @@ func TestHandlerPanicAbortsOnlyItsTransaction(t *testing.T) {
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())
 	c := client(t, n)
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range []string{"c1", "c2"} {
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
 		}}); err != nil {
 			t.Fatal(err)
@@ -122,7 +121,7 @@ func TestRolesRunInSeparateNodes(t *testing.T) {
 	_, stopProcessor := w.start(t, node.Roles{Processor: true})
 	n, stopEdge := w.start(t, node.Roles{Edge: true})
 	c := client(t, n)
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	// Without a processor, the request times out. It stays in the log, where the next processor

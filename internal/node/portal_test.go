@@ -20,7 +20,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -103,13 +102,13 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 	w := newWorld(t)
 	n := w.withPortal(t, nil)
 	c := client(t, n)
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, newPlayer("p", "anna")); err != nil {
+	if _, err := c.CreatePlayer(t.Context(), newPlayer("p", "anna")); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range []string{"c1", "c2"} {
 		r := newCharacter(id, "p")
 		r.Character.Currency = &rpgv1.Currency{Gold: 100}
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, r); err != nil {
+		if _, err := c.CreateCharacter(t.Context(), r); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -226,7 +225,7 @@ func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 	n, _ := w.start(t, node.AllRoles())
 	c := client(t, n)
 	for i := range 30 {
-		if _, err := audit.Call(t.Context(), c.CreatePlayer, newPlayer(fmt.Sprint("p", i), fmt.Sprint("name", i))); err != nil {
+		if _, err := c.CreatePlayer(t.Context(), newPlayer(fmt.Sprint("p", i), fmt.Sprint("name", i))); err != nil {
 			t.Fatal(err)
 		}
 	}

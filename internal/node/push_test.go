@@ -18,7 +18,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -83,11 +82,11 @@ func reasonOf(err error) string {
 
 func (w *world) characters(t *testing.T, c rpgv1.RpgServiceClient, gold int64, ids ...string) {
 	t.Helper()
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range ids {
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: gold},
 		}}); err != nil {
 			t.Fatal(err)

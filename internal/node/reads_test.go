@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -35,12 +34,12 @@ func TestReadServiceSeesOwnWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := client(t, n)
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	keys := []string{"c1", "c2", "c3", "nobody"}
 	for _, id := range keys[:3] {
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
 		}}); err != nil {
 			t.Fatal(err)

@@ -89,12 +89,12 @@ func newBank(t *testing.T, c rpgv1.RpgServiceClient, characters int) *bank {
 	t.Helper()
 	b := &bank{client: c, characters: characters, funds: make([]atomic.Int64, characters)}
 	for p := range 4 {
-		if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: fmt.Sprint("p", p), Username: fmt.Sprint("player", p)}}); err != nil {
+		if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: fmt.Sprint("p", p), Username: fmt.Sprint("player", p)}}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range characters {
-		if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: b.id(i), PlayerId: fmt.Sprint("p", i%4), Fullname: b.id(i), Currency: &rpgv1.Currency{Gold: startGold},
 		}}); err != nil {
 			t.Fatal(err)

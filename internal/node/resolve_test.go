@@ -19,7 +19,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -77,7 +76,7 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 	})
 	w.leader, w.client = nodes[0], client(t, nodes[0])
 	w.payer, w.payee = keyInPartition("a", 0), keyInPartition("b", 1)
-	if _, err := audit.Call(t.Context(), w.client.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := w.client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
 	w.createCharacter(w.payer)
@@ -89,7 +88,7 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 // createCharacter creates a character with 100 gold.
 func (w *lossyWorld) createCharacter(id string) {
 	w.t.Helper()
-	if _, err := audit.Call(w.t.Context(), w.client.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+	if _, err := w.client.CreateCharacter(w.t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 		Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
 	}}); err != nil {
 		w.t.Fatal(err)

@@ -7,7 +7,6 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -30,10 +29,10 @@ func TestNodesServeDisjointConcerns(t *testing.T) {
 	writers, stopWriters := start(node.Roles{Storage: true}, "player")
 	n, stopEdge := start(node.Roles{Edge: true})
 	c := client(t, n)
-	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
+	if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
 		t.Fatal(err)
 	}
 	// The player processor owns four partitions: two of player, and two of the index Concern for
