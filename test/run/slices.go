@@ -215,7 +215,7 @@ func choose(names []string) (chosen []slice, err error) {
 // number of cores. It is still limited, because even an idle platform uses about 5% of a core.
 func (s slice) width() (calls, packages int) {
 	if s.name == push.name {
-		// With six calls, a slow machine spent most of its time on idle platforms, and tests timed out.
+		// With six calls, tests timed out on a slow machine with two cores.
 		return 4, max(runtime.GOMAXPROCS(0)/2, 1)
 	}
 	if slices.ContainsFunc(s.calls, func(c call) bool { return c.alone }) {
