@@ -33,24 +33,29 @@ func newDatabase(app node.Application) *cobra.Command {
 
 func newMigrate(app node.Application) *cobra.Command {
 	return targetCommand(app, "migrate", "Apply pending migrations to every storage target, and guard its tables against writes by other programs", false, func(ctx context.Context, t targetSession) error {
-		applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
-		if err != nil {
-			return err
-		}
-		for _, name := range applied {
-			t.printf("applied %s", name)
-		}
-		if err := t.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) {
-			return err
-		} else if err != nil && !pg.IsUnavailable(err) {
-			return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; run \"db draft\" to generate the missing migration: %w", err)
-		}
-		if err := pg.InstallGuards(ctx, t.Target); err != nil {
-			return err
-		}
-		t.printf("up to date")
-		return nil
+		return t.migrate(ctx, app)
 	})
+}
+
+// migrate applies the pending migrations, checks the resulting schema and installs the write guards.
+func (t targetSession) migrate(ctx context.Context, app node.Application) error {
+	applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
+	if err != nil {
+		return err
+	}
+	for _, name := range applied {
+		t.printf("applied %s", name)
+	}
+	if err := t.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) || pg.IsUnavailable(err) {
+		return err
+	} else if err != nil {
+		return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; run \"db draft\" to generate the missing migration: %w", err)
+	}
+	if err := pg.InstallGuards(ctx, t.Target); err != nil {
+		return err
+	}
+	t.printf("up to date")
+	return nil
 }
 
 func newDatabaseResume(app node.Application) *cobra.Command {

@@ -2,6 +2,7 @@ package cli_test
 
 import (
 	"bytes"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -85,4 +86,39 @@ func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
 	}
 	defer silent.Close()
 	s.want(t, 4, nil, "db", "resume", "--timeout", "100ms", "--postgres", "postgres://x@"+silent.Addr().String()+"/y")
+}
+
+// A published Concern cannot be removed, so a run that fails to create the tables must publish nothing.
+func TestRunPublishesNothingIfMigrationFails(t *testing.T) {
+	t.Parallel()
+	for message, migrations := range map[string]fstest.MapFS{
+		`relation "product" does not exist`: {"00001_a.sql": {Data: []byte("-- +goose Up\nALTER TABLE product ADD n int;\n")}},
+		"table player of player is missing": {},
+	} {
+		s, a := newServers(t), clumsyApp()
+		a.Migrations = migrations
+		root := cli.New(a)
+		root.SetArgs([]string{"run", "--update", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0"})
+		root.SetOut(io.Discard)
+		root.SetErr(io.Discard)
+		if err := root.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), message) {
+			t.Errorf("got %v, want an error that contains %q", err, message)
+		}
+		s.want(t, 3, []string{"platform update"}, "platform", "show")
+	}
+}
+
+func TestRunMigratesNothingIfUpdateIsRejected(t *testing.T) {
+	t.Parallel()
+	s := newServers(t)
+	s.want(t, 0, nil, "platform", "update")
+	text, err := os.ReadFile(s.file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(s.file, bytes.ReplaceAll(text, []byte("partitions: 2"), []byte("partitions: 3")), 0o600); err != nil { //nolint:gosec // a temporary file
+		t.Fatal(err)
+	}
+	s.want(t, 3, []string{"nothing was changed"}, "run", "--update", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0")
+	s.want(t, 0, []string{"applied 00001_applied_offset.sql"}, "db", "migrate")
 }

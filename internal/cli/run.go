@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -273,26 +274,33 @@ func interrupted(ctx context.Context, err error) error {
 // exitInterrupted is the conventional exit code after SIGINT.
 const exitInterrupted = 130
 
-// prepare publishes the platform and migrates the databases.
+// prepare migrates the databases and publishes the platform. It publishes last, because a published
+// Concern cannot be removed: if its migration failed afterward, the previous program could not start
+// either. It checks the update first, so that a change that is not allowed migrates nothing.
 func prepare(ctx context.Context, app node.Application, cfg platformfile.Config, logger *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	if err := publish(ctx, node.Stream(cfg, app.Name, logger), cfg); err != nil {
+	log := node.Stream(cfg, app.Name, logger)
+	update, err := rollout.PrepareUpdate(ctx, log, cfg)
+	if err == nil {
+		err = update.Check(ctx)
+	}
+	if err != nil {
 		return fmt.Errorf("platform update: %w", err)
 	}
 	for _, t := range cfg.GetStorage().GetTargets() {
-		if _, err := pg.Migrate(ctx, t.GetDsn(), app.Migrations, logger); err != nil {
-			return fmt.Errorf("migrate storage target %s: %w", t.GetName(), err)
-		}
 		target, err := openTarget(app, t, logger)
 		if err != nil {
 			return err
 		}
-		err = pg.InstallGuards(ctx, target)
+		err = targetSession{target, t.GetName(), t.GetDsn(), logger, io.Discard}.migrate(ctx, app)
 		target.Close()
 		if err != nil {
-			return fmt.Errorf("storage target %s: %w", t.GetName(), err)
+			return fmt.Errorf("migrate storage target %s: %w", t.GetName(), err)
 		}
+	}
+	if err := publish(ctx, log, cfg); err != nil {
+		return fmt.Errorf("platform update: %w", err)
 	}
 	return nil
 }

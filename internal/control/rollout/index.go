@@ -50,7 +50,7 @@ func isRetirement(have, want *rkcyv1.ConcernConfig) bool {
 
 // checkRetirements returns an error if the update retires an index while a processor is running. That processor could
 // still scan the index after a newer one has stopped maintaining it.
-func (u *Update) checkRetirements(ctx context.Context, admin *kafka.Admin) error {
+func (u *Update) checkRetirements(ctx context.Context) error {
 	i := slices.IndexFunc(u.Current.GetConfig().GetConcerns(), func(have *rkcyv1.ConcernConfig) bool {
 		want, err := topology.ConcernOf(u.Wanted, have.GetName())
 		return err == nil && isRetirement(have, want)
@@ -63,6 +63,11 @@ func (u *Update) checkRetirements(ctx context.Context, admin *kafka.Admin) error
 	if err != nil {
 		return err
 	}
+	admin, err := kafka.NewAdmin(u.log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
 	alive, err := registry.Alive(ctx, admin, names)
 	if err != nil {
 		return err

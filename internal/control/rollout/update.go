@@ -213,12 +213,21 @@ func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error 
 	return nil
 }
 
+// Check returns an error if Apply would reject the update, and changes nothing. It does not test a
+// new message limit, because that requires writing to the brokers.
+func (u *Update) Check(ctx context.Context) error {
+	if r := u.Repartitions(); len(r) > 0 {
+		return errNeedsRepartition(r)
+	}
+	return u.checkRetirements(ctx)
+}
+
 // Apply performs the actions and returns the published version. Every action is idempotent, so
 // after a failure, prepare and apply the update again. If two updates publish concurrently, one
 // fails with code Aborted.
 func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVersion, error) {
-	if r := u.Repartitions(); len(r) > 0 {
-		return nil, errNeedsRepartition(r)
+	if err := u.Check(ctx); err != nil {
+		return nil, err
 	}
 	var specs []kafka.TopicSpec
 	settings := map[string]map[string]string{}
@@ -238,9 +247,6 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 		return nil, err
 	}
 	defer admin.Close()
-	if err := u.checkRetirements(ctx, admin); err != nil {
-		return nil, err
-	}
 	recheck, err := u.prepareMessageLimit(ctx, admin, settings)
 	if err != nil {
 		return nil, err
