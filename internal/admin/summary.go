@@ -68,6 +68,9 @@ func Summary(t *adminv1.TransactionTrace) string {
 	}
 	switch t.GetState() {
 	case txnlog.StateCommitted:
+		if original := t.GetOriginalTxnId(); original != "" {
+			return what + " repeated the idempotency key of transaction " + original + " and had no effect of its own."
+		}
 		return what + " took effect on " + count(countWritten(t), "instance") + "."
 	case txnlog.StateUnknown:
 		return what + ": the outcome is no longer known."

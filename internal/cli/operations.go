@@ -540,6 +540,9 @@ func printActivity(w io.Writer, t *adminv1.Activity) {
 	if more := int(t.GetStepCount()) - len(t.GetSteps()); more > 0 {
 		text += fmt.Sprintf(" and %d more steps", more)
 	}
+	if t.GetOriginalTxnId() != "" {
+		text += " (repeat of " + t.GetOriginalTxnId() + ")"
+	}
 	if e := t.GetError(); e != nil {
 		text += ": " + firstLine(e.GetMessage())
 	}

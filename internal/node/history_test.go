@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -71,5 +72,38 @@ func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	}
 	for _, query := range []string{"command=nosuch", "text=x", "page_token=x", "states=running", "since_ms=2&until_ms=1", "longer_than_ms=-1"} {
 		fetch(t, n, "/v1/platform/transactions:search?"+query, http.StatusBadRequest)
+	}
+}
+
+// A retry has the outcome and the steps of the original, so without a mark it would look like a
+// second payment.
+func TestListsMarkIdempotentRetries(t *testing.T) {
+	t.Parallel()
+	n := newWorld(t).withPortal(t, func(*node.Config) {})
+	c := client(t, n)
+	people(t, c, "a", "b")
+	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "rent-may")
+	for range 2 {
+		if _, err := give(ctx, c, "a", "b"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// trades returns the committed trades, newest first.
+	trades := func(list []*adminv1.Activity) []*adminv1.Activity {
+		return slices.DeleteFunc(slices.Clone(list), func(a *adminv1.Activity) bool { return a.GetRequest() != "Trade" || a.GetState() != "committed" })
+	}
+	history, recent := &adminv1.SearchTransactionsResponse{}, &adminv1.ListActivityResponse{}
+	await(t, n, "/v1/platform/transactions:search", history, func(r *adminv1.SearchTransactionsResponse) bool { return len(trades(r.GetTransactions())) == 2 })
+	await(t, n, "/v1/activity/transactions", recent, func(r *adminv1.ListActivityResponse) bool { return len(trades(r.GetTransactions())) == 2 })
+	for name, list := range map[string][]*adminv1.Activity{"history": trades(history.GetTransactions()), "activity": trades(recent.GetTransactions())} {
+		retry, original := list[0], list[1]
+		if retry.GetOriginalTxnId() != original.GetTxnId() || original.GetOriginalTxnId() != "" {
+			t.Errorf("%s: got %v, want the first marked as a retry of the second", name, list)
+		}
+		trace := &adminv1.TransactionTrace{}
+		ask(t, n, "/v1/activity/transactions/"+retry.GetTxnId(), trace)
+		if want := "Trade, requested by 127.0.0.1, repeated the idempotency key of transaction " + original.GetTxnId() + " and had no effect of its own."; trace.GetSummary() != want {
+			t.Errorf("%s: summary %q, want %q", name, trace.GetSummary(), want)
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -115,6 +116,9 @@ func activityOf(e *entry, state string) *adminv1.Activity {
 	a := &adminv1.Activity{
 		TxnId: e.ID.String(), State: state, SubmittedMs: e.submitted.UnixMilli(), Attempts: e.Attempt, Error: e.failure(), Saga: e.saga, Request: e.request, Caller: e.caller,
 		Function: e.function, StepCount: int32(e.stepCount), //nolint:gosec // the value is too small to overflow
+	}
+	if original, err := protocol.IDFromBytes(e.Outcome.Response.GetOriginalTxnId()); err == nil {
+		a.OriginalTxnId = original.String()
 	}
 	for _, s := range e.steps {
 		a.Steps = append(a.Steps, &adminv1.ActivityStep{Concern: s.concern, Key: s.key, Command: s.command})

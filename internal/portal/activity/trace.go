@@ -306,11 +306,11 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 	if t.describeCalls(out); out.GetSaga() { // each wait of a saga overwrites the start time in its transaction
 		out.NotBeforeMs = t.startMs
 	}
-	if out.Summary = admin.Summary(out); out.GetState() == txnlog.StateCalling {
-		out.Summary += " It calls another service: " + t.calls + "."
-	}
 	if original, err := protocol.IDFromBytes(t.outcome.Response.GetOriginalTxnId()); err == nil {
 		out.OriginalTxnId = original.String()
+	}
+	if out.Summary = admin.Summary(out); out.GetState() == txnlog.StateCalling {
+		out.Summary += " It calls another service: " + t.calls + "."
 	}
 	decoder := admin.NewDecoder(t.cfg.Types)
 	for _, r := range t.records {

@@ -2403,7 +2403,10 @@ type Activity struct {
 	// that ended before this time are missing from the stream.
 	KnownSinceMs int64 `protobuf:"varint,13,opt,name=known_since_ms,json=knownSinceMs,proto3" json:"known_since_ms,omitempty"`
 	// The function that the transaction calls; empty for a single command.
-	Function      string `protobuf:"bytes,14,opt,name=function,proto3" json:"function,omitempty"`
+	Function string `protobuf:"bytes,14,opt,name=function,proto3" json:"function,omitempty"`
+	// If the transaction repeated the idempotency key of an earlier one, the ID of that transaction.
+	// The repeat had no effect of its own, even if its state is "committed".
+	OriginalTxnId string `protobuf:"bytes,15,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2532,6 +2535,13 @@ func (x *Activity) GetKnownSinceMs() int64 {
 func (x *Activity) GetFunction() string {
 	if x != nil {
 		return x.Function
+	}
+	return ""
+}
+
+func (x *Activity) GetOriginalTxnId() string {
+	if x != nil {
+		return x.OriginalTxnId
 	}
 	return ""
 }
@@ -5772,7 +5782,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\tinstances\x18\x03 \x03(\v2\x1b.rkcy.admin.v1.InstanceNameR\tinstances\":\n" +
 	"\fInstanceName\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"\xa9\x03\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\xd1\x03\n" +
 	"\bActivity\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12!\n" +
@@ -5789,7 +5799,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\arequest\x18\v \x01(\tR\arequest\x12\x16\n" +
 	"\x06caller\x18\f \x01(\tR\x06caller\x12$\n" +
 	"\x0eknown_since_ms\x18\r \x01(\x03R\fknownSinceMs\x12\x1a\n" +
-	"\bfunction\x18\x0e \x01(\tR\bfunction\"T\n" +
+	"\bfunction\x18\x0e \x01(\tR\bfunction\x12&\n" +
+	"\x0foriginal_txn_id\x18\x0f \x01(\tR\roriginalTxnId\"T\n" +
 	"\fActivityStep\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +

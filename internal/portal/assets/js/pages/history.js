@@ -54,7 +54,9 @@ function row(t) {
   const href = `#/transactions/${t.txn_id}`;
   return h('tr', { onclick: (e) => { if (!e.target.closest('a,button') && !String(getSelection())) location.hash = href; } },
     h('td', { class: 'mono', title: full(t.ended_ms) }, stamp(t.ended_ms)), h('td', null, badge(t.state)),
-    h('td', { title: t.function || null }, t.request || functionName(t.function) || [...new Set(t.steps.map((s) => s.command))].join(' · '), t.error ? h('div', { class: 'err', title: code(t.error) }, t.error.message) : null),
+    h('td', { title: t.function || null }, t.request || functionName(t.function) || [...new Set(t.steps.map((s) => s.command))].join(' · '),
+      t.original_txn_id ? [' ', h('span', { class: 'chip', title: `Repeated the idempotency key of ${t.original_txn_id} and had no effect of its own` }, 'repeat')] : null,
+      t.error ? h('div', { class: 'err', title: code(t.error) }, t.error.message) : null),
     h('td', { class: 'touched' }, [...touched.values()].slice(0, 4).map((s) => instanceLink(s.concern, s.key, { short: true })), touched.size > 4 ? ` and ${touched.size - 4} more` : null),
     h('td', null, t.caller || '—'), h('td', { class: 'num mono' }, duration(t.ended_ms - t.submitted_ms)), h('td', null, h('a', { class: 'mono id', href, title: t.txn_id }, h('bdi', null, t.txn_id))));
 }

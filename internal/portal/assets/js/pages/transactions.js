@@ -204,6 +204,7 @@ function cells(t) {
   return [
     h('div', { role: 'cell' }, badge(t.state)),
     h('div', { role: 'cell', class: 'commands' }, h('span', { title: t.function ? `${t.function}: ${commands}` : null }, functionName(t.function) || commands || '…'), t.saga ? h('span', { class: 'chip' }, 'saga') : null, t.attempts > 1 ? h('span', { class: 'chip', title: `${t.attempts} attempts` }, `×${t.attempts}`) : null,
+      t.original_txn_id ? h('span', { class: 'chip', title: `Repeated the idempotency key of ${t.original_txn_id} and had no effect of its own` }, 'repeat') : null,
       t.error ? h('span', { class: 'err', title: `${code(t.error)}: ${t.error.message}` }, t.error.message) : null),
     h('div', { role: 'cell', class: 'keys', title: [...concerns].map(([c, keys]) => `${c} ${[...keys].join(', ')}`).join('; ') },
       [...concerns].map(([c, keys]) => h('span', { class: 'inst' }, h('small', null, c), h('span', { class: 'mono' }, [...keys].map(shortKey).join(' '))))),

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,5 +30,13 @@ func TestTransactionCommandsFailByState(t *testing.T) {
 				t.Errorf("%s in %v: got %v, want %v", use, state, err, want[i])
 			}
 		}
+	}
+}
+
+func TestPrintActivityMarksRepeat(t *testing.T) {
+	var out strings.Builder
+	printActivity(&out, &adminv1.Activity{State: "committed", Request: "Trade", OriginalTxnId: exampleID})
+	if want := "Trade (repeat of " + exampleID + ")\n"; !strings.HasSuffix(out.String(), want) {
+		t.Errorf("got %q, want the suffix %q", out.String(), want)
 	}
 }
