@@ -311,7 +311,7 @@ func (s *suite) manyRows() {
 		changes = append(changes, s.k.number(fmt.Sprintf("n%d", i), i+1))
 	}
 	for i := range 40 {
-		changes = append(changes, Put(s.k.Thing(fmt.Sprintf("large%d", i), map[string]any{"raw": []byte(strings.Repeat("x", 1<<20))}), 1))
+		changes = append(changes, Put(s.k.Thing(fmt.Sprintf("large%d", i), map[string]any{"raw": []byte(strings.Repeat("x", largeRowBytes))}), 1))
 	}
 	// A target may abort the transaction of a writer that seems frozen. On an overloaded machine, encoding these rows
 	// can take that long, so retry as a storage worker would.
