@@ -130,7 +130,10 @@ func (r *runner) startPostgres(ctx context.Context, s *servers, version string) 
 
 // startKafka sets s.kafka. If version is not empty, the broker must report that version.
 func (r *runner) startKafka(ctx context.Context, s *servers, version string) (err error) {
-	if s.kafka, err = devbroker.StartKafka(ctx, devbroker.KafkaConfig{Version: version}); err != nil || version == "" {
+	// Tests leave their topics on the shared broker. The kafka-programs slice creates about 6,500
+	// partitions, which fill the default heap.
+	cfg := devbroker.KafkaConfig{Version: version, HeapMB: 1536}
+	if s.kafka, err = devbroker.StartKafka(ctx, cfg); err != nil || version == "" {
 		return err
 	}
 	got, err := s.kafka.Version(ctx)
