@@ -304,7 +304,8 @@ func (s *suite) twoWriters() {
 	}
 }
 
-// manyRows writes rows whose number and size require several statements.
+// manyRows writes rows whose number requires several statements. Without the race detector, so does
+// their size; see largeRowBytes.
 func (s *suite) manyRows() {
 	var changes []*rkcyv1.Change
 	for i := range 3000 {
