@@ -1,7 +1,7 @@
 // Command bench benchmarks the platform against handwritten baselines in a single run on one machine, and prints
 // the ratios.
 //
-//	make bench                       the default workloads, about 21 minutes
+//	make bench                       the default workloads, about 25 minutes
 //	make bench BENCHFLAGS=-quick     a smoke test of the same workloads
 //	make bench-compare               the last run against the recorded one
 //
