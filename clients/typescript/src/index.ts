@@ -6,7 +6,7 @@ export { EdgeError, fromTxnError, isRecorded, type Reason, UnknownOutcomeError }
 export { type TransactionEvent, TransactionEvent_Kind } from "./gen/rkcy/edge/v1/push_pb.js";
 export { Consistency } from "./gen/rkcy/edge/v1/read_pb.js";
 export { newIdempotencyKey } from "./idempotency.js";
-export type { ListSnapshot, LiveList } from "./live-list.js";
+export type { ListSnapshot, LiveList, LiveState } from "./live-list.js";
 export type { Session } from "./session.js";
 export type { FollowOptions } from "./streams.js";
 export type { TokenProvider } from "./tokens.js";

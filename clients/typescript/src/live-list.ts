@@ -7,14 +7,26 @@ import { ListEvent_Kind, PushService } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Scope } from "./scope.js";
 import type { Streams } from "./streams.js";
 
+/**
+ * LiveState is "loading" until the data is first complete, and then "live". While it is "reconnecting", or after it has
+ * been "closed" or has "failed", the data is the last that was known. The last two states are final. After a failure
+ * because the user may no longer see the data, there is none.
+ */
+export type LiveState = "loading" | "live" | "reconnecting" | "closed" | "failed";
+
+/** ending returns the final state of a subscription that has ended with the error. */
+export function ending(error: EdgeError): { state: LiveState; error?: EdgeError } {
+  return error.code === Code.Canceled && error.reason === "" ? { state: "closed" } : { state: "failed", error };
+}
+
+/** revokes reports whether the error means that the user may no longer see what a subscription has delivered. */
+export function revokes(error: EdgeError): boolean {
+  return error.code === Code.Unauthenticated || error.code === Code.PermissionDenied;
+}
+
 /** ListSnapshot is the state of a live list at one time. It never changes. */
 export interface ListSnapshot<T> {
-  /**
-   * "loading" until the list is first complete, and then "live". While it is "reconnecting", or after it has been
-   * "closed" or has "failed", the rows are the last ones known. The last two states are final. A list that fails because
-   * the user may no longer see it has no rows.
-   */
-  readonly state: "loading" | "live" | "reconnecting" | "closed" | "failed";
+  readonly state: LiveState;
   /** The rows, ordered by key. A row that has not changed is the same object as in the previous snapshot. */
   readonly rows: readonly Row<T>[];
   /** Why the list has failed, or why its latest attempt to connect has. */
@@ -31,13 +43,12 @@ export class LiveList<Desc extends DescMessage> {
     const query = { concern: concernName(schema), filter: filterText(filter) };
     this.#scope = new Scope(signal);
     this.#follow(streams, schema, query).catch((error: EdgeError) => {
-      const rows = error.code === Code.Unauthenticated || error.code === Code.PermissionDenied ? [] : this.#snapshot.rows;
-      this.#publish(error.code === Code.Canceled && error.reason === "" ? { state: "closed", rows } : { state: "failed", rows, error });
+      this.#publish({ ...ending(error), rows: revokes(error) ? [] : this.#snapshot.rows });
       this.#scope.end();
     });
   }
 
-  /** Returns the current state. With `subscribe`, it fits React's useSyncExternalStore. */
+  /** Returns the current state. */
   readonly snapshot = (): ListSnapshot<MessageShape<Desc>> => this.#snapshot;
 
   /** Calls the listener now and after each change, until the returned function is called. */

@@ -13,6 +13,8 @@ export interface FollowOptions {
   signal?: AbortSignal;
   /** Called when the stream has failed and is about to be reopened. */
   onRetry?: (error: EdgeError) => void;
+  /** Called when the stream works again after `onRetry`, even if nothing has changed in between. */
+  onResume?: () => void;
 }
 
 /** Streams opens server streams, and reopens them after failures. */
@@ -39,6 +41,7 @@ export class Streams {
     const scope = edges.enter(options.signal);
     let failures = 0; // consecutive attempts that failed quickly
     let refreshed = false; // the token was replaced since the last progress
+    let interrupted = false; // onRetry was called, and onResume is due
     try {
       for (;;) {
         const token = await scope.wait(edges.tokens.get());
@@ -60,6 +63,10 @@ export class Streams {
             attempt.expireIn(0); // a slow consumer is not a silent edge
             yield event;
             scope.signal.throwIfAborted();
+            if (interrupted) {
+              interrupted = false;
+              notify(() => options.onResume?.());
+            }
             attempt.expireIn(idleMs);
           }
           return;
@@ -88,6 +95,7 @@ export class Streams {
         } else if (error.retryAfterMs === undefined && error.reason !== "SLOW_READER") {
           throw error;
         }
+        interrupted = true;
         edges.reportRetry(error, edge);
         notify(() => options.onRetry?.(error));
         await scope.sleep(edges.delay(++failures, error));

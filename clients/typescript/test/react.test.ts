@@ -1,0 +1,124 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type TestContext, test } from "node:test";
+import { Window } from "happy-dom";
+import { createElement, StrictMode, useEffect } from "react";
+import { createRoot } from "react-dom/client";
+import { renderToString } from "react-dom/server";
+import {
+  InstanceEvent_Kind as Instance,
+  InstanceEventSchema,
+  ListEvent_Kind as List,
+  ListEventSchema,
+  SubscribeListRequestSchema,
+  SubscribeRequestSchema,
+} from "../src/gen/rkcy/edge/v1/push_pb.js";
+import { Code, type EdgeClient } from "../src/index.js";
+import { useInstance, useLiveList } from "../src/react.js";
+import { account, type Call, Queue, setup } from "./fake.js";
+import { AccountSchema } from "./gen/test_pb.js";
+
+const window = new Window();
+Object.assign(globalThis, { window });
+
+/** Renders a hook in strict mode. `shown` receives each text that React commits, unless it equals the previous one. */
+function mount(t: TestContext, useText: (argument: string | undefined) => string) {
+  const shown = new Queue<string>();
+  let last = "";
+  function View({ argument }: { argument: string | undefined }) {
+    const text = useText(argument);
+    useEffect(() => {
+      if (text !== last) {
+        last = text;
+        shown.push(text);
+      }
+    });
+    return text;
+  }
+  const root = createRoot(window.document.createElement("div") as unknown as Element);
+  t.after(() => root.unmount());
+  const render = (argument: string | undefined) => root.render(createElement(StrictMode, null, createElement(View, { argument })));
+  return { shown, render, root };
+}
+
+function useListText(client: EdgeClient, owner: string | undefined): string {
+  const { state, rows } = useLiveList(client, AccountSchema, owner === undefined ? undefined : { owner });
+  return [owner ?? "nobody", state, ...rows.map(({ key }) => key)].join(" ");
+}
+
+function useInstanceText(client: EdgeClient, key: string | undefined): string {
+  const { state, row } = useInstance(client, AccountSchema, key);
+  return `${state} ${row?.value.balance ?? "absent"}`;
+}
+
+function sendList(call: Call, key: string): void {
+  const row = { kind: List.CURRENT, key, position: key, instance: account(1) };
+  call.send(ListEventSchema, { kind: List.RESET }, row, { kind: List.CAUGHT_UP });
+}
+
+test("useLiveList keeps one stream open in strict mode, and never shows the rows of an earlier filter", async (t) => {
+  const { client, calls } = await setup(t);
+  const { shown, render, root } = mount(t, (owner) => useListText(client, owner));
+  render("alice");
+  const alice = await calls.next();
+  sendList(alice, "a");
+  assert.deepEqual([await shown.next(), await shown.next()], ["alice loading", "alice live a"]);
+
+  render("alice"); // an equal filter in a new object
+  alice.send(ListEventSchema, { kind: List.REMOVED, key: "a" });
+  assert.equal(await shown.next(), "alice live");
+  alice.send(ListEventSchema, { kind: List.ADDED, key: "c", position: "c", instance: account(1) });
+  assert.equal(await shown.next(), "alice live c");
+
+  render(undefined);
+  await once(alice.response, "close");
+  render("bob");
+  const bob = await calls.next();
+  assert.equal(bob.input(SubscribeListRequestSchema).filter, 'owner = "bob"');
+  sendList(bob, "b");
+  assert.deepEqual([await shown.next(), await shown.next(), await shown.next()], ["nobody loading", "bob loading", "bob live b"]);
+  root.unmount();
+  await once(bob.response, "close");
+});
+
+test("useInstance follows an instance through a reconnect, a deletion and a revocation", async (t) => {
+  const { client, calls } = await setup(t);
+  const { shown, render } = mount(t, (key) => useInstanceText(client, key));
+  const current = { kind: Instance.CURRENT, position: "p1", version: 1n, instance: account(5) };
+  render("a");
+  let call = await calls.next();
+  call.send(InstanceEventSchema, current);
+  assert.deepEqual([await shown.next(), await shown.next()], ["loading absent", "live 5"]);
+
+  call.drop();
+  assert.equal(await shown.next(), "reconnecting 5");
+  call = await calls.next();
+  call.send(InstanceEventSchema, current);
+  assert.equal(await shown.next(), "live 5");
+
+  call.send(InstanceEventSchema, { kind: Instance.CHANGED, position: "p2" });
+  call.fail({ code: Code.NotFound });
+  assert.equal(await shown.next(), "live absent");
+  call = await calls.next();
+  assert.equal(call.input(SubscribeRequestSchema).key, "a");
+  call.send(InstanceEventSchema, { ...current, position: "p3", instance: account(6) });
+  assert.equal(await shown.next(), "live 6");
+
+  call.fail({ code: Code.PermissionDenied });
+  assert.equal(await shown.next(), "failed absent");
+});
+
+test("useInstance ends its stream when the component unmounts", async (t) => {
+  const { client, calls } = await setup(t);
+  const { render, root } = mount(t, (key) => useInstanceText(client, key));
+  render("a");
+  const call = await calls.next();
+  root.unmount();
+  await once(call.response, "close");
+});
+
+test("the hooks render on a server", async (t) => {
+  const { client } = await setup(t);
+  const View = () => `${useListText(client, "alice")}, ${useInstanceText(client, "a")}`;
+  assert.equal(renderToString(createElement(View)), "alice loading, loading absent");
+});
