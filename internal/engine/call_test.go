@@ -59,13 +59,13 @@ func TestExternalCall(t *testing.T) {
 	x.takeOver("beta") // the next owner requests it again
 	x.restAll()
 	wantSaga(t, s, 0, "")
-	if got := x.keys(); !slices.Equal(got, []string{".2", ".2", ".2", ".2"}) {
+	if got := x.keys(); !slices.Equal(got, []string{".Pay.1", ".Pay.1", ".Pay.1", ".Pay.1"}) {
 		t.Errorf("keys %v", got)
 	}
 	if c := x.provider.calls[3]; c.Attempt() != 4 || c.Undoes() != "" || c.Key() != "k0" || c.Step().Concern() != "beta" {
 		t.Errorf("attempt %d of %s", c.Attempt(), c.Key())
 	}
-	if got := valueOf(s, 2); !strings.Contains(got, s.id.String()+".2") {
+	if got := valueOf(s, 2); !strings.Contains(got, s.id.String()+".Pay.1") {
 		t.Errorf("the last step got %q", got)
 	}
 	x.wantPaths(s, 1, "alpha/k0", "beta/k0")
@@ -86,15 +86,15 @@ func TestExternalCallFails(t *testing.T) {
 		code   errcode.Code
 		keys   []string
 	}{
-		"rejected": {func(*table, *simTxn, concern.Call) error { return declined }, nil, errcode.FailedPrecondition, []string{".2"}},
+		"rejected": {func(*table, *simTxn, concern.Call) error { return declined }, nil, errcode.FailedPrecondition, []string{".Pay.1"}},
 		"rejected after an error": {func(_ *table, _ *simTxn, call concern.Call) error {
 			if call.Attempt() == 1 {
 				return fmt.Errorf("time-out")
 			}
 			return declined
-		}, nil, errcode.FailedPrecondition, []string{".2", ".2", ".2.undo"}},
+		}, nil, errcode.FailedPrecondition, []string{".Pay.1", ".Pay.1", ".Pay.1.undo"}},
 		"rejected after a takeover": {func(*table, *simTxn, concern.Call) error { return declined }, func(x *table, _ *simTxn) { x.takeOver("beta") },
-			errcode.FailedPrecondition, []string{".2", ".2.undo"}},
+			errcode.FailedPrecondition, []string{".Pay.1", ".Pay.1.undo"}},
 		"no response": {func(*table, *simTxn, concern.Call) error { return fmt.Errorf("time-out") }, nil, errcode.Unavailable, nil},
 		"cancelled during the call": {nil, func(x *table, s *simTxn) {
 			calls := x.engines["beta"].calls
@@ -102,18 +102,18 @@ func TestExternalCallFails(t *testing.T) {
 			x.cancel(s)
 			x.work("beta")
 			x.engines["beta"].calls = calls
-		}, errcode.Cancelled, []string{".2", ".2.undo"}},
+		}, errcode.Cancelled, []string{".Pay.1", ".Pay.1.undo"}},
 		"cancelled in a pause": {func(x *table, s *simTxn, _ concern.Call) error {
 			x.cancel(s)
 			return fmt.Errorf("time-out")
-		}, nil, errcode.Cancelled, []string{".2", ".2.undo"}},
+		}, nil, errcode.Cancelled, []string{".Pay.1", ".Pay.1.undo"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)
 			s := x.submitAs(request{saga: true}, reservePayConfirm...)
 			x.provider.respond = func(call concern.Call) error {
 				if call.Undoes() != "" {
-					if call.Undoes() != s.id.String()+".2" {
+					if call.Undoes() != s.id.String()+".Pay.1" {
 						t.Errorf("undoes %s", call.Undoes())
 					}
 					return nil
@@ -121,7 +121,7 @@ func TestExternalCallFails(t *testing.T) {
 				if c.answer == nil {
 					return nil
 				}
-				x.payment(call, call.IdempotencyKey()).paid = c.code != errcode.FailedPrecondition || call.Attempt() == 1 && c.keys[len(c.keys)-1] != ".2"
+				x.payment(call, call.IdempotencyKey()).paid = c.code != errcode.FailedPrecondition || call.Attempt() == 1 && c.keys[len(c.keys)-1] != ".Pay.1"
 				return c.answer(x, s, call)
 			}
 			x.work("alpha")

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"fmt"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -123,9 +122,7 @@ func (c *caller) request(p *partition, t *timers.Timer, command *Command, instan
 	p.timers.Unschedule(t)
 	t.Calling, t.Version = true, instance.GetVersion()
 	p.touched = true // force a commit, which confirms ownership before the call starts
-	// Build the call's idempotency key. The external service may also receive change ids as
-	// idempotency keys, so this key has a different format to avoid collisions.
-	key, undoes := fmt.Sprintf("%v.%d", txn.ID(v.GetTxn().GetId()), v.GetSaga().GetPosition()+1), ""
+	key, undoes := protocol.CallKey(v), ""
 	if protocol.Undoing(v) {
 		key, undoes = key+".undo", key
 	}

@@ -55,6 +55,7 @@ func (t *modelTx) Version() int     { return t.version }
 func (*modelTx) Now() time.Time     { return time.Time{} }
 func (*modelTx) Caller() txn.Caller { return txn.Caller{} }
 func (*modelTx) About(_, _ string)  {}
+func (*modelTx) RequestKey() string { return "" }
 
 // NewKey and Rand return dummies, which simPrograms.stable replaces.
 func (*modelTx) NewKey() string   { return "" }

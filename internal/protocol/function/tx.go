@@ -117,6 +117,8 @@ func (t *tx) Caller() txn.Caller { return protocol.CallerOf(t.txn) }
 
 func (t *tx) Version() int { return t.version }
 
+func (t *tx) RequestKey() string { return protocol.RequestKey(t.txn) }
+
 // seed returns 32 bytes that depend only on the transaction, the scope and n.
 func (t *tx) seed(n uint32) [32]byte {
 	id := t.ID()
