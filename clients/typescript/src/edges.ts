@@ -30,12 +30,13 @@ export class Edges {
     this.limits = limitsOf(config);
     this.tokens = new Tokens(config.token);
     this.#onRetry = config.onRetry;
+    const fetch = rejectingTokens(config.fetch, this.tokens);
     this.#all = config.urls.map((given) => {
       if (!/^https?:\/\/[^/]/.test(given)) {
         throw new RangeError(`the URL "${given}" must start with http:// or https://`);
       }
       const url = given.replace(/\/+$/, "");
-      const { interceptors, fetch } = config;
+      const { interceptors } = config;
       // Unlike JSON, the binary format needs no registry of the types inside Any fields.
       const transport = createConnectTransport({ baseUrl: url, useBinaryFormat: true, interceptors, fetch });
       const wanted = config.webSocket ?? (typeof location !== "undefined" && url.startsWith("http:"));
@@ -80,6 +81,20 @@ export class Edges {
   reportRetry(error: EdgeError, edge: Edge): void {
     notify(() => this.#onRetry?.(error, edge.url));
   }
+}
+
+/**
+ * rejectingTokens returns a fetch function that discards the token of a request that gets the status 401. A proxy that
+ * checks tokens responds with its own page, which is a transport failure, but the retry still needs a new token.
+ */
+function rejectingTokens(given: Config["fetch"], tokens: Tokens): typeof fetch {
+  return async (url, init) => {
+    const response = await (given ?? fetch)(url, init);
+    if (response.status === 401) {
+      tokens.reject(new Headers(init?.headers).get("authorization")?.replace(/^Bearer /, ""));
+    }
+    return response;
+  };
 }
 
 function closedError(): EdgeError {

@@ -69,16 +69,21 @@ export function localError(code: Code, message: string, cause?: unknown): EdgeEr
   return new EdgeError(new ConnectError(message, code, undefined, undefined, cause));
 }
 
-/** brokenCodes are the codes that connect-es gives to a failed connection or a truncated response. */
-const brokenCodes = [Code.Unknown, Code.Internal, Code.Canceled, Code.DataLoss];
-
-/** attemptError converts the error of an attempt that the client did not abort. A broken connection is Unavailable. */
+/**
+ * attemptError converts what a transport has thrown in an attempt that the client did not abort. Every error of an edge
+ * has a reason. Any other failure, such as a broken connection or a proxy's own 404 page, says nothing about the
+ * request, whatever its status. It becomes Unavailable, unless it is a timeout.
+ */
 export function attemptError(thrown: unknown, url: string): EdgeError {
-  const error = thrown instanceof EdgeError ? thrown : new EdgeError(ConnectError.from(thrown));
-  if (error.reason === "" && brokenCodes.includes(error.code)) {
-    return localError(Code.Unavailable, `no valid response from ${url}: ${error.rawMessage}`, thrown);
+  if (thrown instanceof EdgeError) { // the client has made it
+    return thrown;
   }
-  return error;
+  const error = new EdgeError(ConnectError.from(thrown));
+  if (error.reason !== "") {
+    return error;
+  }
+  const code = error.code === Code.DeadlineExceeded ? error.code : Code.Unavailable;
+  return localError(code, `no response from an edge at ${url}: ${error.rawMessage}`, thrown);
 }
 
 /** leavesDoubt reports whether the attempt that failed with the error may have taken effect. */
@@ -86,7 +91,7 @@ export function leavesDoubt(error: EdgeError): boolean {
   if (error.info["outcome"] === "unknown" || error.info["saga"] === "stuck") {
     return true;
   }
-  const inconclusive = [...brokenCodes, Code.Unavailable, Code.DeadlineExceeded];
+  const inconclusive = [Code.Unknown, Code.Internal, Code.Canceled, Code.DataLoss, Code.Unavailable, Code.DeadlineExceeded];
   return error.retryAfterMs === undefined && inconclusive.includes(error.code);
 }
 

@@ -58,8 +58,8 @@ export async function send<I extends DescMessage, O extends DescMessage>(
       remember(error.metadata);
       inDoubt = writes && (leavesDoubt(error) || (inDoubt && !isRecorded(error)));
 
-      const unavailable = error.code === Code.Unavailable;
-      if (unavailable || (error.code === Code.DeadlineExceeded && error.reason === "")) {
+      const unavailable = error.code === Code.Unavailable || (error.code === Code.DeadlineExceeded && error.reason === "");
+      if (unavailable) {
         edges.leave(edge);
       }
       const repeatable = !writes || key !== undefined;

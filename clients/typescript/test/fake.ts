@@ -77,6 +77,11 @@ export class Call {
     }
   }
 
+  /** Responds as a proxy in front of the edge would, with a page of its own. */
+  page(status: number): void {
+    this.response.writeHead(status, { "content-type": "text/html" }).end(`<h1>${status}</h1>`);
+  }
+
   /** Breaks the connection, as the death of the edge would. */
   drop(): void {
     this.response.destroy();

@@ -89,6 +89,26 @@ for (const [name, attempts, code, unknown] of outcomes) {
   });
 }
 
+test("a proxy's own page is a transport failure, for a request and for a stream", async (t) => {
+  for (const status of [200, 401, 403, 404]) {
+    let issued = 0;
+    const { client, calls } = await setup(t, { token: () => `t${++issued}` });
+    const result = client.service(Bank).deposit({});
+    const first = await calls.next();
+    first.page(status);
+    const second = await calls.next();
+    second.send(AccountSchema, {});
+    await result;
+    assert.deepEqual([second.edge, second.key, issued], [1, first.key, status === 401 ? 2 : 1]);
+
+    const outcome = failure(client.outcome("t1"));
+    (await calls.next()).page(status);
+    const reopened = await calls.next();
+    reopened.fail({ code: Code.NotFound, reason: "TXN_UNKNOWN" });
+    assert.deepEqual([reopened.edge, (await outcome).reason], [0, "TXN_UNKNOWN"]);
+  }
+});
+
 test("a platform method with side effects is repeated only if it had no effect", async (t) => {
   const { client, calls } = await setup(t);
   const method = { ...Bank.method.deposit, parent: { ...Bank, typeName: "rkcy.admin.v1.Bank" } };
