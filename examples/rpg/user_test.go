@@ -180,7 +180,11 @@ func TestLiveListOfOffers(t *testing.T) {
 	}
 	expect := func(kind edgev1.ListEvent_Kind, key string) {
 		t.Helper()
-		if e, err := stream.Recv(); err != nil || e.GetKind() != kind || e.GetKey() != key {
+		e, err := stream.Recv()
+		for e.GetKind() == edgev1.ListEvent_HEARTBEAT {
+			e, err = stream.Recv()
+		}
+		if err != nil || e.GetKind() != kind || e.GetKey() != key {
 			t.Fatalf("got %v, %v; want %v %s", e, err, kind, key)
 		}
 	}

@@ -88,7 +88,11 @@ func watchTransaction(ctx context.Context, c edgev1.PushServiceClient, in *edgev
 			return c.Watch(ctx, in)
 		},
 			func(e *edgev1.TransactionEvent) error {
-				last, in.After, lastEventTime, began = e, e.GetPosition(), time.Now(), true
+				lastEventTime, began = time.Now(), true
+				if e.GetKind() == edgev1.TransactionEvent_HEARTBEAT {
+					return nil
+				}
+				last, in.After = e, e.GetPosition()
 				return show(e)
 			})
 		switch {

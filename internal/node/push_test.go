@@ -3,6 +3,7 @@ package node_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"testing"
@@ -39,6 +40,16 @@ func pushClient(t *testing.T, n *node.Node) edgev1.PushServiceClient {
 	return edgev1.NewPushServiceClient(conn)
 }
 
+// nextEvent returns the next event of a stream that is not a heartbeat.
+func nextEvent[E interface{ GetKind() K }, K fmt.Stringer](recv func() (E, error)) (E, error) {
+	for {
+		e, err := recv()
+		if err != nil || e.GetKind().String() != "HEARTBEAT" {
+			return e, err
+		}
+	}
+}
+
 // watch returns the events up to and including the outcome.
 func watch(t *testing.T, n *node.Node, in *edgev1.WatchRequest) ([]*edgev1.TransactionEvent, error) {
 	t.Helper()
@@ -50,7 +61,7 @@ func watch(t *testing.T, n *node.Node, in *edgev1.WatchRequest) ([]*edgev1.Trans
 	}
 	var out []*edgev1.TransactionEvent
 	for {
-		e, err := stream.Recv()
+		e, err := nextEvent(stream.Recv)
 		if errors.Is(err, io.EOF) {
 			return out, nil
 		}
@@ -195,12 +206,12 @@ func TestWatchFollowsRunningTransaction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first, err := stream.Recv()
+	first, err := nextEvent(stream.Recv)
 	if err != nil || first.GetKind() != edgev1.TransactionEvent_ACCEPTED {
 		t.Fatalf("%v %v", first, err)
 	}
 	stopOther()
-	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || reasonOf(err) != errreason.Reconnect {
+	if _, err := nextEvent(stream.Recv); status.Code(err) != codes.Unavailable || reasonOf(err) != errreason.Reconnect {
 		t.Fatalf("the edge stops: %v", err)
 	}
 	// Resume the watch at the other edge. No processor is running yet, so the transaction is still
@@ -214,7 +225,7 @@ func TestWatchFollowsRunningTransaction(t *testing.T) {
 	defer stopProcessor()
 	var events []*edgev1.TransactionEvent
 	for {
-		e, err := rest.Recv()
+		e, err := nextEvent(rest.Recv)
 		if errors.Is(err, io.EOF) {
 			break
 		}
@@ -295,7 +306,7 @@ func TestSubscriptionMissesNoChangeAfterReconnect(t *testing.T) {
 		}
 		return func() (*edgev1.InstanceEvent, int64) {
 			t.Helper()
-			e, err := stream.Recv()
+			e, err := nextEvent(stream.Recv)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -37,7 +37,13 @@ func TestIdleWatchStaysOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	web := httptest.NewUnstartedServer(edge.Handler(s))
+	handler := edge.Handler(s)
+	web := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		handler.ServeHTTP(w, r)
+		if w.Header().Get("X-Accel-Buffering") != "no" {
+			t.Errorf("nginx would buffer a stream with the headers %v", w.Header())
+		}
+	}))
 	web.Config.ReadTimeout, web.Config.WriteTimeout = limit, limit
 	web.Config.Protocols = new(http.Protocols)
 	web.Config.Protocols.SetHTTP1(true)

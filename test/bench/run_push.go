@@ -204,15 +204,21 @@ func (s *sockets) subscribe(ctx context.Context, key string) error {
 		}
 		s.readers.Go(func() {
 			for {
-				if _, _, err := ws.Read(context.Background()); err != nil {
+				_, raw, err := ws.Read(context.Background())
+				if err != nil {
 					return
 				}
-				s.messages.Add(1)
+				if len(raw) > heartbeatBytes {
+					s.messages.Add(1)
+				}
 			}
 		})
 	}
 	return nil
 }
+
+// heartbeatBytes is the size of a frame with a heartbeat. Every other event has a position, and is longer.
+const heartbeatBytes = 9
 
 func (s *sockets) close() {
 	s.once.Do(func() {

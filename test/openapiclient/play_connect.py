@@ -41,7 +41,7 @@ def play(name, **options):
     txn_id = response.headers["rkcy-txn-id"]
 
     # The subscription reports the change.
-    event = next(events)
+    event = next(e for e in events if e.position)  # a heartbeat has none
     assert event.txn_id == txn_id and event.instance.unpack(Character).currency.gold == 5, event
     events.close()
 

@@ -77,6 +77,8 @@ func receiveList(ctx context.Context, c edgev1.PushServiceClient, in *edgev1.Sub
 		switch {
 		case err != nil:
 			return received, err
+		case e.GetKind() == edgev1.ListEvent_HEARTBEAT:
+			continue
 		case e.GetKind() == edgev1.ListEvent_RESET:
 			clear(in.GetAfter())
 		case e.GetKind() == edgev1.ListEvent_REMOVED:

@@ -248,15 +248,17 @@ func (f *feed) open(ctx context.Context, l *list) ([]update, error) {
 	case <-queued.Done():
 		return nil, context.Cause(queued)
 	}
-	rows, _, err := f.next(ctx, l)
+	rows, _, err := f.next(ctx, l, Heartbeat{})
 	return rows, err
 }
 
 // next waits for a list's unsent updates, and returns them with the time to wait before the next call. The first
-// call returns all rows.
-func (f *feed) next(ctx context.Context, l *list) (updates []update, pause time.Duration, err error) {
+// call returns all rows. If a heartbeat is due first, next sends it and returns no updates.
+func (f *feed) next(ctx context.Context, l *list, beat Heartbeat) (updates []update, pause time.Duration, err error) {
 	select {
 	case <-l.wake:
+	case <-beat.Due:
+		return nil, 0, beat.Send()
 	case <-f.ctx.Done():
 		return nil, 0, context.Cause(f.ctx)
 	case <-ctx.Done():

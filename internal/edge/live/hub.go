@@ -43,6 +43,13 @@ type Log interface {
 	Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error
 }
 
+// Heartbeat keeps a quiet stream alive. While the stream's goroutine waits for changes, it calls Send each time that
+// Due fires. The zero value sends nothing.
+type Heartbeat struct {
+	Due  <-chan time.Time
+	Send func() error
+}
+
 // Config configures a Hub.
 type Config struct {
 	Database Database
@@ -94,7 +101,7 @@ func (h *Hub) Close() {
 
 // Subscribe passes the events of a live list to send, as the caller in ctx may see them. It returns only when ctx is
 // done or the list fails. It clears in.After.
-func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, send func(*edgev1.ListEvent) error) error {
+func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, beat Heartbeat, send func(*edgev1.ListEvent) error) error {
 	caller := access.CallerFrom(ctx)
 	if err := h.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
 		return err
@@ -104,7 +111,7 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, se
 		return err
 	}
 	l := newList(in.GetFilter(), selection, h.cfg.Rules.Concern(in.GetConcern()), caller)
-	err = h.stream(ctx, in, l, send)
+	err = h.stream(ctx, in, l, beat, send)
 	if _, ours := errors.AsType[*txn.Error](err); !ours || !caller.EndUser {
 		return err
 	}
@@ -116,7 +123,7 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, se
 }
 
 // stream loads a list, and sends its events until it fails.
-func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, l *list, send func(*edgev1.ListEvent) error) error {
+func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, l *list, beat Heartbeat, send func(*edgev1.ListEvent) error) error {
 	f, err := h.acquire(in.GetConcern(), l.selection)
 	if err != nil {
 		return err
@@ -133,7 +140,7 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, l *li
 		return err
 	}
 	for {
-		updates, pause, err := f.next(ctx, l)
+		updates, pause, err := f.next(ctx, l, beat)
 		if err != nil {
 			return err
 		}

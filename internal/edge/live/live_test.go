@@ -251,7 +251,7 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 func TestRunningListDoesNotRetainThePositionsOfItsRequest(t *testing.T) {
 	run(t, nil, func(t *testing.T, _ *world, h *live.Hub) {
 		in := &edgev1.SubscribeListRequest{Concern: name, After: map[string]string{"gone": "x"}}
-		err := h.Subscribe(t.Context(), in, func(e *edgev1.ListEvent) error {
+		err := h.Subscribe(t.Context(), in, live.Heartbeat{}, func(e *edgev1.ListEvent) error {
 			if e.GetKey() != "gone" || in.GetAfter() != nil {
 				t.Errorf("got %v while the request is %v", e, in)
 			}
@@ -287,6 +287,18 @@ func TestListDoesNotStartFromADatabaseBelowTheFloor(t *testing.T) {
 		c.expect("REMOVED a")
 		w.do(func() { w.rows, w.position = rows, position }) // a backup is restored
 		wantCode(t, c.subscribe(h).failure(), errcode.Unavailable)
+	})
+}
+
+func TestQuietListHasHeartbeatsWhileTheDatabaseIsDown(t *testing.T) {
+	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
+		c := w.client(txn.Caller{}, "owner=ann")
+		c.heartbeat = 15 * time.Second
+		c.subscribe(h).expect("RESET, CAUGHT_UP")
+		w.do(func() { w.down = true })
+		time.Sleep(80 * time.Second)
+		w.put("a", of("ann", ""))
+		c.expect(strings.Repeat("HEARTBEAT, ", 5) + "ADDED a")
 	})
 }
 
@@ -385,7 +397,7 @@ func TestForgedPositionsRevealNothing(t *testing.T) {
 			c.rows[fmt.Sprint(i)] = &edgev1.ListEvent{}
 		}
 		c.subscribe(h).expect("RESET, CURRENT own, CAUGHT_UP")
-		err := h.Subscribe(txn.WithCaller(t.Context(), user("bob")), &edgev1.SubscribeListRequest{Concern: "other"}, nil)
+		err := h.Subscribe(txn.WithCaller(t.Context(), user("bob")), &edgev1.SubscribeListRequest{Concern: "other"}, live.Heartbeat{}, nil)
 		wantCode(t, err, errcode.PermissionDenied)
 	})
 }

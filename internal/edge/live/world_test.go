@@ -232,6 +232,8 @@ type client struct {
 	caller txn.Caller
 	filter string
 	cancel context.CancelFunc
+	// heartbeat is the interval between heartbeats, or 0 for none.
+	heartbeat time.Duration
 
 	mu   sync.Mutex
 	rows map[string]*edgev1.ListEvent
@@ -257,11 +259,14 @@ func (c *client) subscribe(h *live.Hub) *client {
 		in.After[key] = e.GetPosition()
 	}
 	ctx, cancel := context.WithCancel(txn.WithCaller(c.t.Context(), c.caller))
+	beat := live.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
+		return c.receive(ctx, &edgev1.ListEvent{Kind: edgev1.ListEvent_HEARTBEAT})
+	}}
 	done := make(chan struct{})
 	c.cancel, c.err = func() { cancel(); <-done }, nil
 	go func() {
 		defer close(done)
-		err := h.Subscribe(ctx, in, func(e *edgev1.ListEvent) error { return c.receive(ctx, e) })
+		err := h.Subscribe(ctx, in, beat, func(e *edgev1.ListEvent) error { return c.receive(ctx, e) })
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.err = err
@@ -303,7 +308,7 @@ func (c *client) receive(ctx context.Context, e *edgev1.ListEvent) error {
 		clear(c.rows)
 	case kind == edgev1.ListEvent_REMOVED:
 		delete(c.rows, e.GetKey())
-	case kind != edgev1.ListEvent_CAUGHT_UP:
+	case e.GetKey() != "":
 		c.rows[e.GetKey()] = e
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
@@ -312,7 +313,7 @@ func (h *instances) drop(t *topic) {
 
 // wait blocks until s has a change that its client has not seen, and returns it with the number of
 // changes skipped. The has parameter is the version that the client last received, or 0 for none.
-func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *change, missed uint64, err error) {
+func (h *instances) wait(ctx context.Context, s *subscriber, has uint64, beat live.Heartbeat) (c *change, missed uint64, err error) {
 	for {
 		h.mu.Lock()
 		c, missed, deleted, moved := s.pending, s.missed, s.deleted, s.moved
@@ -330,6 +331,10 @@ func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *cha
 		}
 		select {
 		case <-s.wake:
+		case <-beat.Due:
+			if err := beat.Send(); err != nil {
+				return nil, 0, err
+			}
 		case <-ctx.Done():
 			return nil, 0, context.Cause(ctx)
 		}

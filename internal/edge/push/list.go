@@ -12,5 +12,8 @@ func (s *Service) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.Server
 	if err != nil {
 		return err
 	}
-	return h.lists.Subscribe(out.Context(), in, out.Send)
+	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
+		return out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_HEARTBEAT})
+	})
+	return h.lists.Subscribe(out.Context(), in, beat, out.Send)
 }

@@ -52,6 +52,7 @@ type hubs struct {
 	transactions *transactions
 	instances    *instances
 	lists        *live.Hub
+	heartbeats   *heartbeats
 }
 
 // New returns a service that rejects calls until Start is called.
@@ -75,6 +76,7 @@ func (s *Service) Start(log Log) {
 		transactions: newTransactions(log, s.cfg.Kept, s.cfg.Logger),
 		instances:    newInstances(log, s.cfg, s.cfg.Logger),
 		lists:        live.New(s.cfg.Lists, log),
+		heartbeats:   newHeartbeats(log),
 	})
 }
 
@@ -84,6 +86,7 @@ func (s *Service) Close() {
 		h.transactions.end()
 		h.instances.end()
 		h.lists.Close()
+		h.heartbeats.close()
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -31,11 +32,14 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 	if at.TopicPartition, err = s.partition(h, in); err != nil {
 		return err
 	}
+	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
+		return out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT})
+	})
 	if caller.EndUser {
 		v := &viewer{hub: h.instances, caller: caller, in: in, send: out.SendMsg}
-		return v.subscribe(out.Context(), at)
+		return v.subscribe(out.Context(), at, beat)
 	}
-	return h.instances.subscribe(out.Context(), in, at, out.SendMsg)
+	return h.instances.subscribe(out.Context(), in, at, beat, out.SendMsg)
 }
 
 func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (record.TopicPartition, error) {
@@ -49,7 +53,7 @@ func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (record.TopicP
 }
 
 // subscribe streams an instance's changes, without restrictions, until ctx is done or an error occurs.
-func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, at address, send func(any) error) error {
+func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, at address, beat live.Heartbeat, send func(any) error) error {
 	of := in.GetConcern()
 	var after int64
 	if in.GetAfter() != "" {
@@ -92,16 +96,19 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 			return err
 		}
 		if last != nil {
-			if err := publish(last, n-1); err != nil {
-				return err
-			}
+			err = publish(last, n-1)
+		} else {
+			err = beat.Send() // tells the client that it is up to date
+		}
+		if err != nil {
+			return err
 		}
 	}
 	// Skip changes from before the subscriber joined. Such a change may still be waiting for
 	// publication, but the events sent above already cover it.
 	after = max(after, from)
 	for {
-		c, missed, err := h.wait(ctx, s, seen)
+		c, missed, err := h.wait(ctx, s, seen, beat)
 		if err != nil {
 			return err
 		}

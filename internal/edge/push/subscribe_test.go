@@ -166,6 +166,7 @@ func TestSubscribe(t *testing.T) {
 	log.change(t, "k", 6)
 	w.want("CHANGED 6")
 	end := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: w.last.GetPosition()})
+	end.want("HEARTBEAT 0")
 	log.change(t, "k", 7)
 	end.want("CHANGED 7")
 }
@@ -404,7 +405,7 @@ func TestSubscribeLimitsCatchUpReads(t *testing.T) {
 		synctest.Wait()
 		// A client that is up to date does not wait for the other clients' catch-up reads.
 		back := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: last})
-		synctest.Wait()
+		back.want("HEARTBEAT 0")
 		log.change(t, "k", 4)
 		back.want("CHANGED 4")
 		for _, w := range all {

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -184,7 +185,7 @@ func (h *transactions) leave(id txn.ID, w *watcher) {
 }
 
 // wait blocks until w has at least one record, and returns all queued records.
-func (h *transactions) wait(ctx context.Context, w *watcher) ([]*cachedRecord, error) {
+func (h *transactions) wait(ctx context.Context, w *watcher, beat live.Heartbeat) ([]*cachedRecord, error) {
 	for {
 		h.mu.Lock()
 		queue, overflow := w.queue, w.overflow
@@ -198,6 +199,10 @@ func (h *transactions) wait(ctx context.Context, w *watcher) ([]*cachedRecord, e
 		}
 		select {
 		case <-w.wake:
+		case <-beat.Due:
+			if err := beat.Send(); err != nil {
+				return nil, err
+			}
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		}

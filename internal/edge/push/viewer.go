@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -49,7 +50,7 @@ type viewer struct {
 //
 // It always starts with the current state. A client that resumes must learn if its instance has become invisible, and
 // a replay of the log could not report that without revealing that the instance exists.
-func (v *viewer) subscribe(ctx context.Context, at address) error {
+func (v *viewer) subscribe(ctx context.Context, at address, beat live.Heartbeat) error {
 	if v.in.GetAfter() != "" {
 		if _, _, err := parsePosition(at.TopicPartition, v.in.GetAfter()); err != nil {
 			return err
@@ -69,7 +70,7 @@ func (v *viewer) subscribe(ctx context.Context, at address) error {
 		return err
 	}
 	for {
-		c, missed, err := v.hub.wait(ctx, s, seen)
+		c, missed, err := v.hub.wait(ctx, s, seen, beat)
 		if err != nil {
 			return err
 		}

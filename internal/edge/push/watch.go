@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -67,7 +68,10 @@ func (s *Service) Watch(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[
 		t.ResultType = s.cfg.ResultType
 	}
 	caller := access.CallerFrom(out.Context())
-	return h.transactions.watch(out.Context(), t, func(e *edgev1.TransactionEvent) error {
+	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
+		return out.Send(&edgev1.TransactionEvent{Kind: edgev1.TransactionEvent_HEARTBEAT})
+	})
+	return h.transactions.watch(out.Context(), t, beat, func(e *edgev1.TransactionEvent) error {
 		if caller.EndUser {
 			e = t.EndUserEvent(s.cfg.Rules, caller, e)
 		}
@@ -158,7 +162,7 @@ func (h *transactions) scanUntil(ctx context.Context, id txn.ID, sent time.Time,
 }
 
 // watch streams a transaction's events until it ends.
-func (h *transactions) watch(ctx context.Context, t *txnlog.Progress, send func(*edgev1.TransactionEvent) error) error {
+func (h *transactions) watch(ctx context.Context, t *txnlog.Progress, beat live.Heartbeat, send func(*edgev1.TransactionEvent) error) error {
 	if err := h.start(ctx); err != nil {
 		return err
 	}
@@ -205,7 +209,7 @@ func (h *transactions) watch(ctx context.Context, t *txnlog.Progress, send func(
 		if err := publish(known); err != nil || t.Ended() {
 			return err
 		}
-		more, err := h.wait(ctx, w)
+		more, err := h.wait(ctx, w, beat)
 		if err != nil {
 			return err
 		}

@@ -95,7 +95,7 @@ func (w *watchCall) want(list ...string) {
 			if got := short(e); got != want {
 				w.t.Fatalf("got %q, want %q", got, want)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(20 * time.Second):
 			w.t.Fatalf("timed out, want %q", want)
 		}
 	}

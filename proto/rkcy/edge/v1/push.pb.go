@@ -47,6 +47,8 @@ const (
 	TransactionEvent_STUCK TransactionEvent_Kind = 6
 	// A step has failed; see EventStep.error. The function may handle the error and continue.
 	TransactionEvent_STEP_FAILED TransactionEvent_Kind = 7
+	// The stream is alive. No other field is set.
+	TransactionEvent_HEARTBEAT TransactionEvent_Kind = 8
 )
 
 // Enum value maps for TransactionEvent_Kind.
@@ -60,6 +62,7 @@ var (
 		5: "ABORTED",
 		6: "STUCK",
 		7: "STEP_FAILED",
+		8: "HEARTBEAT",
 	}
 	TransactionEvent_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
@@ -70,6 +73,7 @@ var (
 		"ABORTED":          5,
 		"STUCK":            6,
 		"STEP_FAILED":      7,
+		"HEARTBEAT":        8,
 	}
 )
 
@@ -158,6 +162,9 @@ const (
 	InstanceEvent_CHANGED InstanceEvent_Kind = 2
 	// Changes were skipped because the client fell behind. The next event has the latest state.
 	InstanceEvent_GAP InstanceEvent_Kind = 3
+	// The stream is alive. No other field is set. This is also the first event of a resumed stream
+	// that has missed nothing.
+	InstanceEvent_HEARTBEAT InstanceEvent_Kind = 4
 )
 
 // Enum value maps for InstanceEvent_Kind.
@@ -167,12 +174,14 @@ var (
 		1: "CURRENT",
 		2: "CHANGED",
 		3: "GAP",
+		4: "HEARTBEAT",
 	}
 	InstanceEvent_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
 		"CURRENT":          1,
 		"CHANGED":          2,
 		"GAP":              3,
+		"HEARTBEAT":        4,
 	}
 )
 
@@ -222,6 +231,8 @@ const (
 	// An instance has left the list: it was deleted, no longer matches the filter, or is no longer
 	// visible to the caller. Only the key is set.
 	ListEvent_REMOVED ListEvent_Kind = 6
+	// The stream is alive. No other field is set.
+	ListEvent_HEARTBEAT ListEvent_Kind = 7
 )
 
 // Enum value maps for ListEvent_Kind.
@@ -234,6 +245,7 @@ var (
 		4: "ADDED",
 		5: "CHANGED",
 		6: "REMOVED",
+		7: "HEARTBEAT",
 	}
 	ListEvent_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
@@ -243,6 +255,7 @@ var (
 		"ADDED":            4,
 		"CHANGED":          5,
 		"REMOVED":          6,
+		"HEARTBEAT":        7,
 	}
 )
 
@@ -279,7 +292,9 @@ type WatchRequest struct {
 	// Position of the last event received; 0 for all events.
 	After uint64 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
 	// Include the results of the steps, and the response.
-	Results       bool `protobuf:"varint,3,opt,name=results,proto3" json:"results,omitempty"`
+	Results bool `protobuf:"varint,3,opt,name=results,proto3" json:"results,omitempty"`
+	// The interval between HEARTBEAT events, limited to the range 250 to 15,000. Default 15,000.
+	HeartbeatMs   uint32 `protobuf:"varint,4,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -333,6 +348,13 @@ func (x *WatchRequest) GetResults() bool {
 		return x.Results
 	}
 	return false
+}
+
+func (x *WatchRequest) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
+	}
+	return 0
 }
 
 // TransactionEvent is an event in the life of a transaction.
@@ -573,7 +595,9 @@ type SubscribeRequest struct {
 	Content SubscribeRequest_Content `protobuf:"varint,3,opt,name=content,proto3,enum=rkcy.edge.v1.SubscribeRequest_Content" json:"content,omitempty"`
 	// Position of the last event received; the stream resumes after it. If empty, the stream starts
 	// with the current state. The stream of an end user always starts with the current state.
-	After         string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	After string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
+	// The interval between HEARTBEAT events, limited to the range 250 to 15,000. Default 15,000.
+	HeartbeatMs   uint32 `protobuf:"varint,5,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -634,6 +658,13 @@ func (x *SubscribeRequest) GetAfter() string {
 		return x.After
 	}
 	return ""
+}
+
+func (x *SubscribeRequest) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
+	}
+	return 0
 }
 
 // InstanceEvent reports the state of an instance.
@@ -748,7 +779,9 @@ type SubscribeListRequest struct {
 	// rows: it clears the map on RESET, deletes the key on REMOVED, and sets it on CURRENT, ADDED and
 	// CHANGED. Positions are valid at every edge, and do not expire. If the map is empty, the stream
 	// starts with RESET.
-	After         map[string]string `protobuf:"bytes,3,rep,name=after,proto3" json:"after,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	After map[string]string `protobuf:"bytes,3,rep,name=after,proto3" json:"after,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The interval between HEARTBEAT events, limited to the range 250 to 15,000. Default 15,000.
+	HeartbeatMs   uint32 `protobuf:"varint,4,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +835,13 @@ func (x *SubscribeListRequest) GetAfter() map[string]string {
 		return x.After
 	}
 	return nil
+}
+
+func (x *SubscribeListRequest) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
+	}
+	return 0
 }
 
 // ListEvent is a change to a live list. A new stream starts with RESET, a CURRENT event for each
@@ -893,11 +933,12 @@ var File_rkcy_edge_v1_push_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\n" +
-	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"U\n" +
+	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"x\n" +
 	"\fWatchRequest\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x18\n" +
-	"\aresults\x18\x03 \x01(\bR\aresults\"\x98\x04\n" +
+	"\aresults\x18\x03 \x01(\bR\aresults\x12!\n" +
+	"\fheartbeat_ms\x18\x04 \x01(\rR\vheartbeatMs\"\xa7\x04\n" +
 	"\x10TransactionEvent\x127\n" +
 	"\x04kind\x18\x01 \x01(\x0e2#.rkcy.edge.v1.TransactionEvent.KindR\x04kind\x12\x15\n" +
 	"\x06txn_id\x18\x02 \x01(\tR\x05txnId\x12\x1a\n" +
@@ -909,7 +950,7 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\x0foriginal_txn_id\x18\b \x01(\tR\roriginalTxnId\x12\x1a\n" +
 	"\bfunction\x18\t \x01(\tR\bfunction\x120\n" +
 	"\bresponse\x18\n" +
-	" \x01(\v2\x14.google.protobuf.AnyR\bresponse\"\x82\x01\n" +
+	" \x01(\v2\x14.google.protobuf.AnyR\bresponse\"\x91\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bACCEPTED\x10\x01\x12\r\n" +
@@ -918,7 +959,8 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\tCOMMITTED\x10\x04\x12\v\n" +
 	"\aABORTED\x10\x05\x12\t\n" +
 	"\x05STUCK\x10\x06\x12\x0f\n" +
-	"\vSTEP_FAILED\x10\a\"\xf1\x01\n" +
+	"\vSTEP_FAILED\x10\a\x12\r\n" +
+	"\tHEARTBEAT\x10\b\"\xf1\x01\n" +
 	"\tEventStep\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x18\n" +
 	"\aconcern\x18\x02 \x01(\tR\aconcern\x12\x10\n" +
@@ -927,15 +969,16 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\aversion\x18\x05 \x01(\x04R\aversion\x12\x1a\n" +
 	"\bfunction\x18\x06 \x01(\tR\bfunction\x12,\n" +
 	"\x06result\x18\a \x01(\v2\x14.google.protobuf.AnyR\x06result\x12$\n" +
-	"\x05error\x18\b \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\"\xb9\x01\n" +
+	"\x05error\x18\b \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\"\xdc\x01\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12@\n" +
 	"\acontent\x18\x03 \x01(\x0e2&.rkcy.edge.v1.SubscribeRequest.ContentR\acontent\x12\x14\n" +
-	"\x05after\x18\x04 \x01(\tR\x05after\"!\n" +
+	"\x05after\x18\x04 \x01(\tR\x05after\x12!\n" +
+	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\"!\n" +
 	"\aContent\x12\t\n" +
 	"\x05STATE\x10\x00\x12\v\n" +
-	"\aVERSION\x10\x01\"\xcd\x02\n" +
+	"\aVERSION\x10\x01\"\xdc\x02\n" +
 	"\rInstanceEvent\x124\n" +
 	"\x04kind\x18\x01 \x01(\x0e2 .rkcy.edge.v1.InstanceEvent.KindR\x04kind\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x12\x18\n" +
@@ -943,26 +986,28 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\binstance\x18\x04 \x01(\v2\x14.google.protobuf.AnyR\binstance\x12\x15\n" +
 	"\x06txn_id\x18\x05 \x01(\tR\x05txnId\x12.\n" +
 	"\x04time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
-	"\x06missed\x18\a \x01(\x04R\x06missed\"?\n" +
+	"\x06missed\x18\a \x01(\x04R\x06missed\"N\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aCURRENT\x10\x01\x12\v\n" +
 	"\aCHANGED\x10\x02\x12\a\n" +
-	"\x03GAP\x10\x03\"\xc7\x01\n" +
+	"\x03GAP\x10\x03\x12\r\n" +
+	"\tHEARTBEAT\x10\x04\"\xea\x01\n" +
 	"\x14SubscribeListRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06filter\x18\x02 \x01(\tR\x06filter\x12C\n" +
-	"\x05after\x18\x03 \x03(\v2-.rkcy.edge.v1.SubscribeListRequest.AfterEntryR\x05after\x1a8\n" +
+	"\x05after\x18\x03 \x03(\v2-.rkcy.edge.v1.SubscribeListRequest.AfterEntryR\x05after\x12!\n" +
+	"\fheartbeat_ms\x18\x04 \x01(\rR\vheartbeatMs\x1a8\n" +
 	"\n" +
 	"AfterEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa1\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x02\n" +
 	"\tListEvent\x120\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1c.rkcy.edge.v1.ListEvent.KindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x120\n" +
-	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance\"h\n" +
+	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance\"w\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05RESET\x10\x01\x12\v\n" +
@@ -970,7 +1015,8 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\tCAUGHT_UP\x10\x03\x12\t\n" +
 	"\x05ADDED\x10\x04\x12\v\n" +
 	"\aCHANGED\x10\x05\x12\v\n" +
-	"\aREMOVED\x10\x062\x85\x03\n" +
+	"\aREMOVED\x10\x06\x12\r\n" +
+	"\tHEARTBEAT\x10\a2\x85\x03\n" +
 	"\vPushService\x12v\n" +
 	"\x05Watch\x12\x1a.rkcy.edge.v1.WatchRequest\x1a\x1e.rkcy.edge.v1.TransactionEvent\"/\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02!\x12\x1f/v1/transactions/{txn_id}:watch0\x01\x12\x7f\n" +
 	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"3\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02%\x12#/v1/instances/{concern}/{key}:watch0\x01\x12}\n" +

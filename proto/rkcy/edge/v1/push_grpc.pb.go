@@ -32,6 +32,9 @@ const (
 //
 // PushService streams the progress of transactions and the changes to instances. A disconnected
 // client can resume on any edge from the position of its last event.
+//
+// Once a stream has started, it carries a HEARTBEAT event every 15 s, so that proxies keep it open
+// and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceClient interface {
 	// Streams the events of a transaction from its start, and ends with its outcome. Outcomes are
 	// kept for an hour. An end user can watch only its own transactions, and gets no steps.
@@ -116,6 +119,9 @@ type PushService_SubscribeListClient = grpc.ServerStreamingClient[ListEvent]
 //
 // PushService streams the progress of transactions and the changes to instances. A disconnected
 // client can resume on any edge from the position of its last event.
+//
+// Once a stream has started, it carries a HEARTBEAT event every 15 s, so that proxies keep it open
+// and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceServer interface {
 	// Streams the events of a transaction from its start, and ends with its outcome. Outcomes are
 	// kept for an hour. An end user can watch only its own transactions, and gets no steps.
