@@ -1,10 +1,11 @@
-import type { DescMessage, DescMethodStreaming, DescMethodUnary, DescService, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
+import { type DescMessage, type DescMethodStreaming, type DescMethodUnary, type DescService, equals, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
+import { AnySchema } from "@bufbuild/protobuf/wkt";
 import { type CallOptions, type Client, Code, type ContextValues, createClient, type StreamResponse, type Transport, type UnaryResponse } from "@connectrpc/connect";
 import { concernName, type Filter, filterText, type Row, toRow } from "./concern.js";
 import type { Config } from "./config.js";
 import { authorized, Edges } from "./edges.js";
 import { attemptError, EdgeError, fromTxnError, localError } from "./errors.js";
-import { InstanceEvent_Kind, PushService, type TransactionEvent, TransactionEvent_Kind } from "./gen/rkcy/edge/v1/push_pb.js";
+import { type InstanceEvent, InstanceEvent_Kind, PushService, type TransactionEvent, TransactionEvent_Kind } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Consistency, ReadService } from "./gen/rkcy/edge/v1/read_pb.js";
 import { LiveList } from "./live-list.js";
 import { send } from "./request.js";
@@ -77,7 +78,7 @@ export class EdgeClient implements Transport {
   }
 
   /**
-   * Yields the current state of an instance and then each new state: undefined if it is absent. A slow consumer skips
+   * Yields the current state of an instance and then each new state once: undefined if it is absent. A slow consumer skips
    * to the latest state. The stream resumes at any edge, or restarts from the current state if its position has expired.
    */
   async *subscribe<Desc extends DescMessage>(
@@ -86,11 +87,15 @@ export class EdgeClient implements Transport {
     options?: FollowOptions,
   ): AsyncGenerator<Row<MessageShape<Desc>> | undefined, void, undefined> {
     const request = { concern: concernName(schema), key, after: "" };
+    let last: InstanceEvent | undefined;
     for (;;) {
       try {
-        for await (const event of this.#streams.follow(PushService.method.subscribe, () => request, options)) {
+        for await (const event of this.#streams.follow(PushService.method.subscribe, (heartbeatMs) => ({ ...request, heartbeatMs }), options)) {
           request.after = event.position || request.after;
-          if (event.kind !== InstanceEvent_Kind.GAP) {
+          const hasState = event.kind === InstanceEvent_Kind.CURRENT || event.kind === InstanceEvent_Kind.CHANGED;
+          // A reopened stream can start with the state that the last one ended with. An end user's always restarts.
+          if (hasState && !(last && sameState(last, event))) {
+            last = event;
             yield event.instance && toRow(schema, { ...event, key });
           }
         }
@@ -107,7 +112,10 @@ export class EdgeClient implements Transport {
   /** Yields each event of a transaction once, up to its outcome. After COMMITTED, reads reflect the transaction. */
   async *watch(txnId: string, options: FollowOptions & { results?: boolean } = {}): AsyncGenerator<TransactionEvent, void, undefined> {
     const request = { txnId, results: options.results, after: 0n };
-    for await (const event of this.#streams.follow(PushService.method.watch, () => request, options)) {
+    for await (const event of this.#streams.follow(PushService.method.watch, (heartbeatMs) => ({ ...request, heartbeatMs }), options)) {
+      if (event.kind === TransactionEvent_Kind.HEARTBEAT) {
+        continue;
+      }
       if (event.position > request.after) {
         request.after = event.position;
       }
@@ -193,4 +201,9 @@ export class EdgeClient implements Transport {
 
 function isOutcome(event: TransactionEvent): boolean {
   return event.kind === TransactionEvent_Kind.COMMITTED || event.kind === TransactionEvent_Kind.ABORTED;
+}
+
+/** sameState also compares the values, because versions start again when an instance is deleted and created. */
+function sameState(a: InstanceEvent, b: InstanceEvent): boolean {
+  return a.version === b.version && (a.instance && b.instance ? equals(AnySchema, a.instance, b.instance) : a.instance === b.instance);
 }

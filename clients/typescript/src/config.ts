@@ -16,7 +16,10 @@ export interface Config {
   backoffMs?: number;
   /** The limit to which the delay grows, unless the edge asks for a longer one. Default 5,000. */
   maxBackoffMs?: number;
-  /** A subscription that is silent for about this long is reopened, which detects a dead connection. Default 60,000. */
+  /**
+   * A subscription that gets neither an event nor a heartbeat for about this long is reopened at the next edge. The
+   * client asks for at least four heartbeats in this time, but gets at most four per second. Default 60,000.
+   */
   idleMs?: number;
   /**
    * Carry all subscriptions on one WebSocket. Over HTTP/1.1, a browser opens only six connections to a host for all

@@ -88,11 +88,11 @@ export class LiveList<Desc extends DescMessage> {
     const entries = new Map<string, { position: string; row: Row<MessageShape<Desc>> }>();
     // Changes are published only once the current stream has caught up, so that listeners never see a partial list.
     let caughtUp = false;
-    const request = () => {
+    const request = (heartbeatMs: number) => {
       caughtUp = false;
       // A protobuf-es map is a plain object, which cannot hold this key. Without positions, the stream starts afresh.
       const known = entries.has("__proto__") ? [] : [...entries];
-      return { ...query, after: Object.fromEntries(known.map(([key, { position }]) => [key, position])) };
+      return { ...query, heartbeatMs, after: Object.fromEntries(known.map(([key, { position }]) => [key, position])) };
     };
     const onRetry = (error: EdgeError) => {
       const { state, rows } = this.#snapshot;
@@ -100,6 +100,8 @@ export class LiveList<Desc extends DescMessage> {
     };
     for await (const event of streams.follow(PushService.method.subscribeList, request, { signal: this.#scope.signal, onRetry })) {
       switch (event.kind) {
+        case ListEvent_Kind.HEARTBEAT:
+          continue;
         case ListEvent_Kind.RESET:
           entries.clear();
           caughtUp = false;

@@ -46,10 +46,13 @@ export class Socket {
     this.#socket.onmessage = (event) => this.#receive(event.data as ArrayBuffer);
     this.#opened = new Promise((resolve) => {
       this.#socket.onopen = () => resolve(true);
-      this.#socket.onclose = ({ code }) => {
+      const fail = (code: Code, what: string) => {
         resolve(false);
-        this.#close(localError(code === closeUnauthorized ? Code.Unauthenticated : Code.Unavailable, `the WebSocket to ${url} closed with code ${code}`));
+        this.#close(localError(code, `the WebSocket to ${url} ${what}`));
       };
+      this.#socket.onclose = ({ code }) => fail(code === closeUnauthorized ? Code.Unauthenticated : Code.Unavailable, `closed with code ${code}`);
+      // With the package "ws", an error without a listener would end the process.
+      this.#socket.onerror = () => fail(Code.Unavailable, "has failed");
     });
     this.#expectFrame();
   }
@@ -132,6 +135,9 @@ export class Socket {
   }
 
   #close(error: EdgeError): void {
+    if (this.#closed) {
+      return;
+    }
     this.#closed = true;
     clearTimeout(this.#timer);
     this.#socket.close();

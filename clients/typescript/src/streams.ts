@@ -7,6 +7,9 @@ import { snapshot } from "./request.js";
 import { Scope } from "./scope.js";
 import { Socket } from "./socket.js";
 
+/** maxHeartbeatMs is the longest interval between heartbeats that an edge allows. */
+const maxHeartbeatMs = 15_000;
+
 /** FollowOptions are the options of a stream that resumes. */
 export interface FollowOptions {
   /** Ends the stream with a Canceled error. */
@@ -29,35 +32,37 @@ export class Streams {
 
   /**
    * Yields the events of a stream until it ends or fails permanently. It calls `request` for each attempt, after the
-   * consumer has handled all earlier events; the request must resume after them.
+   * consumer has handled all earlier events; the request must resume after them. The events include heartbeats.
    */
   async *follow<I extends DescMessage, O extends DescMessage>(
     method: DescMethodStreaming<I, O>,
-    request: () => MessageInitShape<I>,
+    request: (heartbeatMs: number) => MessageInitShape<I>,
     options: FollowOptions = {},
   ): AsyncGenerator<MessageShape<O>, void, undefined> {
     const edges = this.#edges;
-    const { maxBackoffMs } = edges.limits;
+    const { idleMs, maxBackoffMs } = edges.limits;
+    const heartbeatMs = Math.min(Math.ceil(idleMs / 4), maxHeartbeatMs);
     const scope = edges.enter(options.signal);
     let failures = 0; // consecutive attempts that failed quickly
-    let refreshed = false; // the token was replaced since the last progress
+    let refreshed = false; // an edge has rejected the previous token, so this one is new
     let interrupted = false; // onRetry was called, and onResume is due
     try {
       for (;;) {
-        const token = await scope.wait(edges.tokens.get());
-        const input = snapshot(method.input, request());
         const edge = edges.current;
         const started = performance.now();
         const attempt = new Scope(scope.signal);
         // Without jitter, the streams that have left a failed edge together would keep reopening together.
-        const idleMs = edges.limits.idleMs * (1 + Math.random() / 4);
-        let opened = false;
+        const silenceMs = idleMs * (1 + Math.random() / 4);
+        let token: string | undefined;
+        let sent = false;
         let received = false;
         let error: EdgeError;
         try {
-          attempt.expireIn(idleMs);
+          token = await scope.wait(edges.tokens.get());
+          const input = snapshot(method.input, request(heartbeatMs));
+          sent = true;
+          attempt.expireIn(silenceMs);
           const events = await this.#open(edge, token, method, input, attempt);
-          opened = true;
           for await (const event of events) {
             received = true;
             attempt.expireIn(0); // a slow consumer is not a silent edge
@@ -67,7 +72,7 @@ export class Streams {
               interrupted = false;
               notify(() => options.onResume?.());
             }
-            attempt.expireIn(idleMs);
+            attempt.expireIn(silenceMs);
           }
           return;
         } catch (thrown) {
@@ -85,12 +90,12 @@ export class Streams {
         if (lasted || received) {
           refreshed = false;
         }
-        if (opened && error === attempt.error) { // the stream was silent
-          continue;
-        }
         if (error.code === Code.DeadlineExceeded || error.code === Code.Unavailable) {
-          edges.leave(edge);
-        } else if (error.code === Code.Unauthenticated && edges.tokens.reject(token) && !refreshed) {
+          if (sent) { // otherwise the token function has failed, and not the edge
+            edges.leave(edge);
+            refreshed = false; // the token may expire before an edge can check it
+          }
+        } else if (error.code === Code.Unauthenticated && sent && edges.tokens.reject(token) && !refreshed) {
           refreshed = true;
         } else if (error.retryAfterMs === undefined && error.reason !== "SLOW_READER") {
           throw error;
@@ -126,8 +131,7 @@ export class Streams {
     }
     if (!this.#socket || this.#socket.closed || this.#socket.url !== edge.url || this.#socket.token !== token) {
       try {
-        // A live edge responds when a silent stream is canceled, so a longer silence means that the connection is dead.
-        this.#socket = new Socket(edge.url, token, 1.5 * this.#edges.limits.idleMs);
+        this.#socket = new Socket(edge.url, token, this.#edges.limits.idleMs);
       } catch {
         return undefined; // the token is not a valid subprotocol name, or the page may not open WebSockets
       }

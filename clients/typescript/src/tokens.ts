@@ -6,8 +6,11 @@ import { localError } from "./errors.js";
  * TokenProvider returns a bearer token. The client keeps the token until an edge rejects it, and then calls the
  * provider with `refresh` set. All tokens must name the same user, because idempotency keys are per user; the client
  * rejects a JWT whose subject differs from that of its first.
+ *
+ * The provider returns undefined or null if the user has signed out, which fails the client's calls and subscriptions
+ * with Unauthenticated. An exception is a temporary failure, with the code Unavailable: subscriptions keep trying.
  */
-export type TokenProvider = (request: { refresh: boolean }) => string | Promise<string>;
+export type TokenProvider = (request: { refresh: boolean }) => string | null | undefined | Promise<string | null | undefined>;
 
 /** Tokens caches the current token. Concurrent calls share one call of the provider. */
 export class Tokens {
@@ -40,11 +43,14 @@ export class Tokens {
   }
 
   async #fetch(provider: TokenProvider): Promise<string> {
-    let token: string;
+    let token: string | null | undefined;
     try {
       token = await provider({ refresh: this.#refresh });
     } catch (cause) {
-      throw localError(Code.Unauthenticated, `cannot get a token: ${cause instanceof Error ? cause.message : cause}`, cause);
+      throw localError(Code.Unavailable, `cannot get a token: ${cause instanceof Error ? cause.message : cause}`, cause);
+    }
+    if (!token) {
+      throw localError(Code.Unauthenticated, "the user is signed out");
     }
     // A retry with another user's token would take effect a second time, on behalf of that user.
     const subject = subjectOf(token);

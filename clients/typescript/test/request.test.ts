@@ -203,7 +203,7 @@ test("nothing is sent if the token provider fails or hangs", async (t) => {
   const cause = new ConnectError("the identity provider is down", Code.Unavailable);
   const failing = await setup(t, { token: () => Promise.reject(cause) });
   const error = await failure(failing.client.service(Bank).deposit({}));
-  assert.deepEqual([error.code, error.cause, error instanceof UnknownOutcomeError], [Code.Unauthenticated, cause, false]);
+  assert.deepEqual([error.code, error.cause, error instanceof UnknownOutcomeError], [Code.Unavailable, cause, false]);
   const hanging = await setup(t, { token: () => new Promise(() => {}), timeoutMs: 10 });
   const late = await failure(hanging.client.service(Bank).deposit({}));
   assert.deepEqual([late.code, late instanceof UnknownOutcomeError], [Code.DeadlineExceeded, false]);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import {
   InstanceEvent_Kind as Instance,
   InstanceEventSchema,
@@ -80,7 +81,7 @@ test("a stream outlives its tokens, but not the rejection of a new one", async (
   assert.equal((await result).code, Code.Unauthenticated);
 });
 
-test("a silent stream is reopened, at the next edge if it does not open", async (t) => {
+test("a silent stream is reopened at the next edge, whether or not it has opened", async (t) => {
   const hosts = new Queue<string>();
   let attempts = 0;
   const fetch: typeof globalThis.fetch = async (url, init) => {
@@ -95,7 +96,7 @@ test("a silent stream is reopened, at the next edge if it does not open", async 
   const client = new EdgeClient({ urls: ["http://a", "http://b"], idleMs: 10, backoffMs: 1, fetch });
   t.after(() => client.close());
   void failure(client.outcome("t1"));
-  assert.deepEqual([await hosts.next(), await hosts.next(), await hosts.next()], ["a", "a", "b"]);
+  assert.deepEqual([await hosts.next(), await hosts.next(), await hosts.next()], ["a", "b", "a"]);
 });
 
 test("a stream that keeps failing after its first event backs off", async (t) => {
@@ -195,4 +196,93 @@ test("a live list drops its rows when another user signs in", async (t) => {
   call.fail({ code: Code.Unauthenticated });
   assert.equal((await failure(list.until(() => false))).code, Code.Unauthenticated);
   assert.deepEqual(list.snapshot().rows, []);
+});
+
+test("heartbeats keep a quiet list open, and only their absence ends its stream", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const { client, calls } = await setup(t, { idleMs: 40_000 });
+  const list = client.liveList(AccountSchema, "");
+  const seen = new Queue<string>();
+  list.subscribe(({ state, rows }) => seen.push([state, ...rows.map(({ key }) => key)].join(" ")));
+  const call = await calls.next();
+  assert.equal(call.input(SubscribeListRequestSchema).heartbeatMs, 10_000);
+  call.send(ListEventSchema, { kind: List.RESET }, { kind: List.CAUGHT_UP });
+  await list.until();
+  for (let beat = 0; beat < 8; beat++) {
+    await setImmediate();
+    const restarted = t.mock.method(globalThis, "setTimeout");
+    t.mock.timers.tick(10_000);
+    call.send(ListEventSchema, { kind: List.HEARTBEAT });
+    while (restarted.mock.callCount() === 0) {
+      await setImmediate();
+    }
+    restarted.mock.restore();
+  }
+  call.send(ListEventSchema, row(List.ADDED, "a", 1));
+  assert.deepEqual([await seen.next(), await seen.next(), await seen.next()], ["loading", "live", "live a"]);
+  await setImmediate();
+  t.mock.timers.tick(50_000);
+  assert.equal(await seen.next(), "reconnecting a");
+});
+
+test("a watch does not yield heartbeats", async (t) => {
+  const { client, calls } = await setup(t);
+  const next = client.watch("t1").next();
+  (await calls.next()).send(TransactionEventSchema, { kind: Txn.HEARTBEAT }, { kind: Txn.ACCEPTED, position: 1n });
+  assert.equal((await next).value?.kind, Txn.ACCEPTED);
+});
+
+test("a subscription yields each state once, although every stream starts with the current one", async (t) => {
+  const { client, calls } = await setup(t);
+  const seen: (bigint | undefined)[] = [];
+  const ended = failure(
+    (async () => {
+      for await (const state of client.subscribe(AccountSchema, "a")) {
+        seen.push(state?.value.balance);
+      }
+    })(),
+  );
+  // The last instance was deleted and created again while the client was away, so it has the same version.
+  for (const [i, balance] of [undefined, undefined, 5, 5, 6].entries()) {
+    const call = await calls.next();
+    const state = balance === undefined ? {} : { version: 1n, instance: account(balance) };
+    call.send(InstanceEventSchema, { kind: Instance.CURRENT, position: `p${i}`, ...state }, { kind: Instance.HEARTBEAT });
+    call.fail({ code: Code.Unavailable });
+  }
+  (await calls.next()).fail({ code: Code.PermissionDenied });
+  await ended;
+  assert.deepEqual(seen, [undefined, 5n, 6n]);
+});
+
+test("a live list outlasts a failure of the token function, but not a sign-out", async (t) => {
+  const tokens = ["t1", new TypeError("fetch failed"), "t2", undefined];
+  const token = () => (tokens[0] instanceof Error ? Promise.reject(tokens.shift()) : (tokens.shift() as string | undefined));
+  const { client, calls } = await setup(t, { token });
+  const list = client.liveList(AccountSchema, "");
+  let call = await calls.next();
+  call.send(ListEventSchema, { kind: List.RESET }, row(List.CURRENT, "a", 1), { kind: List.CAUGHT_UP });
+  call.fail({ code: Code.Unauthenticated });
+  const resumed = list.until((rows) => rows.length === 2);
+  call = await Promise.race([calls.next(), resumed.then(() => assert.fail())]);
+  assert.deepEqual([call.edge, call.headers.authorization, list.snapshot().state], [0, "Bearer t2", "reconnecting"]);
+  call.send(ListEventSchema, row(List.ADDED, "b", 1), { kind: List.CAUGHT_UP });
+  await resumed;
+
+  call.fail({ code: Code.Unauthenticated });
+  assert.equal((await failure(list.until(() => false))).code, Code.Unauthenticated);
+  assert.deepEqual([list.snapshot().rows, tokens], [[], []]);
+});
+
+test("a stream outlives a token that expires before an edge can check it", async (t) => {
+  let issued = 0;
+  const { client, calls } = await setup(t, { token: () => `t${++issued}` });
+  const result = client.outcome("t1");
+  const next = () => Promise.race([calls.next(), result.then(() => assert.fail())]);
+  for (const code of [Code.Unauthenticated, Code.Unavailable, Code.Unavailable, Code.Unauthenticated]) {
+    (await next()).fail({ code });
+  }
+  const call = await next();
+  assert.equal(call.headers.authorization, "Bearer t3");
+  call.send(TransactionEventSchema, { kind: Txn.COMMITTED, position: 1n });
+  await result;
 });

@@ -541,9 +541,9 @@ func TestSubscribeListResumesWithItsRows(t *testing.T) {
 	}
 }
 
-// A call whose token cannot be obtained is not sent or retried, and returns the cause.
-func TestTokenErrorIsReturned(t *testing.T) {
-	cause, calls := status.Error(codes.Unavailable, "the token service is down"), 0
+// After a sign-out, a call is not sent or retried, and returns the cause.
+func TestSignOutIsFinal(t *testing.T) {
+	cause, calls := fmt.Errorf("no session: %w", client.ErrSignedOut), 0
 	g := &game{}
 	c := connectWith(t, client.Config{Token: func() (string, error) { calls++; return "", cause }}, serve(t, g))
 	_, call := create(t.Context(), c, "p")

@@ -18,15 +18,15 @@ type Config struct {
 	// TLS, if set, enables TLS.
 	TLS *tls.Config
 	// Token, if set, returns the token to send as "Authorization: Bearer …". It is called before
-	// every attempt. If it fails, the attempt is not sent, and the call returns an error with code
-	// Unauthenticated that wraps Token's error.
+	// every attempt. If it fails, the attempt is not sent, and fails with an error that wraps Token's.
+	// Its code is Unauthenticated for ErrSignedOut, which is final, and otherwise Unavailable, which is retried.
 	Token func() (string, error)
 	// APIKey, if set, is sent in the x-api-key header.
 	APIKey string
 	// Timeout applies to requests whose context has no deadline. Default 30 s.
 	Timeout time.Duration
 	// Attempts limits how many times a request is sent. For a stream, it limits the consecutive
-	// attempts that receive no message. Default 8.
+	// attempts that receive neither an event nor a heartbeat. Default 8.
 	Attempts int
 	// Backoff is the delay before the first retry. It doubles with each attempt, has random jitter,
 	// and is never shorter than the delay that the edge requests. Default 100 ms.

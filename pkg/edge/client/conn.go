@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"math"
 
 	"google.golang.org/grpc"
@@ -61,12 +62,20 @@ func (c Config) withCredentials(ctx context.Context) (context.Context, error) {
 	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token), nil
 }
 
-// tokenError wraps an error of Config.Token. Its status is always Unauthenticated, so that the
-// client does not mistake a token service's status for the edge's and fail over.
+// ErrSignedOut is the error with which Config.Token reports that it will have no more tokens.
+var ErrSignedOut = errors.New("the user is signed out")
+
+// tokenError wraps an error of Config.Token. It hides the status of that error, so that the client does not mistake a
+// token service's status for the edge's.
 type tokenError struct{ cause error }
 
 func (e tokenError) Error() string { return "cannot get a token: " + e.cause.Error() }
 func (e tokenError) Unwrap() error { return e.cause }
 
 // GRPCStatus lets package status convert the error.
-func (e tokenError) GRPCStatus() *status.Status { return status.New(codes.Unauthenticated, e.Error()) }
+func (e tokenError) GRPCStatus() *status.Status {
+	if errors.Is(e.cause, ErrSignedOut) {
+		return status.New(codes.Unauthenticated, e.Error())
+	}
+	return status.New(codes.Unavailable, e.Error())
+}

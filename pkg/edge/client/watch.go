@@ -20,6 +20,9 @@ import (
 func (c *Client) Watch(ctx context.Context, in *edgev1.WatchRequest, fn func(*edgev1.TransactionEvent) error) error {
 	in = proto.CloneOf(in)
 	return follow(ctx, c, edgev1.PushServiceClient.Watch, in, func(e *edgev1.TransactionEvent) error {
+		if e.GetKind() == edgev1.TransactionEvent_HEARTBEAT {
+			return nil
+		}
 		if e.GetPosition() > in.GetAfter() {
 			in.After = e.GetPosition()
 		}
@@ -45,13 +48,26 @@ func (c *Client) Outcome(ctx context.Context, txnID string) (last *edgev1.Transa
 
 // Subscribe calls fn with the current state of an instance and then with each change, until ctx
 // ends or fn returns an error. If the edge fails, Subscribe resumes on another. If the missed
-// changes are no longer available, it restarts from the current state.
+// changes are no longer available, it restarts from the current state. It skips a CURRENT event
+// that repeats the last state, unless the request asks only for versions, which cannot show that.
 func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn func(*edgev1.InstanceEvent) error) error {
 	in = proto.CloneOf(in)
+	var last *edgev1.InstanceEvent // holds a copy of the last state, because fn may modify its event
 	for {
 		err := follow(ctx, c, edgev1.PushServiceClient.Subscribe, in, func(e *edgev1.InstanceEvent) error {
 			if e.GetPosition() != "" {
 				in.After = e.GetPosition()
+			}
+			switch kind := e.GetKind(); {
+			case kind == edgev1.InstanceEvent_HEARTBEAT:
+				return nil
+			case kind != edgev1.InstanceEvent_GAP && in.GetContent() == edgev1.SubscribeRequest_STATE:
+				// The version is not enough, because it starts again when an instance is deleted and created.
+				state := &edgev1.InstanceEvent{Version: e.GetVersion(), Instance: proto.CloneOf(e.GetInstance())}
+				if kind == edgev1.InstanceEvent_CURRENT && proto.Equal(state, last) {
+					return nil
+				}
+				last = state
 			}
 			return fn(e)
 		})
@@ -72,6 +88,8 @@ func (c *Client) SubscribeList(ctx context.Context, in *edgev1.SubscribeListRequ
 	}
 	return follow(ctx, c, edgev1.PushServiceClient.SubscribeList, in, func(e *edgev1.ListEvent) error {
 		switch {
+		case e.GetKind() == edgev1.ListEvent_HEARTBEAT:
+			return nil
 		case e.GetKind() == edgev1.ListEvent_RESET:
 			clear(in.GetAfter())
 		case e.GetKind() == edgev1.ListEvent_REMOVED:
@@ -97,7 +115,7 @@ func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In,
 		return err
 	}
 	defer leave()
-	err = c.withRetries(ctx, true, func(conn *grpc.ClientConn) (received bool, err error) {
+	attempt := func(conn *grpc.ClientConn) (received bool, err error) {
 		stream, err := open(edgev1.NewPushServiceClient(conn), ctx, in)
 		if err != nil {
 			return false, err
@@ -113,6 +131,17 @@ func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In,
 			received = true
 			if err := handle(e); err != nil {
 				return true, callbackError{err} // the deferred call to leave() cancels the stream
+			}
+		}
+	}
+	err = c.withRetries(ctx, true, func(conn *grpc.ClientConn) (progress bool, err error) {
+		// An edge ends a stream when its token expires. Only the rejection of the next token is final.
+		for renewed := false; ; renewed = true {
+			received, err := attempt(conn)
+			progress = progress || received
+			rejected := c.cfg.Token != nil && status.Code(err) == codes.Unauthenticated && !errors.Is(err, ErrSignedOut)
+			if !rejected || renewed && !received {
+				return progress, err
 			}
 		}
 	})

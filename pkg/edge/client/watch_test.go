@@ -1,0 +1,96 @@
+package client_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// played is what an edge does with one stream: it sends the events, and fails with the code.
+type played[E any] struct {
+	events []*E
+	code   codes.Code
+}
+
+// play returns a handler that serves the given streams in turn, and then fails with Aborted.
+func play[In, E any](streams ...played[E]) func(*In, grpc.ServerStreamingServer[E]) error {
+	var opened atomic.Int64
+	return func(_ *In, out grpc.ServerStreamingServer[E]) error {
+		n := int(opened.Add(1)) - 1
+		if n >= len(streams) {
+			return status.Error(codes.Aborted, "no streams are left")
+		}
+		for _, e := range streams[n].events {
+			if err := out.Send(e); err != nil {
+				return err
+			}
+		}
+		return status.Error(streams[n].code, "the stream ends")
+	}
+}
+
+func TestSubscribeReportsEachStateOnce(t *testing.T) {
+	var streams []played[edgev1.InstanceEvent]
+	// The last instance was deleted and created again while the client was away, so it has the same version.
+	for i, value := range []string{"", "", "a", "a", "b"} {
+		e := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: fmt.Sprint(i)}
+		if value != "" {
+			e.Version, e.Instance = 1, &anypb.Any{Value: []byte(value)}
+		}
+		events := []*edgev1.InstanceEvent{e, {Kind: edgev1.InstanceEvent_HEARTBEAT}}
+		streams = append(streams, played[edgev1.InstanceEvent]{events, codes.Unavailable})
+	}
+	c := connect(t, serve(t, &game{follow: play[edgev1.SubscribeRequest](streams...)}))
+	var got []string
+	err := c.Subscribe(t.Context(), &edgev1.SubscribeRequest{}, func(e *edgev1.InstanceEvent) error {
+		got = append(got, string(e.GetInstance().GetValue()))
+		return nil
+	})
+	if want := []string{"", "a", "b"}; status.Code(err) != codes.Aborted || !slices.Equal(got, want) {
+		t.Errorf("got %q and %v, want %q", got, err, want)
+	}
+}
+
+func TestWatchHidesHeartbeats(t *testing.T) {
+	events := []*edgev1.TransactionEvent{{Kind: edgev1.TransactionEvent_HEARTBEAT}, {Kind: edgev1.TransactionEvent_COMMITTED}}
+	c := connect(t, serve(t, &game{watch: play[edgev1.WatchRequest](played[edgev1.TransactionEvent]{events, codes.OK})}))
+	n := 0
+	err := c.Watch(t.Context(), &edgev1.WatchRequest{}, func(*edgev1.TransactionEvent) error { n++; return nil })
+	if err != nil || n != 1 {
+		t.Errorf("got %d events and %v, want 1", n, err)
+	}
+}
+
+func TestListOutlivesItsTokens(t *testing.T) {
+	type stream = played[edgev1.ListEvent]
+	beat, caughtUp := &edgev1.ListEvent{Kind: edgev1.ListEvent_HEARTBEAT}, &edgev1.ListEvent{Kind: edgev1.ListEvent_CAUGHT_UP}
+	g := &game{list: play[edgev1.SubscribeListRequest](
+		stream{[]*edgev1.ListEvent{caughtUp, beat}, codes.Unauthenticated}, // the token expires
+		stream{nil, codes.Unavailable},                                     // the edge cannot check the next one yet
+		stream{nil, codes.Unauthenticated},                                 // which has expired in the meantime
+		stream{[]*edgev1.ListEvent{caughtUp}, codes.Unauthenticated},
+		stream{nil, codes.Unauthenticated}, // a new token is rejected
+	)}
+	tokens := 0
+	c := connectWith(t, client.Config{Token: func() (string, error) {
+		if tokens++; tokens == 2 {
+			return "", errors.New("the network is down")
+		}
+		return "token", nil
+	}}, serve(t, g))
+	n := 0
+	err := c.SubscribeList(t.Context(), &edgev1.SubscribeListRequest{}, func(*edgev1.ListEvent) error { n++; return nil })
+	if status.Code(err) != codes.Unauthenticated || n != 2 || tokens != 6 {
+		t.Errorf("got %v after %d events and %d calls of Token, want Unauthenticated after 2 and 6", err, n, tokens)
+	}
+}
