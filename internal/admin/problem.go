@@ -82,8 +82,11 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 	if s.GetSource() != "" {
 		subject = "source " + s.GetSource()
 	}
-	if s.GetReason() == registry.StallDeleteDenied {
+	switch s.GetReason() {
+	case registry.StallDeleteDenied:
 		subject = "retention"
+	case registry.StallIssuerKeys:
+		subject = "sign-in"
 	}
 	if len(partitions) > 0 {
 		subject += fmt.Sprint(partitions)

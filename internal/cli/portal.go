@@ -103,7 +103,7 @@ letters, the platform's configuration and history, and Kafka records as they arr
 portal needs access to the Kafka brokers. If it can reach the databases, it also shows their rows.
 
 Everything it shows is also available through the API described at /openapi.json. The portal
-uses the same authentication and roles as the edge (--auth-keys, --jwt-jwks, or the platform
+uses the same authentication and roles as the edge (--auth-keys, --jwt-issuer, or the platform
 file). Without authentication, every caller has full access, so by default the portal
 listens only on a loopback address.
 

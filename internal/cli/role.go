@@ -248,7 +248,9 @@ func runRole(cmd *cobra.Command, app node.Application, f roleFlags, name string,
 	if err != nil {
 		return err
 	}
-	f.run.override(&cfg)
+	if err := f.run.override(&cfg); err != nil {
+		return err
+	}
 	listeners := []listener{{"metrics", f.run.telemetry.metrics}}
 	if roles.Edge {
 		listeners = append(listeners, listener{"HTTP", cfg.GetEdge().GetHttp()}, listener{"gRPC", cfg.GetEdge().GetGrpc()})

@@ -61,12 +61,12 @@ func (f *runFlags) addAddresses(cmd *cobra.Command) {
 }
 
 // override applies the edge's address and security flags to cfg.
-func (f *runFlags) override(cfg *platformfile.Config) {
+func (f *runFlags) override(cfg *platformfile.Config) error {
 	cfg.SetEdge(f.http, f.grpc)
 	if f.adminAPI {
 		cfg.Edge.AdminApi = new(true)
 	}
-	f.security.override(cfg)
+	return f.security.override(cfg)
 }
 
 // dropReadyFile removes the ready file of an earlier run, whose addresses would be stale.
@@ -196,7 +196,9 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	if err != nil {
 		return err
 	}
-	f.override(&cfg)
+	if err := f.override(&cfg); err != nil {
+		return err
+	}
 	if err := cfg.Validate(); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // securityFlags configure TLS and authentication for the edge and the portal. They override the
@@ -34,32 +35,47 @@ func (f *securityFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&f.key, "tls-key", "", "PEM file with the private key of --tls-cert")
 	flags.StringVar(&f.clientCA, "tls-client-ca", "", "require client certificates signed by a CA in this PEM file")
 	flags.StringVar(&f.keys, "auth-keys", "", "authenticate callers with this file, which lists the accepted API keys (as hashes; see \"platform key\")\nand client certificate names, each with its role (default: the setting in the platform file)")
-	flags.StringVar(&f.jwks, "jwt-jwks", "", "accept JWTs signed with a key from this JWKS file or https URL (default: the setting in the platform file)")
-	flags.StringVar(&f.audience, "jwt-audience", "", "accept only JWTs with this audience (the aud claim)")
-	flags.StringVar(&f.issuer, "jwt-issuer", "", "accept only JWTs from this issuer (the iss claim)")
-	flags.StringVar(&f.claim, "jwt-role-claim", "", "name of the JWT claim that contains the caller's role; use dots for a nested claim (default: role)")
+	flags.StringVar(&f.issuer, "jwt-issuer", "", "accept JWTs from the OpenID Connect provider at this URL (default: the setting in the platform file)")
+	flags.StringVar(&f.audience, "jwt-audience", "", "accept only JWTs with this audience (default: the setting in the platform file, or else PLATFORM.ENVIRONMENT)")
+	flags.StringVar(&f.jwks, "jwt-jwks", "", "file or https URL with the key set, for an issuer that does not support discovery")
+	flags.StringVar(&f.claim, "jwt-role-claim", "", "name of the JWT claim that contains the caller's role; use dots for a nested claim (default: role with --jwt-role, and otherwise none)")
 	flags.StringVar(&f.tenantClaim, "jwt-tenant-claim", "", "name of the JWT claim that contains the caller's tenant; use dots for a nested claim (default: the setting in the platform file)")
 	flags.StringToStringVar(&f.roles, "jwt-role", nil, "give ROLE to callers whose JWT role claim contains VALUE, written as VALUE=ROLE; ROLE is viewer, submitter, operator or admin (repeatable).\nWith this flag, no other value grants a role")
 }
 
 // override applies the flags to cfg, and records whether the result has TLS and authentication.
-func (f *securityFlags) override(cfg *platformfile.Config) {
-	tls, jwt := cfg.Edge.Tls, cfg.Edge.Auth.Jwt
-	for _, o := range []struct {
-		field **string
-		value string
-	}{
-		{&tls.Cert, f.cert}, {&tls.Key, f.key}, {&tls.ClientCa, f.clientCA}, {&cfg.Edge.Auth.Keys, f.keys},
-		{&jwt.Jwks, f.jwks}, {&jwt.Audience, f.audience}, {&jwt.Issuer, f.issuer}, {&jwt.RoleClaim, f.claim}, {&jwt.TenantClaim, f.tenantClaim},
-	} {
-		if o.value != "" {
-			*o.field = &o.value
+func (f *securityFlags) override(cfg *platformfile.Config) error {
+	set := func(field **string, value string) {
+		if value != "" {
+			*field = &value
 		}
 	}
-	if len(f.roles) > 0 {
-		jwt.Roles = f.roles
+	tls, a := cfg.Edge.Tls, cfg.Edge.Auth
+	set(&tls.Cert, f.cert)
+	set(&tls.Key, f.key)
+	set(&tls.ClientCa, f.clientCA)
+	set(&a.Keys, f.keys)
+	if f.issuer+f.audience+f.jwks+f.claim+f.tenantClaim != "" || len(f.roles) > 0 {
+		switch n := len(a.GetIssuers()); {
+		case n > 1:
+			return usagef("the --jwt flags describe one issuer, but the platform file has %d; change edge.auth.issuers instead", n)
+		case n == 0 && f.issuer == "":
+			return usagef("--jwt-issuer is missing; the other --jwt flags need the issuer's URL")
+		case n == 0:
+			a.Issuers = []*platformv1.Issuer{{}}
+		}
+		i := a.GetIssuers()[0]
+		set(&i.Url, f.issuer)
+		set(&i.Audience, f.audience)
+		set(&i.Jwks, f.jwks)
+		set(&i.RoleClaim, f.claim)
+		set(&i.TenantClaim, f.tenantClaim)
+		if len(f.roles) > 0 {
+			i.Roles = f.roles
+		}
 	}
 	f.encrypted, f.authenticated = cfg.Encrypts(), cfg.Authenticates()
+	return nil
 }
 
 // args returns the flags for a child process.
@@ -94,7 +110,7 @@ func (f *securityFlags) missingProtection() string {
 	case f.encrypted && f.authenticated:
 		return "there is neither TLS nor authentication" // both are configured, but this listener supports neither
 	case f.encrypted:
-		return "callers are not authenticated; see --auth-keys and --jwt-jwks"
+		return "callers are not authenticated; see --auth-keys and --jwt-issuer"
 	case f.authenticated:
 		return "connections are not encrypted; see --tls-cert and --tls-key"
 	}

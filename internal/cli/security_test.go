@@ -51,10 +51,11 @@ func TestUnprotectedAddressIsRejected(t *testing.T) {
 		{2, []string{"metrics 0.0.0.0:0"}, append(append([]string{"edge", "serve", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
 		// An incomplete setting is an error; it does not silently weaken security.
 		{2, []string{"edge.tls.key", "is missing"}, []string{"edge", "serve", "--tls-cert", files.Cert}},
-		{2, []string{"audience", "is missing"}, []string{"edge", "serve", "--jwt-jwks", "https://id.example/jwks"}},
-		{2, []string{"jwks"}, []string{"edge", "serve", "--jwt-tenant-claim", "org"}},
+		{2, []string{"--jwt-issuer is missing"}, []string{"edge", "serve", "--jwt-jwks", "https://id.example/jwks", "--jwt-audience", "a"}},
+		{2, []string{"--jwt-issuer is missing"}, []string{"edge", "serve", "--jwt-tenant-claim", "org"}},
+		{2, []string{"use https"}, []string{"edge", "serve", "--no-gossip", "--jwt-issuer", "http://id.example"}},
 		{2, []string{"no such file"}, []string{"edge", "serve", "--no-gossip", "--auth-keys", "/no/such"}},
-		{2, []string{"jwt.roles.ops", "\"boss\""}, []string{"edge", "serve", "--jwt-jwks", "https://id.example/jwks", "--jwt-audience", "a", "--jwt-role", "ops=boss"}},
+		{2, []string{"issuers[0].roles.ops", "\"boss\""}, []string{"edge", "serve", "--jwt-issuer", "https://id.example", "--jwt-role", "ops=boss"}},
 		{2, []string{"--token-file applies only to requests"}, []string{"edge", "serve", "--token-file", "x"}},
 	} {
 		s.want(t, c.code, c.words, c.args...)

@@ -1,8 +1,12 @@
 package node
 
 import (
+	"fmt"
+	"strings"
+
 	"go.opentelemetry.io/otel/attribute"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/store"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
@@ -14,7 +18,7 @@ import (
 func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	cfg := monitor.Config{
 		Log: n.cfg.log(), Router: router, State: n.member.State, Processor: n.processors.current.Load, Readers: n.StorageStatus,
-		Flows: n.cfg.Roles.Edge, SourceStalls: n.sourceStalls, Publish: n.member.SetStalls, Logger: n.cfg.Logger,
+		Flows: n.cfg.Roles.Edge, EdgeStalls: n.edgeStalls, Publish: n.member.SetStalls, Logger: n.cfg.Logger,
 	}
 	if n.cfg.Roles.Processor {
 		cfg.Concerns = n.cfg.concernNames()
@@ -22,12 +26,19 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	return cfg
 }
 
-// sourceStalls returns the stalls of the sources that the node's edge reads.
-func (n *Node) sourceStalls() []*rkcyv1.Stall {
-	if triggers := n.triggers.Load(); triggers != nil {
-		return triggers.Stalls()
+// edgeStalls returns the stalls of sign-in, and of the sources that the node's edge reads.
+func (n *Node) edgeStalls() (stalls []*rkcyv1.Stall) {
+	for _, f := range n.security.Failures() {
+		stalls = append(stalls, &rkcyv1.Stall{
+			Reason: registry.StallIssuerKeys, SinceMs: f.Since.UnixMilli(),
+			Cause:  strings.ToValidUTF8(fmt.Sprintf("cannot fetch the keys of the issuer %s: %v", f.Issuer, f.Err), "\uFFFD"),
+			Remedy: "start the identity provider, or correct its entry in edge.auth.issuers and restart that process",
+		})
 	}
-	return nil
+	if triggers := n.triggers.Load(); triggers != nil {
+		stalls = append(stalls, triggers.Stalls()...)
+	}
+	return stalls
 }
 
 // observe registers the node's metrics with its meter provider until stop is called.

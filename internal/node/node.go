@@ -89,7 +89,7 @@ func New(cfg Config) (*Node, error) {
 	n.guard = &writer.Guard{Log: cfg.log(), Published: n.published, Target: n.targets[cfg.Platform.Primary().GetName()]}
 	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers}
 	if cfg.Roles.Edge || cfg.Roles.Portal {
-		n.security, err = edgeconfig.OpenSecurity(cfg.Platform.GetEdge(), cfg.DevTokens, cfg.Now, cfg.Logger)
+		n.security, err = edgeconfig.OpenSecurity(cfg.Platform.File, cfg.DevTokens, cfg.Now, cfg.Logger)
 	}
 	if err == nil && cfg.Roles.Edge {
 		err = n.newEdge()

@@ -105,7 +105,7 @@ func (c nodeConfig) platform() platformfile.Config {
 	}
 	edge := &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")}
 	if c.JWKS != "" {
-		edge.Auth = &platformv1.Auth{Jwt: &platformv1.Jwt{Jwks: new(c.JWKS), Audience: new(platformName)}}
+		edge.Auth = &platformv1.Auth{Issuers: []*platformv1.Issuer{{Url: new(tokenIssuer), Jwks: new(c.JWKS), Audience: new(platformName), RoleClaim: new("role")}}}
 		edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), Rate: new(int32(1_000_000))}} // checked, but never reached
 	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{

@@ -19,12 +19,15 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// insertOwned inserts $1 characters, and a player for each. User i, whose name is characterID(i), owns the character and
+// tokenIssuer is the issuer of the users' tokens.
+const tokenIssuer = "bench"
+
+// insertOwned inserts $1 characters, and a player for each. User i, whose subject is characterID(i), owns the character and
 // the player with that id.
 const insertOwned = `WITH users AS (SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0') AS id FROM generate_series(0, $1::bigint - 1) AS i),
-players AS (INSERT INTO player (id, username, active, limits_id, owner, rkcy_version, rkcy_time) SELECT id, id, true, '', id, 1, now() FROM users)
+players AS (INSERT INTO player (id, username, active, limits_id, owner, rkcy_version, rkcy_time) SELECT id, id, true, '', '` + tokenIssuer + `|' || id, 1, now() FROM users)
 INSERT INTO character (id, player_id, fullname, active, currency, owner, rkcy_version, rkcy_time)
-SELECT id, id, 'Character', true, '{"gold":"1000000000"}', id, 1, now() FROM users`
+SELECT id, id, 'Character', true, '{"gold":"1000000000"}', '` + tokenIssuer + `|' || id, 1, now() FROM users`
 
 // userCall sends one request for a user. If staff is true, the user's token has a staff role.
 type userCall func(ctx context.Context, conn grpc.ClientConnInterface, user int, staff bool, rnd *rand.Rand) error
@@ -88,7 +91,7 @@ func issueTokens(jwks string, n int) (map[bool][]string, error) {
 	for staff, role := range map[bool]string{true: "submitter", false: "player"} {
 		for i := range n {
 			token := jwt.NewWithClaims(jwt.SigningMethodEdDSA, jwt.MapClaims{
-				"sub": characterID(i), "aud": platformName, "role": role, "exp": time.Now().Add(24 * time.Hour).Unix(),
+				"iss": tokenIssuer, "sub": characterID(i), "aud": platformName, "role": role, "exp": time.Now().Add(24 * time.Hour).Unix(),
 			})
 			token.Header["kid"] = platformName
 			signed, err := token.SignedString(private)

@@ -73,7 +73,7 @@ func Parse(data []byte, file string) (Config, error) {
 	}
 	c := Config{source: source, File: &platformv1.File{
 		Kafka: &platformv1.Kafka{Security: &platformv1.Security{}}, Storage: &platformv1.Storage{}, Processor: &platformv1.Processor{},
-		Edge: &platformv1.Edge{Keepalive: &platformv1.Keepalive{}, Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{Jwt: &platformv1.Jwt{}}},
+		Edge: &platformv1.Edge{Keepalive: &platformv1.Keepalive{}, Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{}},
 	}}
 	source.Message(c.File)
 	faults := slices.Clone(source.Faults)
@@ -240,7 +240,7 @@ func (c Config) Primary() *platformv1.Target {
 
 // Authenticates reports whether edges require authentication.
 func (c Config) Authenticates() bool {
-	return c.GetEdge().GetAuth().GetKeys() != "" || c.GetEdge().GetAuth().GetJwt().GetJwks() != ""
+	return c.GetEdge().GetAuth().GetKeys() != "" || len(c.GetEdge().GetAuth().GetIssuers()) > 0
 }
 
 // Encrypts reports whether connections to an edge are encrypted.

@@ -58,7 +58,7 @@ func TestParse(t *testing.T) {
 					Slots: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"), MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
 					DefaultTimeout: new("2s"), AllowedOrigins: []string{"https://game.example"}, AccessLog: new("1/100"),
 					Keepalive: &platformv1.Keepalive{HttpIdle: new("1m"), MaxAge: new("1h")}, TrustedProxies: []string{"10.0.0.0/8", "::1"},
-					Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{Jwt: &platformv1.Jwt{}},
+					Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{},
 				},
 				Processor: &platformv1.Processor{CacheBytes: new("1GiB"), Workers: new(int32(4)), BatchMax: new(int32(500))},
 			}
@@ -365,4 +365,19 @@ func FuzzParse(f *testing.F) {
 			_ = err.Error()
 		}
 	})
+}
+
+func TestIssuersAreChecked(t *testing.T) {
+	const issuers = "auth: {issuers: [{url: 'https://a.example'}, {url: 'https://b.example', name: b}]}"
+	for edge, want := range map[string]string{
+		"auth: {issuers: [{jwks: keys.json, audience: rpg}]}":                                 "edge.auth.issuers[0].url: is missing",
+		issuers + ", callers: [{caller: 'tenant:acme'}]":                                      `as in "tenant:https://a.example|acme"`,
+		issuers + ", callers: [{caller: 'jwt:https://b.example|x'}]":                          "matches no caller",
+		issuers + ", callers: [{caller: 'user:b|x'}, {caller: 'user:*'}, {caller: 'key:ci'}]": "",
+	} {
+		_, err := platformfile.Parse([]byte("name: rpg\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\nedge: {"+edge+"}"), "platform.yaml")
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", edge, err, want)
+		}
+	}
 }

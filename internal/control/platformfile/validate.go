@@ -1,6 +1,7 @@
 package platformfile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -412,6 +413,7 @@ func (k *checker) edge(e *platformv1.Edge) {
 		if callers[i] = l.GetCaller(); slices.Index(callers, callers[i]) < i {
 			k.errorf(path+".caller", "%q already has an entry", callers[i])
 		}
+		k.issuedName(path+".caller", callers[i], e.GetAuth().GetIssuers())
 		if l.Burst != nil && l.Rate == nil {
 			k.errorf(path+".burst", "requires a rate; set rate in the same entry, or remove burst")
 		}
@@ -430,10 +432,17 @@ func (k *checker) edge(e *platformv1.Edge) {
 	case t.GetClientCa() != "" && t.GetCert() == "":
 		k.errorf("edge.tls.client_ca", "needs cert and key, which are missing")
 	}
-	switch j := e.GetAuth().GetJwt(); {
-	case j.GetJwks() == "" && (j.GetAudience()+j.GetIssuer()+j.GetRoleClaim()+j.GetTenantClaim() != "" || len(j.GetRoles()) > 0):
-		k.errorf("edge.auth.jwt.jwks", "is missing; set it to a file or an https URL with the issuer's keys")
-	case j.GetJwks() != "" && j.GetAudience() == "":
-		k.errorf("edge.auth.jwt.audience", "is missing; without it, a token issued for another service would be accepted")
+}
+
+// issuedName checks that a caller who is identified by a token is named with its issuer. Its limits would otherwise
+// never apply.
+func (k *checker) issuedName(path, caller string, issuers []*platformv1.Issuer) {
+	kind, name, _ := strings.Cut(caller, ":")
+	if len(issuers) == 0 || name == "*" || !slices.Contains([]string{"user", "tenant", "jwt"}, kind) {
+		return
+	}
+	prefix := func(i *platformv1.Issuer) string { return cmp.Or(i.GetName(), i.GetUrl()) + "|" }
+	if !slices.ContainsFunc(issuers, func(i *platformv1.Issuer) bool { return strings.HasPrefix(name, prefix(i)) }) {
+		k.errorf(path, "%q matches no caller; put the name of the issuer first, as in %q", caller, kind+":"+prefix(issuers[0])+name)
 	}
 }

@@ -20,6 +20,10 @@ const StallNoProgress = "no_progress"
 // stall belongs to no Concern, and does not affect transactions.
 const StallDeleteDenied = "delete_denied"
 
+// StallIssuerKeys is the reason given if an edge or a portal cannot fetch the keys of a token issuer. Such a stall
+// belongs to no Concern.
+const StallIssuerKeys = "issuer_keys"
+
 const (
 	// maxStalls limits the number of stalls in a member record, and maxStallCause the length of
 	// each cause in bytes.

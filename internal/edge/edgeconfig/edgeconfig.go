@@ -3,8 +3,10 @@
 package edgeconfig
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
@@ -24,19 +26,20 @@ type Security struct {
 	tls  edge.TLSConfig
 }
 
-// OpenSecurity creates the authenticator that e configures, if any. dev, if not nil, is the issuer of
+// OpenSecurity creates the authenticator that f configures, if any. dev, if not nil, is the issuer of
 // the development tokens that the edge accepts instead. The caller must call Close.
-func OpenSecurity(e *platformv1.Edge, dev *devtoken.Issuer, now func() time.Time, logger *slog.Logger) (Security, error) {
+func OpenSecurity(f *platformv1.File, dev *devtoken.Issuer, now func() time.Time, logger *slog.Logger) (Security, error) {
+	e := f.GetEdge()
 	s := Security{dev: dev, tls: edge.TLSConfig{CertFile: e.GetTls().GetCert(), KeyFile: e.GetTls().GetKey(), ClientCAFile: e.GetTls().GetClientCa()}}
 	switch a := e.GetAuth(); {
-	case a.GetKeys() == "" && a.GetJwt().GetJwks() == "":
+	case a.GetKeys() == "" && len(a.GetIssuers()) == 0:
 		return s, nil
 	case dev != nil:
 		return Security{}, errors.New("development tokens cannot be combined with authentication; remove the development key, or edge.auth")
 	}
-	jwt, err := jwtOf(e.GetAuth().GetJwt())
+	issuers, err := issuersOf(f)
 	if err == nil {
-		s.auth, err = auth.New(auth.Config{KeyFile: e.GetAuth().GetKeys(), JWT: jwt, Clock: now, Logger: logger})
+		s.auth, err = auth.New(auth.Config{KeyFile: e.GetAuth().GetKeys(), Issuers: issuers, Clock: now, Logger: logger})
 	}
 	return s, err
 }
@@ -48,6 +51,14 @@ func (s Security) Apply(c edge.Config) edge.Config {
 	}
 	c.TLS = s.tls
 	return c
+}
+
+// Failures returns a failure for each issuer whose keys cannot be fetched.
+func (s Security) Failures() []auth.Failure {
+	if s.auth == nil {
+		return nil
+	}
+	return s.auth.Failures()
 }
 
 // Close releases the authenticator.
@@ -79,27 +90,30 @@ func (s Security) Edge(e *platformv1.Edge) edge.Config {
 // WarnWithoutTenants logs a warning for each Concern that no end user can see, because its rule requires a tenant
 // and e takes none from the tokens.
 func WarnWithoutTenants(e *platformv1.Edge, concerns []concern.Definition, rules *access.Rules, logger *slog.Logger) {
-	if jwt := e.GetAuth().GetJwt(); jwt.GetJwks() == "" || jwt.GetTenantClaim() != "" {
+	issuers := e.GetAuth().GetIssuers()
+	if len(issuers) == 0 || slices.ContainsFunc(issuers, func(i *platformv1.Issuer) bool { return i.GetTenantClaim() != "" }) {
 		return
 	}
 	for _, c := range concerns {
 		if rules.Concern(c.Name).Tenant != nil {
-			logger.Warn("end users cannot see a Concern whose visibility rule requires a tenant; set edge.auth.jwt.tenant_claim", "concern", c.Name)
+			logger.Warn("end users cannot see a Concern whose visibility rule requires a tenant; set tenant_claim in edge.auth.issuers", "concern", c.Name)
 		}
 	}
 }
 
-func jwtOf(j *platformv1.Jwt) (auth.JWT, error) {
-	out := auth.JWT{JWKS: j.GetJwks(), Audience: j.GetAudience(), Issuer: j.GetIssuer(), RoleClaim: j.GetRoleClaim(), TenantClaim: j.GetTenantClaim()}
-	for name, text := range j.GetRoles() {
-		role, err := auth.ParseRole(text)
-		if err != nil {
-			return out, err
+func issuersOf(f *platformv1.File) (issuers []auth.Issuer, err error) {
+	for _, i := range f.GetEdge().GetAuth().GetIssuers() {
+		roles := map[string]auth.Role{}
+		for value, role := range i.GetRoles() {
+			if roles[value], err = auth.ParseRole(role); err != nil {
+				return nil, err
+			}
 		}
-		if out.Roles == nil {
-			out.Roles = map[string]auth.Role{}
-		}
-		out.Roles[name] = role
+		issuers = append(issuers, auth.Issuer{
+			URL: i.GetUrl(), Name: i.GetName(), JWKS: i.GetJwks(), RoleClaim: i.GetRoleClaim(), Roles: roles, TenantClaim: i.GetTenantClaim(),
+			// With the environment in the default, a token for staging is worthless in production.
+			Audience: cmp.Or(i.GetAudience(), f.GetName()+"."+f.GetEnvironment()),
+		})
 	}
-	return out, nil
+	return issuers, nil
 }

@@ -31,8 +31,8 @@ type Config struct {
 	Readers func() []ReaderStatus
 	// Flows is true if the node runs schedules and sources.
 	Flows bool
-	// SourceStalls returns the stalls of the local sources. It is called only if Flows is true.
-	SourceStalls func() []*rkcyv1.Stall
+	// EdgeStalls returns the stalls of sign-in and of the local sources.
+	EdgeStalls func() []*rkcyv1.Stall
 	// Publish receives the current stalls once a second.
 	Publish func([]*rkcyv1.Stall)
 	Logger  *slog.Logger

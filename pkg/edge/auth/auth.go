@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"log/slog"
+	"net/http"
 	"strings"
 	"time"
 
@@ -13,16 +14,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Config configures an Authenticator. At least one of KeyFile and JWT must be set.
+// Config configures an Authenticator. At least one of KeyFile and Issuers must be set.
 type Config struct {
 	// KeyFile is the path of a file that lists API key hashes and client certificate names, each
 	// with a role. NewKey generates lines for it.
 	KeyFile string
-	// JWT configures bearer tokens.
-	JWT JWT
+	// Issuers lists the identity providers whose tokens are accepted.
+	Issuers []Issuer
+	// Transport sends the requests to the issuers. By default, it uses the system's CAs and proxy settings.
+	Transport http.RoundTripper
 	// Clock is the time source for token expiry. Default time.Now.
 	Clock func() time.Time
-	// Logger receives errors from reloading keys. By default they are discarded.
+	// Logger receives errors from reloading and fetching keys. By default they are discarded.
 	Logger *slog.Logger
 }
 
@@ -40,39 +43,35 @@ func (c Config) WithDefaults() Config {
 // Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
 	var errs []error
-	if c.KeyFile == "" && c.JWT.JWKS == "" {
-		errs = append(errs, errors.New("neither a key file nor a JWKS is configured, so every caller would be rejected"))
+	if c.KeyFile == "" && len(c.Issuers) == 0 {
+		errs = append(errs, errors.New("neither a key file nor an issuer is configured, so every caller would be rejected"))
 	}
-	return errors.Join(append(errs, c.JWT.Validate())...)
+	return errors.Join(append(errs, validateIssuers(c.Issuers))...)
 }
 
 // Authenticator identifies callers by their credentials. It is safe for concurrent use.
 type Authenticator struct {
 	cfg    Config
 	keys   *reload.Files[*keyring] // nil without a key file
-	tokens *tokens                 // nil without a JWKS
-	stop   context.CancelFunc
+	tokens *tokens                 // nil without issuers
 }
 
-// New returns an Authenticator, after reading the configured files. An unreachable JWKS URL is not
-// an error; it is retried later.
+// New returns an Authenticator, after reading the configured files. It fetches keys from URLs in the background, so an
+// unreachable issuer is not an error; see Failures. The caller must call Close.
 func New(cfg Config) (*Authenticator, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, invalid(err)
 	}
-	ctx, stop := context.WithCancel(context.Background())
-	a := &Authenticator{cfg: cfg, stop: stop}
+	a := &Authenticator{cfg: cfg}
 	var err error
 	if cfg.KeyFile != "" {
 		if a.keys, err = reload.Open([]string{cfg.KeyFile}, cfg.Clock, cfg.Logger, parseKeys); err != nil {
-			stop()
 			return nil, invalid(err)
 		}
 	}
-	if cfg.JWT.JWKS != "" {
-		if a.tokens, err = newTokens(ctx, cfg.JWT, cfg.Clock, cfg.Logger); err != nil {
-			stop()
+	if len(cfg.Issuers) > 0 {
+		if a.tokens, err = newTokens(cfg); err != nil {
 			return nil, invalid(err)
 		}
 	}
@@ -83,12 +82,35 @@ func invalid(err error) error {
 	return txn.Errorf(errcode.InvalidArgument, "authentication: %w", err)
 }
 
-// Close stops refreshing the JWKS.
+// Close stops fetching the issuers' keys.
 func (a *Authenticator) Close() {
-	a.stop()
 	if a.tokens != nil {
 		a.tokens.close()
 	}
+}
+
+// Failure reports that the keys of an issuer cannot be fetched. The keys that were fetched earlier stay in use, and a
+// token that they do not verify gets errcode.Unavailable.
+type Failure struct {
+	// Issuer is the issuer's URL.
+	Issuer string
+	// Since is the time of the first of the consecutive failures.
+	Since time.Time
+	// Err is the error of the latest fetch.
+	Err error
+}
+
+// Failures returns a Failure for each issuer whose latest fetch has failed.
+func (a *Authenticator) Failures() (failures []Failure) {
+	if a.tokens == nil {
+		return nil
+	}
+	for _, i := range a.tokens.issuers {
+		if r := i.keys.latest.Load(); r.err != nil {
+			failures = append(failures, Failure{Issuer: i.cfg.URL, Since: r.failingSince, Err: r.err})
+		}
+	}
+	return failures
 }
 
 // Now returns the current time according to Config.Clock.

@@ -162,18 +162,25 @@ func TestInvalidKeyFileIsRejected(t *testing.T) {
 }
 
 func TestInvalidConfigIsRejected(t *testing.T) {
+	with := func(issuers ...auth.Issuer) auth.Config { return auth.Config{Issuers: issuers} }
 	for name, c := range map[string]struct {
 		cfg  auth.Config
 		want string
 	}{
 		"nothing":           {auth.Config{}, "every caller would be rejected"},
-		"audience":          {auth.Config{JWT: auth.JWT{JWKS: "https://id.example/jwks"}}, "audience is missing"},
-		"no JWKS":           {auth.Config{KeyFile: "x", JWT: auth.JWT{Audience: "rpg"}}, "require a JWKS"},
-		"http":              {auth.Config{JWT: auth.JWT{JWKS: "http://id.example/jwks", Audience: "a"}}, "use https"},
-		"no host":           {auth.Config{JWT: auth.JWT{JWKS: "https:jwks", Audience: "a"}}, "not a URL"},
-		"negative leeway":   {auth.Config{JWT: auth.JWT{JWKS: "https://id.example/jwks", Audience: "a", Leeway: -1}}, "negative"},
-		"no file":           {auth.Config{JWT: auth.JWT{JWKS: "/no/such", Audience: "a"}}, "no such file"},
-		"not a set of keys": {auth.Config{JWT: auth.JWT{JWKS: "auth_test.go", Audience: "a"}}, "not a JWK set"},
+		"no issuer":         {with(auth.Issuer{JWKS: "https://id.example/jwks", Audience: "rpg"}), "an issuer has no URL"},
+		"audience":          {with(auth.Issuer{URL: idURL}), "audience is missing"},
+		"http":              {with(auth.Issuer{URL: idURL, JWKS: "http://id.example/jwks", Audience: "a"}), "use https"},
+		"http discovery":    {with(auth.Issuer{URL: "http://id.example", Audience: "a"}), "use https"},
+		"no host":           {with(auth.Issuer{URL: idURL, JWKS: "https:jwks", Audience: "a"}), "not a URL"},
+		"nothing to ask":    {with(auth.Issuer{URL: "game", Audience: "a"}), "not a URL"},
+		"negative leeway":   {with(auth.Issuer{URL: idURL, Audience: "a", Leeway: -1}), "negative"},
+		"no file":           {with(auth.Issuer{URL: idURL, JWKS: "/no/such", Audience: "a"}), "no such file"},
+		"not a set of keys": {with(auth.Issuer{URL: idURL, JWKS: "auth_test.go", Audience: "a"}), "not a JWK set"},
+		"twice":             {with(auth.Issuer{URL: idURL, Audience: "a"}, auth.Issuer{URL: idURL, Name: "b", Audience: "b"}), "configured twice"},
+		"same name":         {with(auth.Issuer{URL: idURL, Audience: "a"}, auth.Issuer{URL: otherURL, Name: idURL, Audience: "a"}), "would not be distinct"},
+		"bar in the name":   {with(auth.Issuer{URL: idURL, Name: "a|b", Audience: "a"}), `without "|"`},
+		"bar in the URL":    {with(auth.Issuer{URL: idURL + "/a|b", Audience: "a"}), `without "|"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := auth.New(c.cfg)

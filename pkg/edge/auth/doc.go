@@ -1,6 +1,6 @@
 // Package auth identifies the callers of an edge and assigns their roles.
 //
-// A caller presents a JWT signed with a key from a JWKS file or URL, an API key whose hash is in
+// A caller presents a JWT from a configured Issuer, an API key whose hash is in
 // the key file, or a client certificate whose name is in the key file. The result is a Principal
 // with a name and a Role. Each role includes the ones above it:
 //
@@ -14,13 +14,13 @@
 // This package only authenticates. A method declares the role it requires with the option
 // rkcy.edge.v1.method.role, and admits end users with the option end_users. Package edge enforces both.
 //
-//	a, err := auth.New(auth.Config{KeyFile: "keys.txt", JWT: auth.JWT{JWKS: "https://id.example/jwks", Audience: "rpg"}})
+//	a, err := auth.New(auth.Config{KeyFile: "keys.txt", Issuers: []auth.Issuer{{URL: "https://id.example", Audience: "rpg"}}})
 //	defer a.Close()
 //	server, err := edge.New(edge.Config{Authenticator: a}, services...)
 //
 // Files are reloaded when they change. Errors have the code errcode.Unauthenticated, or
-// errcode.Unavailable if the issuer's keys have not been fetched yet. They never contain the key or
-// token.
+// errcode.Unavailable if a token cannot be checked because its issuer's keys cannot be fetched. They
+// never contain the key or token.
 //
 // The package imports txn, and must not depend on Kafka or gRPC.
 package auth

@@ -9,12 +9,10 @@ import (
 	"encoding/base64"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/http/httptest"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -22,12 +20,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
+const idURL, otherURL = "https://id.example", "https://other.example"
+
 // issuer signs tokens.
 type issuer struct {
-	t    testing.TB
-	kid  string
-	key  *ecdsa.PrivateKey
-	jwks string
+	t   testing.TB
+	kid string
+	key *ecdsa.PrivateKey
+	jwk string // the public key
 }
 
 func newIssuer(t testing.TB, kid string) *issuer {
@@ -41,8 +41,25 @@ func newIssuer(t testing.TB, kid string) *issuer {
 		t.Fatal(err)
 	}
 	part := func(raw []byte) string { return base64.RawURLEncoding.EncodeToString(raw) }
-	jwks := fmt.Sprintf(`{"keys": [{"kty": "EC", "crv": "P-256", "kid": %q, "use": "sig", "x": %q, "y": %q}]}`, kid, part(point[1:33]), part(point[33:]))
-	return &issuer{t, kid, key, jwks}
+	jwk := fmt.Sprintf(`{"kty": "EC", "crv": "P-256", "kid": %q, "use": "sig", "x": %q, "y": %q}`, kid, part(point[1:33]), part(point[33:]))
+	return &issuer{t, kid, key, jwk}
+}
+
+// keySet returns a JWK set with the given keys.
+func keySet(keys ...string) string { return `{"keys": [` + strings.Join(keys, ",") + `]}` }
+
+// file returns the path of a new file with the issuer's key set.
+func (i *issuer) file() string {
+	path := filepath.Join(i.t.TempDir(), "jwks.json")
+	put(i.t, path, keySet(i.jwk))
+	return path
+}
+
+// fromFile returns an authenticator for the tokens of id, whose other settings are in c.
+func fromFile(t testing.TB, id *issuer, c auth.Issuer) *auth.Authenticator {
+	t.Helper()
+	c.URL, c.Name, c.Audience, c.JWKS = idURL, "id", "rpg", id.file()
+	return newAuth(t, auth.Config{Issuers: []auth.Issuer{c}, Clock: func() time.Time { return tokenTime }})
 }
 
 func (i *issuer) sign(claims jwt.MapClaims) string {
@@ -70,7 +87,7 @@ var tokenTime = time.Unix(1_800_000_000, 0)
 // claims returns valid claims with the given overrides. A nil value removes a claim.
 func claims(change jwt.MapClaims) jwt.MapClaims {
 	c := jwt.MapClaims{
-		"sub": "alice", "aud": "rpg", "iss": "https://id.example", "exp": tokenTime.Add(time.Minute).Unix(), "role": "submitter",
+		"sub": "alice", "aud": "rpg", "iss": idURL, "exp": tokenTime.Add(time.Minute).Unix(), "role": "submitter",
 	}
 	for name, v := range change {
 		if c[name] = v; v == nil {
@@ -80,27 +97,28 @@ func claims(change jwt.MapClaims) jwt.MapClaims {
 	return c
 }
 
-func TestTokens(t *testing.T) {
+func TestTokens(t *testing.T) { synctest.Test(t, testTokens) }
+
+func testTokens(t *testing.T) {
 	id, stranger := newIssuer(t, "k1"), newIssuer(t, "k1")
 	other, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
-	file := filepath.Join(t.TempDir(), "jwks.json")
-	put(t, file, id.jwks)
+	file := id.file()
 	now := tokenTime
-	base := auth.JWT{JWKS: file, Audience: "rpg", Issuer: "https://id.example", TenantClaim: "org.id"}
-	a := newAuth(t, auth.Config{JWT: base, Clock: func() time.Time { return now }})
+	base := auth.Issuer{URL: idURL, Name: "id", JWKS: file, Audience: "rpg", RoleClaim: "role", TenantClaim: "org.id"}
+	a := newAuth(t, auth.Config{Issuers: []auth.Issuer{base}, Clock: func() time.Time { return now }})
 
 	p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(nil))))
-	if err != nil || p.String() != "jwt:alice (submitter)" || !p.Expires.Equal(tokenTime.Add(time.Minute+10*time.Second)) {
+	if err != nil || p.String() != "jwt:id|alice (submitter)" || !p.Expires.Equal(tokenTime.Add(time.Minute+10*time.Second)) {
 		t.Errorf("%v %v %v", p, p.Expires, err)
 	}
 	if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"role": nil})))); err != nil || p.Role != auth.None {
 		t.Errorf("no role: %v %v", p, err)
 	}
 	for want, tenant := range map[string]any{"acme": "acme", "7": 7, "9007199254740993": int64(1<<53 + 1)} {
-		if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": tenant}})))); err != nil || p.Tenant != want {
+		if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": tenant}})))); err != nil || p.Tenant != "id|"+want {
 			t.Errorf("tenant %v: got %q, %v", tenant, p.Tenant, err)
 		}
 	}
@@ -119,6 +137,7 @@ func TestTokens(t *testing.T) {
 		"audience":         {id.sign(claims(jwt.MapClaims{"aud": "billing"})), "another audience"},
 		"no audience":      {id.sign(claims(jwt.MapClaims{"aud": nil})), "lacks"},
 		"issuer":           {id.sign(claims(jwt.MapClaims{"iss": "https://evil.example"})), "another issuer"},
+		"no issuer":        {id.sign(claims(jwt.MapClaims{"iss": nil})), "another issuer"},
 		"strange tenant":   {id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": 7.5}})), "claim org.id is not a valid tenant name"},
 		"no subject":       {id.sign(claims(jwt.MapClaims{"sub": ""})), "no usable sub"},
 		"strange subject":  {id.sign(claims(jwt.MapClaims{"sub": "a\nb"})), "no usable sub"},
@@ -149,7 +168,7 @@ func TestTokens(t *testing.T) {
 	_, err = a.Authenticate(t.Context(), bearer(good))
 	refused(t, err, "UNAUTHENTICATED", "expired")
 	// The issuer rotates its keys.
-	put(t, file, stranger.jwks)
+	put(t, file, keySet(stranger.jwk))
 	now = tokenTime.Add(20 * time.Second)
 	if _, err := a.Authenticate(t.Context(), bearer(stranger.sign(claims(nil)))); err != nil {
 		t.Error(err)
@@ -160,12 +179,10 @@ func TestTokens(t *testing.T) {
 
 func TestClaimsNamedByURLs(t *testing.T) {
 	id := newIssuer(t, "k1")
-	file := filepath.Join(t.TempDir(), "jwks.json")
-	put(t, file, id.jwks)
 	const roles, org = "https://game.example/roles", "https://game.example/org"
-	a := newAuth(t, auth.Config{Clock: func() time.Time { return tokenTime }, JWT: auth.JWT{JWKS: file, Audience: "rpg", RoleClaim: roles, TenantClaim: org}})
+	a := fromFile(t, id, auth.Issuer{RoleClaim: roles, TenantClaim: org})
 	p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{roles: []string{"viewer"}, org: "acme"}))))
-	if err != nil || p.Role != auth.Viewer || p.Tenant != "acme" {
+	if err != nil || p.Role != auth.Viewer || p.Tenant != "id|acme" {
 		t.Errorf("got %+v, %v; want a viewer of the tenant acme", p, err)
 	}
 }
@@ -173,8 +190,6 @@ func TestClaimsNamedByURLs(t *testing.T) {
 // Without a mapping, only the exact name of a role grants it.
 func TestUnknownRoleNamesMakeAnEndUser(t *testing.T) {
 	id := newIssuer(t, "k1")
-	file := filepath.Join(t.TempDir(), "jwks.json")
-	put(t, file, id.jwks)
 	for _, c := range []struct {
 		claim, value string
 		want         auth.Role
@@ -182,7 +197,7 @@ func TestUnknownRoleNamesMakeAnEndUser(t *testing.T) {
 		{"role", "admin", auth.Admin}, {"role", "player", auth.None}, {"role", "Admin", auth.None}, {"role", "guild admin", auth.None},
 		{"role", "none", auth.None}, {"role", "", auth.None}, {"scope", "openid viewer", auth.Viewer},
 	} {
-		a := newAuth(t, auth.Config{Clock: func() time.Time { return tokenTime }, JWT: auth.JWT{JWKS: file, Audience: "rpg", RoleClaim: c.claim}})
+		a := fromFile(t, id, auth.Issuer{RoleClaim: c.claim})
 		p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{c.claim: c.value}))))
 		if err != nil || p.Role != c.want || p.EndUser() != (c.want == auth.None) {
 			t.Errorf("%s is %q: %v, %v", c.claim, c.value, p, err)
@@ -192,11 +207,9 @@ func TestUnknownRoleNamesMakeAnEndUser(t *testing.T) {
 
 func TestRoleClaim(t *testing.T) {
 	id := newIssuer(t, "k1")
-	file := filepath.Join(t.TempDir(), "jwks.json")
-	put(t, file, id.jwks)
-	a := newAuth(t, auth.Config{Clock: func() time.Time { return tokenTime }, JWT: auth.JWT{
-		JWKS: file, Audience: "rpg", RoleClaim: "realm_access.roles", Roles: map[string]auth.Role{"sre": auth.Operator, "admin": auth.Viewer},
-	}})
+	a := fromFile(t, id, auth.Issuer{
+		RoleClaim: "realm_access.roles", Roles: map[string]auth.Role{"sre": auth.Operator, "admin": auth.Viewer},
+	})
 	for name, c := range map[string]struct {
 		claim any
 		want  auth.Role
@@ -217,41 +230,40 @@ func TestRoleClaim(t *testing.T) {
 	}
 }
 
-// Keys are fetched from a URL, and refetched when a token has an unknown key ID.
-func TestKeysAreFetchedFromJWKSURL(t *testing.T) {
-	var jwks atomic.Value
-	jwks.Store("")
-	var asked atomic.Int32
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		asked.Add(1)
-		text, _ := jwks.Load().(string)
-		if text == "" {
-			w.WriteHeader(http.StatusServiceUnavailable)
-		}
-		_, _ = w.Write([]byte(text))
-	}))
-	t.Cleanup(server.Close)
-	open := func() *auth.Authenticator {
-		return newAuth(t, auth.Config{Clock: func() time.Time { return tokenTime }, JWT: auth.JWT{JWKS: server.URL, Audience: "rpg"}})
-	}
+// An issuer that is trusted to identify users does not also appoint staff, unless its configuration says so.
+func TestIssuerGrantsNoRoleByDefault(t *testing.T) {
 	id := newIssuer(t, "k1")
-	token := bearer(id.sign(claims(nil)))
-	// An unreachable issuer does not prevent startup.
-	_, err := open().Authenticate(t.Context(), token)
-	refused(t, err, "UNAVAILABLE", "keys are unavailable")
-	jwks.Store(newIssuer(t, "k0").jwks)
-	a := open()
-	jwks.Store(id.jwks)
-	if p, err := a.Authenticate(t.Context(), token); err != nil || p.Name != "alice" {
-		t.Errorf("%v %v", p, err)
+	a := fromFile(t, id, auth.Issuer{})
+	if p, err := a.Authenticate(t.Context(), bearer(id.sign(claims(jwt.MapClaims{"role": "admin", "": "admin"})))); err != nil || !p.EndUser() {
+		t.Errorf("got %v, %v; want an end user", p, err)
 	}
-	// Tokens with unknown keys do not each cause a fetch.
-	before := asked.Load()
-	for range 20 {
-		_, err := a.Authenticate(t.Context(), bearer(sign(t, jwt.SigningMethodES256, "no such", id.key, claims(nil))))
-		refused(t, err, "UNAUTHENTICATED", "not signed with a known key")
+}
+
+func TestUsersOfTwoIssuersAreDistinct(t *testing.T) {
+	first, second := newIssuer(t, "k1"), newIssuer(t, "k1")
+	one := auth.Issuer{URL: idURL, Audience: "rpg", JWKS: first.file(), TenantClaim: "org", Roles: map[string]auth.Role{"sre": auth.Admin}}
+	two := auth.Issuer{URL: otherURL, Name: "partner", Audience: "rpg", JWKS: second.file(), TenantClaim: "org"}
+	token := func(by *issuer, iss, sub string) auth.Credentials {
+		return bearer(by.sign(claims(jwt.MapClaims{"iss": iss, "sub": sub, "org": 7, "role": "sre"})))
 	}
-	if n := asked.Load() - before; n > 1 {
-		t.Errorf("asked %d times", n)
+	// Names depend neither on the other issuers nor on their order.
+	for _, issuers := range [][]auth.Issuer{{one}, {one, two}, {two, one}} {
+		a := newAuth(t, auth.Config{Issuers: issuers, Clock: func() time.Time { return tokenTime }})
+		want := func(c auth.Credentials, name, tenant string, role auth.Role) {
+			t.Helper()
+			if p, err := a.Authenticate(t.Context(), c); err != nil || p.Name != name || p.Tenant != tenant || p.Role != role {
+				t.Errorf("got %+v, %v; want %s of %s with the role %s", p, err, name, tenant, role)
+			}
+		}
+		want(token(first, idURL, "1001"), idURL+"|1001", idURL+"|7", auth.Admin)
+		if len(issuers) > 1 {
+			want(token(second, otherURL, "1001"), "partner|1001", "partner|7", auth.None)
+			want(token(second, otherURL, idURL+"|1001"), "partner|"+idURL+"|1001", "partner|7", auth.None)
+		}
 	}
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuth(t, auth.Config{Issuers: []auth.Issuer{one, two}, Clock: func() time.Time { return tokenTime }})
+		_, err := a.Authenticate(t.Context(), token(second, idURL, "1001"))
+		refused(t, err, "UNAUTHENTICATED", "signature is invalid")
+	})
 }

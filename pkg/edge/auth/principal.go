@@ -27,10 +27,12 @@ type Principal struct {
 	// Kind is one of the Kind constants.
 	Kind string `json:"kind"`
 	// Name is unique among principals of the same kind. Owner fields hold only the name, so an authenticator must
-	// not give the same name to two end users of one tenant, even if their kinds differ.
+	// not give the same name to two end users of one tenant, even if their kinds differ. For a JWT, it is
+	// "ISSUER|SUBJECT", where ISSUER is Issuer.Name.
 	Name string `json:"name"`
 	Role Role   `json:"role"`
-	// Tenant is the value of JWT.TenantClaim, or empty if the principal has no tenant.
+	// Tenant is empty if the principal has no tenant. For a JWT, it is "ISSUER|VALUE", with the value of
+	// Issuer.TenantClaim.
 	Tenant string `json:"tenant,omitempty"`
 	// Expires is the time at which the credentials expire, or zero if they never do.
 	Expires time.Time `json:"expires,omitzero"`

@@ -903,7 +903,7 @@ type Edge struct {
 	Keepalive *Keepalive `protobuf:"bytes,10,opt,name=keepalive" json:"keepalive,omitempty"`
 	// Enables TLS for the edge and the portal.
 	Tls *Tls `protobuf:"bytes,11,opt,name=tls" json:"tls,omitempty"`
-	// Authenticates the callers of the edge and the portal. Without `keys` or `jwks`, every caller
+	// Authenticates the callers of the edge and the portal. Without `keys` or `issuers`, every caller
 	// has full access.
 	Auth *Auth `protobuf:"bytes,12,opt,name=auth" json:"auth,omitempty"`
 	// How to handle a list query that would scan most of a table of 100,000 rows or more. "reject"
@@ -1306,8 +1306,9 @@ func (x *Tls) GetClientCa() string {
 type Auth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// File that assigns roles to API key hashes and client certificate names.
-	Keys          *string `protobuf:"bytes,1,opt,name=keys" json:"keys,omitempty"`
-	Jwt           *Jwt    `protobuf:"bytes,2,opt,name=jwt" json:"jwt,omitempty"`
+	Keys *string `protobuf:"bytes,1,opt,name=keys" json:"keys,omitempty"`
+	// The identity providers whose tokens (JWTs) are accepted.
+	Issuers       []*Issuer `protobuf:"bytes,2,rep,name=issuers" json:"issuers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1349,49 +1350,53 @@ func (x *Auth) GetKeys() string {
 	return ""
 }
 
-func (x *Auth) GetJwt() *Jwt {
+func (x *Auth) GetIssuers() []*Issuer {
 	if x != nil {
-		return x.Jwt
+		return x.Issuers
 	}
 	return nil
 }
 
-// Jwt configures the verification of JSON Web Tokens.
-type Jwt struct {
+// Issuer is an identity provider.
+type Issuer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// File or https URL with the issuer's key set. If empty, tokens are not accepted.
-	Jwks *string `protobuf:"bytes,1,opt,name=jwks" json:"jwks,omitempty"`
-	// The audience that a token must name. Required with `jwks`.
-	Audience *string `protobuf:"bytes,2,opt,name=audience" json:"audience,omitempty"`
-	// If set, the issuer that a token must name.
-	Issuer *string `protobuf:"bytes,3,opt,name=issuer" json:"issuer,omitempty"`
+	// The issuer's URL, exactly as in the claim `iss` of its tokens. Its keys are found there, by OpenID
+	// Connect discovery.
+	Url *string `protobuf:"bytes,1,opt,name=url" json:"url,omitempty"`
+	// Qualifies the issuer's subjects and tenants: a user is NAME, a vertical bar, and the claim `sub`.
+	// Owner fields store that text, so never change the name. Default: the value of `url`.
+	Name *string `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
+	// The audience that a token must name. Default: the platform's name and environment, as in rpg.prod.
+	Audience *string `protobuf:"bytes,3,opt,name=audience" json:"audience,omitempty"`
+	// File or https URL with the key set, for an issuer that does not support discovery.
+	Jwks *string `protobuf:"bytes,4,opt,name=jwks" json:"jwks,omitempty"`
 	// Dotted path of the claim that contains the role. A token without a role identifies an end user.
-	// Default: role.
-	RoleClaim *string `protobuf:"bytes,4,opt,name=role_claim,json=roleClaim" json:"role_claim,omitempty"`
+	// Default: role if `roles` is set; with neither, the issuer cannot grant a role.
+	RoleClaim *string `protobuf:"bytes,5,opt,name=role_claim,json=roleClaim" json:"role_claim,omitempty"`
 	// Maps values of the role claim to roles. If it is set, no other value grants a role. Default: the
 	// names of the roles themselves.
-	Roles map[string]string `protobuf:"bytes,5,rep,name=roles" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Roles map[string]string `protobuf:"bytes,6,rep,name=roles" json:"roles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The claim that contains the tenant. All callers of a tenant share its limits in `edge.callers`.
 	// Default: none.
-	TenantClaim   *string `protobuf:"bytes,6,opt,name=tenant_claim,json=tenantClaim" json:"tenant_claim,omitempty"`
+	TenantClaim   *string `protobuf:"bytes,7,opt,name=tenant_claim,json=tenantClaim" json:"tenant_claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Jwt) Reset() {
-	*x = Jwt{}
+func (x *Issuer) Reset() {
+	*x = Issuer{}
 	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Jwt) String() string {
+func (x *Issuer) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Jwt) ProtoMessage() {}
+func (*Issuer) ProtoMessage() {}
 
-func (x *Jwt) ProtoReflect() protoreflect.Message {
+func (x *Issuer) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1403,47 +1408,54 @@ func (x *Jwt) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Jwt.ProtoReflect.Descriptor instead.
-func (*Jwt) Descriptor() ([]byte, []int) {
+// Deprecated: Use Issuer.ProtoReflect.Descriptor instead.
+func (*Issuer) Descriptor() ([]byte, []int) {
 	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *Jwt) GetJwks() string {
-	if x != nil && x.Jwks != nil {
-		return *x.Jwks
+func (x *Issuer) GetUrl() string {
+	if x != nil && x.Url != nil {
+		return *x.Url
 	}
 	return ""
 }
 
-func (x *Jwt) GetAudience() string {
+func (x *Issuer) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *Issuer) GetAudience() string {
 	if x != nil && x.Audience != nil {
 		return *x.Audience
 	}
 	return ""
 }
 
-func (x *Jwt) GetIssuer() string {
-	if x != nil && x.Issuer != nil {
-		return *x.Issuer
+func (x *Issuer) GetJwks() string {
+	if x != nil && x.Jwks != nil {
+		return *x.Jwks
 	}
 	return ""
 }
 
-func (x *Jwt) GetRoleClaim() string {
+func (x *Issuer) GetRoleClaim() string {
 	if x != nil && x.RoleClaim != nil {
 		return *x.RoleClaim
 	}
 	return ""
 }
 
-func (x *Jwt) GetRoles() map[string]string {
+func (x *Issuer) GetRoles() map[string]string {
 	if x != nil {
 		return x.Roles
 	}
 	return nil
 }
 
-func (x *Jwt) GetTenantClaim() string {
+func (x *Issuer) GetTenantClaim() string {
 	if x != nil && x.TenantClaim != nil {
 		return *x.TenantClaim
 	}
@@ -2019,18 +2031,19 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x03Tls\x12\x12\n" +
 	"\x04cert\x18\x01 \x01(\tR\x04cert\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1b\n" +
-	"\tclient_ca\x18\x03 \x01(\tR\bclientCa\"C\n" +
+	"\tclient_ca\x18\x03 \x01(\tR\bclientCa\"N\n" +
 	"\x04Auth\x12\x12\n" +
-	"\x04keys\x18\x01 \x01(\tR\x04keys\x12'\n" +
-	"\x03jwt\x18\x02 \x01(\v2\x15.rkcy.platform.v1.JwtR\x03jwt\"\xab\x02\n" +
-	"\x03Jwt\x12\x12\n" +
-	"\x04jwks\x18\x01 \x01(\tR\x04jwks\x12\x1a\n" +
-	"\baudience\x18\x02 \x01(\tR\baudience\x12\x16\n" +
-	"\x06issuer\x18\x03 \x01(\tR\x06issuer\x12\x1d\n" +
+	"\x04keys\x18\x01 \x01(\tR\x04keys\x122\n" +
+	"\aissuers\x18\x02 \x03(\v2\x18.rkcy.platform.v1.IssuerR\aissuers\"\xfa\x02\n" +
+	"\x06Issuer\x12K\n" +
+	"\x03url\x18\x01 \x01(\tB9\xf2\x86\x195\b\x012\x03\\S+:,the issuer's URL, such as https://id.exampleR\x03url\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
+	"\baudience\x18\x03 \x01(\tR\baudience\x12\x12\n" +
+	"\x04jwks\x18\x04 \x01(\tR\x04jwks\x12\x1d\n" +
 	"\n" +
-	"role_claim\x18\x04 \x01(\tR\troleClaim\x12`\n" +
-	"\x05roles\x18\x05 \x03(\v2 .rkcy.platform.v1.Jwt.RolesEntryB(\xf2\x86\x19$*\x06viewer*\tsubmitter*\boperator*\x05adminR\x05roles\x12!\n" +
-	"\ftenant_claim\x18\x06 \x01(\tR\vtenantClaim\x1a8\n" +
+	"role_claim\x18\x05 \x01(\tR\troleClaim\x12c\n" +
+	"\x05roles\x18\x06 \x03(\v2#.rkcy.platform.v1.Issuer.RolesEntryB(\xf2\x86\x19$*\x06viewer*\tsubmitter*\boperator*\x05adminR\x05roles\x12!\n" +
+	"\ftenant_claim\x18\a \x01(\tR\vtenantClaim\x1a8\n" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -2100,14 +2113,14 @@ var file_rkcy_platform_v1_file_proto_goTypes = []any{
 	(*Keepalive)(nil),                 // 11: rkcy.platform.v1.Keepalive
 	(*Tls)(nil),                       // 12: rkcy.platform.v1.Tls
 	(*Auth)(nil),                      // 13: rkcy.platform.v1.Auth
-	(*Jwt)(nil),                       // 14: rkcy.platform.v1.Jwt
+	(*Issuer)(nil),                    // 14: rkcy.platform.v1.Issuer
 	(*Processor)(nil),                 // 15: rkcy.platform.v1.Processor
 	(*Schedule)(nil),                  // 16: rkcy.platform.v1.Schedule
 	(*Events)(nil),                    // 17: rkcy.platform.v1.Events
 	(*EventTopic)(nil),                // 18: rkcy.platform.v1.EventTopic
 	(*Source)(nil),                    // 19: rkcy.platform.v1.Source
 	nil,                               // 20: rkcy.platform.v1.Kafka.ExtraEntry
-	nil,                               // 21: rkcy.platform.v1.Jwt.RolesEntry
+	nil,                               // 21: rkcy.platform.v1.Issuer.RolesEntry
 	(*structpb.Struct)(nil),           // 22: google.protobuf.Struct
 	(*descriptorpb.FieldOptions)(nil), // 23: google.protobuf.FieldOptions
 }
@@ -2129,8 +2142,8 @@ var file_rkcy_platform_v1_file_proto_depIdxs = []int32{
 	12, // 14: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls
 	13, // 15: rkcy.platform.v1.Edge.auth:type_name -> rkcy.platform.v1.Auth
 	10, // 16: rkcy.platform.v1.Edge.callers:type_name -> rkcy.platform.v1.CallerLimit
-	14, // 17: rkcy.platform.v1.Auth.jwt:type_name -> rkcy.platform.v1.Jwt
-	21, // 18: rkcy.platform.v1.Jwt.roles:type_name -> rkcy.platform.v1.Jwt.RolesEntry
+	14, // 17: rkcy.platform.v1.Auth.issuers:type_name -> rkcy.platform.v1.Issuer
+	21, // 18: rkcy.platform.v1.Issuer.roles:type_name -> rkcy.platform.v1.Issuer.RolesEntry
 	22, // 19: rkcy.platform.v1.Schedule.request:type_name -> google.protobuf.Struct
 	18, // 20: rkcy.platform.v1.Events.topics:type_name -> rkcy.platform.v1.EventTopic
 	23, // 21: rkcy.platform.v1.rule:extendee -> google.protobuf.FieldOptions
