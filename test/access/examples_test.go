@@ -88,7 +88,9 @@ func TestRPG(t *testing.T) {
 			}},
 			{
 				path: rpgv1.RpgService_CreateOffer_FullMethodName, shows: secret, others: codes.PermissionDenied,
-				request: fixed(&rpgv1.TradeRequest{Lhs: item, Rhs: gold(thora)}),
+				request: func() proto.Message { // one recipient would reach the limit on open offers
+					return &rpgv1.TradeRequest{Lhs: item, Rhs: gold(character(newKey()))}
+				},
 			},
 			{path: rpgv1.RpgService_AcceptOffer_FullMethodName, shows: secret, others: codes.NotFound, request: func() proto.Message {
 				return &rpgv1.AcceptOfferRequest{Id: run(w, rpgv1.RpgServiceCreateOffer(&rpgv1.TradeRequest{Lhs: gold(thora), Rhs: gold(brock)})).GetId()}

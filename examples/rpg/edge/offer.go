@@ -1,6 +1,8 @@
 package edge
 
 import (
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
@@ -26,6 +28,11 @@ func (Game) CreateOffer(tx txn.Tx, in *rpgv1.TradeRequest) (*rpgv1.Offer, error)
 	if err != nil {
 		return nil, err
 	}
+	if tx.Caller().EndUser {
+		if err := checkRoom(tx, lhs.GetOwner(), rhs.GetOwner()); err != nil {
+			return nil, err
+		}
+	}
 	return rpgv1.Offers(tx).Create(&rpgv1.Offer{
 		Id:        tx.NewKey(), // never reused, so the sender cannot replace an offer that is about to be accepted
 		Sender:    lhs.GetOwner(),
@@ -33,6 +40,32 @@ func (Game) CreateOffer(tx txn.Tx, in *rpgv1.TradeRequest) (*rpgv1.Offer, error)
 		Lhs:       &rpgv1.TradeSide{CharacterId: lhs.GetId(), Currency: funds.GetCurrency(), Items: funds.GetItems()},
 		Rhs:       in.GetRhs(),
 	}).Get()
+}
+
+// checkRoom returns an error unless the recipient may get another offer from the sender. The index stays locked until
+// the transaction ends, so concurrent offers cannot exceed the limits together.
+func checkRoom(tx txn.Tx, sender, recipient string) error {
+	offers := rpgv1.Offers(tx)
+	ids, err := offers.ByRecipient(recipient).FirstN(logic.MaxOffersReceived).Get()
+	switch {
+	case err != nil || len(ids) < logic.MaxOffersPerSender:
+		return err
+	case len(ids) == logic.MaxOffersReceived:
+		return txn.Errorf(errcode.FailedPrecondition, "%s has %d open offers, the limit; try again later", recipient, len(ids))
+	}
+	reads := make([]txn.Future[*rpgv1.Offer], len(ids))
+	for i, id := range ids {
+		reads[i] = offers.Read(id)
+	}
+	open, err := txn.All(reads)
+	if err != nil {
+		return err
+	}
+	own := slices.DeleteFunc(open, func(o *rpgv1.Offer) bool { return o.GetSender() != sender })
+	if len(own) >= logic.MaxOffersPerSender {
+		return txn.Errorf(errcode.FailedPrecondition, "you have %d open offers to %s, the limit; cancel one first", len(own), recipient)
+	}
+	return nil
 }
 
 // AcceptOffer deletes an offer and makes its trade, so an offer is accepted at most once. The trade changes the

@@ -2,6 +2,7 @@ package edge_test
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -199,4 +200,35 @@ func TestStaleOfferIsRejected(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOfferIsLimitedInSize(t *testing.T) {
+	var many []*rpgv1.Item
+	for i := range logic.MaxItems {
+		many = append(many, &rpgv1.Item{Id: fmt.Sprintf("%0200d", i)})
+	}
+	m := newMarket(t)
+	for _, items := range [][]*rpgv1.Item{many, {{Id: strings.Repeat("x", logic.MaxOfferBytes)}}} {
+		m.reject("mallory", offer(side("mordred", 0), side("aria", 0, items...)).Step, errcode.InvalidArgument)
+	}
+}
+
+// However many users and characters are involved, the offers that a user receives fit in a live list.
+func TestOffersToOneUserAreLimited(t *testing.T) {
+	m := newMarket(t)
+	m.Put(&rpgv1.Character{Id: "arwen", PlayerId: "alice", Owner: "alice"})
+	var last *rpgv1.Offer
+	for i := range logic.MaxOffersReceived / logic.MaxOffersPerSender {
+		sender := fmt.Sprint("sender", i)
+		m.Put(&rpgv1.Player{Id: sender, Username: sender, Owner: sender}, &rpgv1.Character{Id: sender, PlayerId: sender, Owner: sender})
+		for range logic.MaxOffersPerSender {
+			last = do(m, sender, offer(side(sender, 0), side("aria", 0)))
+		}
+		m.reject(sender, offer(side(sender, 0), side("arwen", 0)).Step, errcode.FailedPrecondition)
+		do(m, sender, offer(side(sender, 0), side("borin", 0)))
+	}
+	fromBob := offer(side("borin", 0), side("arwen", 0))
+	m.reject("bob", fromBob.Step, errcode.FailedPrecondition)
+	do(m, "alice", rpgv1.OfferDelete(last.GetId()))
+	do(m, "bob", fromBob)
 }

@@ -18,7 +18,16 @@ CREATE TABLE offer (
 CREATE INDEX ON offer (sender, id);
 CREATE INDEX ON offer (recipient, id);
 
+-- The lists of index by_recipient of Offer.
+CREATE TABLE offer_by_recipient (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
 -- +goose Down
+DROP TABLE offer_by_recipient;
 DROP TABLE offer;
 ALTER TABLE character DROP COLUMN owner;
 ALTER TABLE player DROP COLUMN owner;

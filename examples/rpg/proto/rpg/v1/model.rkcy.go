@@ -505,6 +505,13 @@ func (c OfferCalls) Delete(id string) txn.Future[*Offer] {
 	return txn.Call(c.tx, OfferDelete(id))
 }
 
+var index_offer_by_recipient = column.NewIndex(new(Offer), 0)
+
+// ByRecipient returns the keys of the Offer instances with the given recipient, ordered by key.
+func (c OfferCalls) ByRecipient(recipient string) concern.Range[string] {
+	return concern.NewRange(c.tx, "offer_by_recipient", index_offer_by_recipient.ValueOf(recipient), func(key string) (string, error) { return key, nil })
+}
+
 // OfferHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Offer) error
@@ -521,6 +528,9 @@ func NewOffer(h OfferHandler) concern.Definition {
 		New:     func() proto.Message { return new(Offer) },
 		KeyOf:   func(m proto.Message) string { return m.(*Offer).GetId() },
 		Mapping: OfferMapping(),
+		Indexes: []concern.Index{
+			{Name: "offer_by_recipient", Value: index_offer_by_recipient.Value, Order: index_offer_by_recipient.Order, Layout: index_offer_by_recipient.Layout()},
+		},
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Offer) error

@@ -51,3 +51,11 @@ CREATE TABLE offer (
 );
 CREATE INDEX ON offer (sender, id);
 CREATE INDEX ON offer (recipient, id);
+
+-- The lists of index by_recipient of Offer.
+CREATE TABLE offer_by_recipient (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
