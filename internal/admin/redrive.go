@@ -157,7 +157,7 @@ type redriver struct {
 }
 
 func (d *redriver) planner() redrivePlanner {
-	return redrivePlanner{router: d.cfg.Router, now: time.Now(), timeout: d.deadline()}
+	return redrivePlanner{router: d.cfg.Router, now: d.cfg.Now(), timeout: d.deadline(), checked: d.in.GetChecked()}
 }
 
 func (d *redriver) deadline() time.Duration {
@@ -251,7 +251,7 @@ func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveI
 	}
 	if d.in.GetDryRun() {
 		note.Sent = true
-		r.applyNote(note, 0, time.Now().UnixMilli())
+		r.applyNote(note, 0, d.cfg.Now().UnixMilli())
 		return item, id, nil
 	}
 	why, err := d.execute(ctx, r, note)
@@ -354,7 +354,7 @@ func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postpo
 // letter older than r. If r must be postponed, awaitPredecessor returns the reason.
 func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter, id txn.ID) (postponed *txn.Error, err error) {
 	state, _, err := d.awaitOutcome(ctx, id, d.deadline()+itemTimeout)
-	switch old := time.Since(time.UnixMilli(earlier.updateMs)) > maxDeadline+itemTimeout; {
+	switch old := d.cfg.Now().Sub(time.UnixMilli(earlier.updateMs)) > maxDeadline+itemTimeout; {
 	case err != nil:
 		return nil, err
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:

@@ -29,9 +29,8 @@ type deadLetter struct {
 	decision *rkcyv1.Redrive
 	// decisionOffset is the offset of the first note.
 	decisionOffset int64
-	// decisionMs is the time of the first note, and updateMs the time of the last note that took
-	// effect.
-	decisionMs, updateMs int64
+	// updateMs is the time of the last note that took effect.
+	updateMs int64
 
 	// visit is the visit that the dead letter contains, or nil if it contains no valid visit.
 	visit *rkcyv1.Visit
@@ -129,7 +128,7 @@ func (r *deadLetter) pending() bool {
 func (r *deadLetter) applyNote(n *rkcyv1.Redrive, offset, timeMs int64) {
 	switch {
 	case r.decision == nil:
-		r.decision, r.decisionOffset, r.decisionMs, r.updateMs = n, offset, timeMs, timeMs
+		r.decision, r.decisionOffset, r.updateMs = n, offset, timeMs
 	case r.unconfirmed() && n.GetSent():
 		r.decision, r.updateMs = proto.CloneOf(r.decision), timeMs
 		r.decision.Sent = true

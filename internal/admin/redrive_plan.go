@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -27,6 +28,7 @@ type redrivePlanner struct {
 	router  *topology.Router
 	now     time.Time
 	timeout time.Duration // timeout of a restarted transaction
+	checked bool          // see RedriveRequest.checked
 }
 
 // delivery holds the records that a redrive sends.
@@ -107,11 +109,17 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 		return reject("the dead letter contains no transaction")
 	}
 	send := p.resend
-	switch {
-	case r.message.GetSource() != "":
-		send = p.toSource
-	case r.message.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED:
+	if r.message.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED {
+		// Leave the redrive a twelfth of the window, as much as a source needs for one call.
+		window, attempt := topology.IdempotencyWindow(p.router.Config()), p.nextAttempt(r)
+		if since := time.UnixMilli(attempt.GetSinceMs()); attempt != nil && p.now.Sub(since) > window-window/12 {
+			return reject("a retry of the request may have taken effect since %s, and its idempotency key may have expired; "+
+				"check that none has, for example with \"txn search\", then redrive with --checked", since.UTC().Format(time.RFC3339))
+		}
 		send = p.restart
+		if r.message.GetSource() != "" {
+			send = p.toSource
+		}
 	}
 	d, err := send(r)
 	if err != nil {
@@ -126,12 +134,30 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	return d, nil
 }
 
+// nextAttempt returns the run that a redrive of r makes, or nil if its request has no idempotency key.
+func (p redrivePlanner) nextAttempt(r *deadLetter) *rkcyv1.RedriveAttempt {
+	t := r.visit.GetTxn()
+	if t.GetIdempotency() == nil && r.message.GetSource() == "" {
+		return nil
+	}
+	last := cmp.Or(r.message.GetAttempt(), t.GetIdempotency().GetRedrive())
+	next := &rkcyv1.RedriveAttempt{Number: last.GetNumber() + 1, SinceMs: cmp.Or(last.GetSinceMs(), t.GetSubmitTimeMs())}
+	switch {
+	case p.checked:
+		next.SinceMs = p.now.UnixMilli()
+	case r.message.GetTxn() != nil: // the transaction has run, so it held its key until it failed
+		next.SinceMs = r.message.GetTimeMs()
+	}
+	return next
+}
+
 // restart resubmits an aborted transaction under a new ID. It keeps the original submit time, and
-// with it the wait-die priority.
+// with it the wait-die priority. It also keeps the idempotency key, so that it does not run if a retry
+// has taken effect, and later retries do not run if it has.
 func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	t := proto.CloneOf(r.visit.GetTxn())
 	id := RedrivenID(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.message.GetTimeMs())
-	t.Id, t.Idempotency, t.NotBeforeMs, t.Pending = id[:], nil, 0, false
+	t.Id, t.NotBeforeMs, t.Pending = id[:], 0, false
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
 	t.Accepted = true
 	t.ReplyTo = &rkcyv1.ReplyTo{} // no edge is waiting for the response, but it can be looked up by ID
@@ -141,11 +167,14 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	if t.Hints = slices.DeleteFunc(t.Hints, (*rkcyv1.Step).GetNewKey); len(t.GetHints()) == 0 && t.GetCall().GetFunction() != "" {
 		t.Hints = []*rkcyv1.Step{protocol.Home(t, p.router)}
 	}
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
-	concern, key := protocol.Instance(v)
+	v := &rkcyv1.Visit{Txn: t, Attempt: 1, CheckIdempotency: t.GetIdempotency() != nil}
+	concern, key := p.destination(v)
 	topic, partition, err := p.router.Route(concern, key)
 	if err != nil {
 		return nil, txn.AsError(err)
+	}
+	if v.GetCheckIdempotency() {
+		t.Idempotency.Coordinator, t.Idempotency.Redrive = &rkcyv1.Participant{Topic: topic, Partition: partition}, p.nextAttempt(r)
 	}
 	for _, s := range protocol.Named(t, nil) {
 		if _, _, err := p.router.Route(s.GetConcern(), s.GetKey()); err != nil {
@@ -160,6 +189,14 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 		records: []record.Record{p.withSequence(r, record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
 		id:      id, isNew: true,
 	}, nil
+}
+
+// destination returns the Concern and the routing key of the partition that must process a visit.
+func (p redrivePlanner) destination(v *rkcyv1.Visit) (concern, key string) {
+	if v.GetCheckIdempotency() {
+		return p.router.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
+	}
+	return protocol.Instance(v)
 }
 
 // resend sends a previously unreadable record, unchanged, to the partition that now owns its key.
@@ -177,9 +214,7 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 	switch {
 	case r.visit != nil:
 		out.id = txn.ID(r.visit.GetTxn().GetId())
-		if concern, key = protocol.Instance(r.visit); r.visit.GetCheckIdempotency() {
-			concern, key = p.router.IdempotencyCoordinator(), protocol.CoordinatorKey(r.visit.GetTxn().GetIdempotency().GetKey())
-		}
+		concern, key = p.destination(r.visit)
 	case r.other.GetOutcome() != nil:
 		key = protocol.CoordinatorKey(r.other.GetOutcome().GetKey())
 	case r.other.GetRelated() != nil:
@@ -210,7 +245,7 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 // source records, from which the source processes it again.
 func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 	q := proto.CloneOf(r.message)
-	q.TimeMs = r.decisionMs // the source cannot have submitted the redriven record before this time
+	q.Attempt = p.nextAttempt(r)
 	value, err := proto.Marshal(q)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)

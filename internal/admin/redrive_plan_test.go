@@ -38,7 +38,7 @@ func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	t := &rkcyv1.Transaction{
 		Id: id[:], SubmitTimeMs: 1000 + after, DeadlineMs: 2000, EffectiveTimeMs: 1000, NotBeforeMs: 1500,
 		ReplyTo: &rkcyv1.ReplyTo{Partition: 2, Edge: 7}, Headers: map[string]string{"traceparent": "x"},
-		Idempotency: &rkcyv1.Idempotency{Key: "k", Fingerprint: []byte("f")}, Call: &rkcyv1.Step{Function: "Append", Payload: []byte(strings.Join(on, " "))},
+		Call: &rkcyv1.Step{Function: "Append", Payload: []byte(strings.Join(on, " "))},
 	}
 	for _, at := range on {
 		concern, key, _ := strings.Cut(at, "/")
@@ -127,8 +127,57 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 			t.Errorf("%s: %v", name, v)
 		}
 	}
-	if len(was.GetHints()) != 3 || was.GetIdempotency() == nil {
+	if len(was.GetHints()) != 3 {
 		t.Error("the record itself was changed")
+	}
+}
+
+// A redrive keeps its key, and is refused if the record of a successful retry may have expired.
+func TestKeyedTransactionRestartsAtCoordinator(t *testing.T) {
+	p := testPlan()
+	restart := func(q *rkcyv1.DeadLetter) *rkcyv1.Transaction {
+		t.Helper()
+		s, why := p.prepare(newDeadLetter("alpha", 9, q))
+		if why != nil {
+			t.Fatal(why)
+		}
+		pr := &rkcyv1.ProcessRecord{}
+		if err := proto.Unmarshal(s.records[0].Value, pr); err != nil {
+			t.Fatal(err)
+		}
+		topic, partition, _ := p.router.Route("beta", protocol.CoordinatorKey("k"))
+		key := pr.GetVisit().GetTxn().GetIdempotency()
+		if at := s.records[0]; at.Topic != topic || at.Partition != partition || !pr.GetVisit().GetCheckIdempotency() ||
+			key.GetKey() != "k" || key.GetCoordinator().GetTopic() != topic {
+			t.Fatalf("%v goes to %s[%d]", pr, at.Topic, at.Partition)
+		}
+		return pr.GetVisit().GetTxn()
+	}
+	original := transaction(0, "alpha/a")
+	original.Idempotency = &rkcyv1.Idempotency{Key: "k", Fingerprint: []byte("f")}
+	first := restart(abortedLetter(original))
+	second := restart(abortedLetter(first))
+	if got := second.GetIdempotency().GetRedrive(); got.GetNumber() != 2 || got.GetSinceMs() != deadLetterTime.UnixMilli() {
+		t.Errorf("the second redrive is %v", got)
+	}
+	if a, b, c := protocol.RequestKey(original), protocol.RequestKey(first), protocol.RequestKey(second); a == b || b == c {
+		t.Errorf("the runs share the keys of their external calls: %s, %s, %s", a, b, c)
+	}
+
+	p.now = deadLetterTime.Add(23 * time.Hour)
+	neverRan := &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: p.now.UnixMilli(),
+		Value: visitRecord(t, &rkcyv1.Visit{Txn: original, Attempt: 1, CheckIdempotency: true}),
+	}
+	for _, q := range []*rkcyv1.DeadLetter{abortedLetter(original), neverRan} {
+		p.checked = false
+		if _, why := p.prepare(newDeadLetter("alpha", 9, q)); why == nil || !strings.Contains(why.Message, "--checked") {
+			t.Errorf("got %v, want a refusal that names --checked", why)
+		}
+		p.checked = true
+		if got := restart(q).GetIdempotency().GetRedrive(); got.GetSinceMs() != p.now.UnixMilli() {
+			t.Errorf("the checked redrive is %v", got)
+		}
 	}
 }
 
@@ -175,6 +224,7 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 	p := testPlan()
 	own := transaction(0, "alpha/a", "beta/b")
+	own.Idempotency = &rkcyv1.Idempotency{Key: "k"}
 	id := txn.NewID()
 	one := func(concern, key string) []record.TopicPartition {
 		topic, partition, err := p.router.Route(concern, key)

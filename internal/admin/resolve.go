@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -438,7 +439,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		if _, err := fmt.Sscanf(choice, commitFormat, &attempt); err != nil {
 			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", choice, err)
 		}
-		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost")
+		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost").With(errdetail.Outcome, errdetail.OutcomeKept)
 		r.decision.End(attempt, &rkcyv1.Marker{Attempt: attempt, ReadEpoch: change.GetReadEpoch()})
 	case r.saga:
 		r.decision.End(attempt)
@@ -447,7 +448,8 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	}
 	// This error keeps the idempotency key in use, so that a retry of the request cannot repeat the saga's steps.
 	if r.saga && (r.chosenCommit || r.stored.pending+len(r.stored.changes) > 0 || !r.stored.retained) {
-		failure = txn.Errorf(errcode.FailedPrecondition, "an operator ended the saga, whose progress was lost; its completed steps may not have been undone")
+		failure = txn.Errorf(errcode.FailedPrecondition, "an operator ended the saga, whose progress was lost; its completed steps may not have been undone").
+			With(errdetail.Outcome, errdetail.OutcomeKept)
 		r.addEvidence("the saga cannot continue, and its completed steps are not undone")
 	}
 	if r.saga && len(r.unproven()) > 0 {

@@ -63,6 +63,7 @@ type request struct {
 	accepted  bool
 	// key is the idempotency key, and the other field is the request's fingerprint.
 	key, print string
+	redrive    *rkcyv1.RedriveAttempt
 	// require is a precondition on the subject of the transaction.
 	require *txn.Precondition
 }
@@ -97,6 +98,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: r.key, Fingerprint: []byte(r.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
+			Redrive: r.redrive,
 		}
 		v.CheckIdempotency = true
 	}

@@ -70,7 +70,8 @@ func (k *keyCoordinator) evict() {
 }
 
 // find returns the record of a key, or nil if the key is new.
-func (k *keyCoordinator) find(p *partition, key string, digest idempotency.Digest) (*rkcyv1.IdempotencyRecord, *txn.Error) {
+func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest idempotency.Digest) (*rkcyv1.IdempotencyRecord, *txn.Error) {
+	key := want.GetKey()
 	if rec := p.keys.running.Find(key); rec != nil {
 		return rec, nil
 	}
@@ -91,7 +92,7 @@ func (k *keyCoordinator) find(p *partition, key string, digest idempotency.Diges
 	case lookup.Found[key] != nil:
 		return lookup.Found[key], nil
 	}
-	if ms, ok := idempotency.Timestamp(key); ok && ms < lookup.Since.UnixMilli() {
+	if ms, ok := idempotency.Timestamp(key); ok && ms < lookup.Since.UnixMilli() && want.GetRedrive() == nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; check whether the request took effect, then use a new key",
 			key, time.UnixMilli(ms).UTC().Format(time.RFC3339), lookup.Since.UTC().Format(time.RFC3339)).
@@ -106,7 +107,7 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 	t := v.GetTxn()
 	want := t.GetIdempotency()
 	digest := idempotency.DigestOf(want.GetKey())
-	rec, err := k.find(p, want.GetKey(), digest)
+	rec, err := k.find(p, want, digest)
 	known := bytes.Equal(rec.GetTxnId(), t.GetId()) || slices.ContainsFunc(rec.GetWaiters(), func(w *rkcyv1.WaitingRetry) bool {
 		return bytes.Equal(w.GetTxnId(), t.GetId())
 	})
@@ -120,12 +121,21 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 		k.reject(p, v, err)
 	case want.GetProbe() && (rec == nil || bytes.Equal(rec.GetFingerprint(), want.GetFingerprint())):
 		k.out.reply(t.GetReplyTo(), probeResponse(rec, t.GetId()), nil)
-	case rec == nil:
+	case rec == nil, supersedes(want, rec):
 		return k.begin(p, v, digest)
 	default:
 		k.repeat(p, v, rec)
 	}
 	return nil
+}
+
+// supersedes reports whether a request is a redrive that runs although its key has the record rec. That record must be
+// the failure of an earlier run, which had no effect. Lookups return the newest record of a key, so once the redrive
+// has ended, all repeats of the request get its outcome.
+func supersedes(want *rkcyv1.Idempotency, rec *rkcyv1.IdempotencyRecord) bool {
+	failure := rec.GetOutcome().GetError()
+	return want.GetRedrive().GetNumber() > rec.GetRedrive() && !want.GetProbe() && failure != nil &&
+		!errdetail.KeptEffects(failure.GetDetails()) && failure.GetDetails()[errdetail.Outcome] != errdetail.OutcomeUnknown
 }
 
 // begin records a new key and returns the first visit of its transaction, or nil if it is rejected.
@@ -158,7 +168,7 @@ func runningRecord(v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
 	key := v.GetTxn().GetIdempotency()
 	return &rkcyv1.IdempotencyRecord{
 		Key: key.GetKey(), Fingerprint: key.GetFingerprint(), Signature: key.GetSignature(), TxnId: v.GetTxn().GetId(), Accepted: protocol.IsAccepted(v),
-		Saga: v.GetTxn().GetMode() == rkcyv1.Mode_MODE_SAGA,
+		Saga: v.GetTxn().GetMode() == rkcyv1.Mode_MODE_SAGA, Redrive: key.GetRedrive().GetNumber(),
 	}
 }
 
@@ -232,8 +242,11 @@ func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
 // mayHaveExpired reports whether t took more than half of the idempotency window to reach its
 // coordinator partition. If so, the record of an earlier request with the same key may have expired
 // in the meantime. It returns false for keys with a timestamp, which the find method checks
-// exactly.
+// exactly. A redrive states since when records must have been kept.
 func (k *keyCoordinator) mayHaveExpired(t *rkcyv1.Transaction) bool {
+	if redrive := t.GetIdempotency().GetRedrive(); redrive != nil {
+		return k.env.nowMs-redrive.GetSinceMs() > k.env.cfg.IdempotencyWindow().Milliseconds()
+	}
 	_, exact := idempotency.Timestamp(t.GetIdempotency().GetKey())
 	return !exact && k.env.nowMs-t.GetSubmitTimeMs() > k.env.cfg.IdempotencyWindow().Milliseconds()/2
 }
@@ -281,6 +294,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	}
 	p.touched = true
 	done := &rkcyv1.IdempotencyRecord{Key: rec.GetKey(), Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(), Outcome: response}
+	done.Redrive = rec.GetRedrive()
 	for i, w := range rec.GetWaiters() {
 		if k.out.mustPause() {
 			rest := proto.CloneOf(rec)
@@ -296,7 +310,8 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	}
 	if mayBeLarge(response) && proto.Size(response) > maxOutcomeBytes {
 		done.Outcome = &rkcyv1.Response{TxnId: rec.GetTxnId(), Submitter: response.GetSubmitter(), Error: txn.Errorf(errcode.FailedPrecondition,
-			"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).ToProto()}
+			"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).
+			With(errdetail.Outcome, errdetail.OutcomeKept).ToProto()}
 	}
 	if response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
 		running.Replace(done) // keep the record mutable, because a retried saga reports a second outcome

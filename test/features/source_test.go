@@ -21,7 +21,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // wages is a platform file with sources that pay a character for each record.
@@ -445,34 +444,57 @@ func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
 	}
 }
 
-// A redrive that failed before its first transaction has no idempotency record. It must not be
-// submitted again after a reset, because a later redrive may have taken effect.
-func TestSourceDoesNotRepeatRedrivesAfterReset(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a platform for one rare case")
-	}
+// A record takes effect once, although it is redriven through several dead letters, and both it and its redrives
+// are read again.
+func TestRedrivenSourceRecordTakesEffectOnce(t *testing.T) {
 	t.Parallel()
 	w := newSourceWorld(t)
 	redrives := record.TopicPartition{Topic: w.cfg.Names().SourceTopic()}
-	redrive := func(sequence uint64) {
+	redriveAll := func(want int) {
 		t.Helper()
-		value, err := proto.Marshal(&rkcyv1.DeadLetter{Source: "wages", Topic: w.tp.Topic, Value: []byte(payment), TimeMs: time.Now().UnixMilli()})
-		if err != nil {
-			t.Fatal(err)
+		out, err := w.operator.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
+		if err != nil || strings.Count(redriven(out), "redriven") != want {
+			t.Fatalf("got %v, %v; want %d redrives", out, err, want)
 		}
-		w.deliver(record.Record{Topic: redrives.Topic, Value: value, Writer: 1, Sequence: sequence})
 	}
+	setFormat := func(format string) {
+		t.Helper()
+		w.whilePaused(func() {
+			w.cfg.Sources[0].Format = &format
+			update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
+			if err == nil {
+				_, err = update.Apply(t.Context(), "test")
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		})
+	}
+
+	// After a panic, both the processor and the source write a dead letter.
+	w.broken.Store(true)
+	w.pay(1)
+	w.reaches(w.tp, 1)
+	w.broken.Store(false)
+	redriveAll(2)
+	w.reaches(redrives, 1)
+	w.wantGold(w.game, 101, 100)
+
+	// A record that cannot be decoded leaves no idempotency record.
+	setFormat("protobuf")
+	w.pay(1)
+	w.reaches(w.tp, 2)
+	setFormat("json")
+	redriveAll(1)
+	w.reaches(redrives, 2)
+	w.wantGold(w.game, 102, 100)
+
 	w.whilePaused(func() {
-		redrive(1) // like the failed redrive, it has no idempotency record and would now succeed
+		kafkatest.ResetOffset(t, w.stream, w.group, w.tp, 0)
 		kafkatest.ResetOffset(t, w.stream, w.group, redrives, 0)
 	})
-	w.reaches(redrives, 1)
-	w.wantGold(w.game, 100, 100)
-	list, err := w.operator.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
-	if letters := list.GetDeadLetters(); err != nil || len(letters) != 1 || letters[0].GetDisposition() != "uncertain" || !strings.Contains(letters[0].GetReason(), "lost or reset") {
-		t.Errorf("got %v, %v; want one uncertain dead letter", list, err)
-	}
-	redrive(2)
+	w.reaches(w.tp, 2)
 	w.reaches(redrives, 2)
-	w.wantGold(w.game, 101, 100)
+	redriveAll(0)
+	w.wantGold(w.game, 102, 100)
 }

@@ -55,7 +55,7 @@ type world struct {
 	// client submits transactions that the game's edge does not offer.
 	client *txnclient.Client
 	// While closed is true, CreditFunds fails, and each failure advances the clock by 10 s to skip
-	// the backoff between compensation attempts. While broken is true, CreditFunds panics.
+	// the backoff between compensation attempts. While broken is true, CreditFunds and Fund panic.
 	closed, broken atomic.Bool
 	// While changed is true, the subscription saga makes other calls than it has recorded.
 	changed atomic.Bool
@@ -78,6 +78,13 @@ func (g gate) CreditFunds(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Fu
 		return nil, txn.Errorf(errcode.FailedPrecondition, "the gate is closed")
 	}
 	return g.Character.CreditFunds(ctx, to, in)
+}
+
+func (g gate) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) (*rpgv1.Character, error) {
+	if g.world.broken.Load() {
+		panic("out of order")
+	}
+	return g.Character.Fund(ctx, to, in)
 }
 
 func newWorld(t testing.TB) *world {

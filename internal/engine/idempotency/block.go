@@ -58,6 +58,7 @@ func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord) error {
 	}
 	w.End(start)
 	w.Data(12, en.GetSignature())
+	w.Number(20, uint64(en.GetRedrive()))
 	b.scratch, b.entries = w.Bytes, protowire.AppendBytes(b.entries, w.Bytes)
 	ms, ok := Timestamp(en.GetKey())
 	if !ok {

@@ -21,11 +21,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -38,10 +37,6 @@ const (
 	maxInFlight = 256
 	// commitInterval is the interval between offset commits while no records arrive.
 	commitInterval = time.Second
-	// unknownAttemptMs is a sentinel for the time of a record's first attempt, in Unix milliseconds. It marks a
-	// record of the redrive topic that may already have been processed, because the source's offset in that topic
-	// was lost or reset. Such a record is dead-lettered instead of submitted.
-	unknownAttemptMs = 0
 )
 
 // ServeSources processes the records of the published sources until ctx is done.
@@ -393,23 +388,19 @@ func (s *source) call(t *job) {
 		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
 		ContentType: contentTypeOf(t.Headers),
 	}
-	// The key includes the timestamp because offsets are reused if the topic is recreated.
-	key, firstAttempt := fmt.Sprintf("%s/%d/%d/%d", t.Topic, t.Partition, t.Offset, t.Time.UnixMilli()), t.firstAttempt
+	letter.Attempt = &rkcyv1.RedriveAttempt{SinceMs: t.firstAttempt.UnixMilli()}
 	if t.Topic == s.names.SourceTopic() {
 		if proto.Unmarshal(t.Value, letter) != nil || letter.GetSource() != s.GetName() || t.Sequence == 0 {
 			return
 		}
-		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Sequence) // the key stays the same even if the redrive wrote the record twice
-		if sent := time.UnixMilli(letter.GetTimeMs()); sent.Before(firstAttempt) {
-			firstAttempt = sent
-		}
+		ctx = txnctx.WithRedrive(ctx, letter.GetAttempt())
 	}
+	// A redrive has the key of the original record, so only one of them can take effect. The key includes the
+	// timestamp because offsets are reused if the topic is recreated.
+	key := fmt.Sprintf("%s/%d/%d/%d", letter.GetTopic(), letter.GetPartition(), letter.GetOffset(), letter.GetRecordTimeMs())
+	firstAttempt := time.UnixMilli(letter.GetAttempt().GetSinceMs())
 	body, asJSON, err := extractRequest(letter.GetValue(), letter.GetContentType(), s.GetFormat() == "json")
 	var txnIDs string
-	if t.firstAttempt.UnixMilli() == unknownAttemptMs {
-		err = gateway.StatusOf(txn.Errorf(errcode.DataLoss, "the source's offset in the redrive topic was lost or reset, so the outcome of this redrive is unknown").
-			With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()
-	}
 	if err == nil {
 		txnIDs, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSource, Name: s.GetName(), Role: auth.Submitter}, asJSON, firstAttempt,
 			&edgev1.Envelope{Method: s.GetMethod(), Body: body, IdempotencyKey: key})
@@ -424,9 +415,9 @@ func (s *source) call(t *job) {
 		s.runner.Logger.Error("cannot encode a dead letter; the source record is lost", "source", s.GetName(), "record", key, "error", err)
 		return
 	}
-	// Derive the writer ID from the source record alone. If this dead letter is written twice, both copies
+	// Derive the writer ID from the source record and the attempt. If this dead letter is written twice, both copies
 	// then have the same writer ID and sequence number, and readers drop the second.
-	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
+	writer := sha256.Sum256(fmt.Appendf(nil, "%s/%s/%d", s.GetName(), key, letter.GetAttempt().GetNumber()))
 	rec := record.Record{
 		Topic: s.names.DeadLetterTopic(s.runner.deadLetterConcern()), Key: letter.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}

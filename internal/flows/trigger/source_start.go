@@ -84,10 +84,8 @@ func (s *source) start(ctx context.Context) error {
 // must not start.
 //
 // s.guard does not check the offsets of the redrive topic. If the group's offset there is missing or was reset
-// by a tool, the source reads that topic from the beginning, and dead-letters the existing records with an
-// unknown outcome instead of submitting them. Submitting them again would be unsafe despite their idempotency
-// keys: a redrive that failed before its first transaction left no idempotency record, so it would run now,
-// although a later redrive of the same source record may have succeeded.
+// by a tool, the source reads that topic from the beginning. That is safe, because a redrive has the idempotency
+// key of its original, and says from when that key must have been remembered.
 func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partition, map[record.TopicPartition]error, error) {
 	committed, err := s.group.Committed(ctx, s.assigned)
 	if err != nil {
@@ -128,7 +126,7 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partiti
 			p.next = max(p.next, lows[tp])
 			p.from = p.next
 		default:
-			p.from, p.next, p.until, p.firstAttempt = lows[tp], lows[tp], ends[tp], time.UnixMilli(unknownAttemptMs)
+			p.from, p.next = lows[tp], lows[tp]
 		}
 		parts[tp] = p
 	}

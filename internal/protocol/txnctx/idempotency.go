@@ -31,6 +31,8 @@ type Request struct {
 	key         string
 	branch      string // key prefix set by WithBranch; empty outside a branch
 	fingerprint []byte // if nil, computed from each transaction
+	// redrive is nil unless the request is the redrive of a dead letter.
+	redrive *rkcyv1.RedriveAttempt
 
 	// mu guards the three maps.
 	mu       sync.Mutex
@@ -57,15 +59,23 @@ type Request struct {
 
 type requestKey struct{}
 
-func newRequest(key, branch string, fingerprint []byte) *Request {
-	return &Request{key: key, branch: branch, fingerprint: fingerprint, turn: make(chan struct{}, 1)}
+func newRequest(key, branch string, fingerprint []byte, redrive *rkcyv1.RedriveAttempt) *Request {
+	return &Request{key: key, branch: branch, fingerprint: fingerprint, redrive: redrive, turn: make(chan struct{}, 1)}
+}
+
+type redriveKey struct{}
+
+// WithRedrive returns a context in which WithKey starts a redrive of the request that has the key.
+func WithRedrive(ctx context.Context, attempt *rkcyv1.RedriveAttempt) context.Context {
+	return context.WithValue(ctx, redriveKey{}, attempt)
 }
 
 // WithKey returns a context for a request with the given idempotency key, which must be valid. The key is scoped to the
 // Caller in ctx. The fingerprint identifies the request's content, so that reuse of the key for a different request can
 // be detected. If it is nil, a fingerprint is computed from each transaction.
 func WithKey(ctx context.Context, key string, fingerprint []byte) context.Context {
-	return context.WithValue(ctx, requestKey{}, newRequest(scoped(CallerOf(ctx), key), "", fingerprint))
+	redrive, _ := ctx.Value(redriveKey{}).(*rkcyv1.RedriveAttempt)
+	return context.WithValue(ctx, requestKey{}, newRequest(scoped(CallerOf(ctx), key), "", fingerprint, redrive))
 }
 
 // scoped returns the form in which the idempotency key of c is stored. A caller that uses the same key as another can
@@ -106,7 +116,7 @@ func WithBranch(ctx context.Context, name string) context.Context {
 			r.branches = map[string]*Request{}
 		}
 		sum := sha256.Sum256([]byte(r.branch + "/" + name))
-		r.branches[name] = newRequest(r.key, hex.EncodeToString(sum[:16])+".", r.fingerprint)
+		r.branches[name] = newRequest(r.key, hex.EncodeToString(sum[:16])+".", r.fingerprint, r.redrive)
 	}
 	return context.WithValue(ctx, requestKey{}, r.branches[name])
 }
@@ -124,7 +134,7 @@ func RequestOf(ctx context.Context) *Request {
 // the suffix. The first write uses the request's key unchanged, unless that key contains "#" or the
 // write is in a branch. Suffixes never contain "#", so different requests never share a record.
 func (r *Request) record(t *rkcyv1.Transaction, suffix string) (*rkcyv1.Idempotency, error) {
-	out := &rkcyv1.Idempotency{Key: r.key, Fingerprint: r.fingerprint}
+	out := &rkcyv1.Idempotency{Key: r.key, Fingerprint: r.fingerprint, Redrive: r.redrive}
 	if suffix != "1" || r.branch != "" || strings.Contains(r.key, "#") {
 		out.Key += "#" + r.branch + suffix
 	}

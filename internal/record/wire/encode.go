@@ -228,7 +228,7 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 }
 
 func (w *Writer) idempotency(m *rkcyv1.Idempotency) {
-	if w.unusual(m, m.Coordinator == nil || m.Probe || !utf8.ValidString(m.Key)) {
+	if w.unusual(m, m.Coordinator == nil || m.Probe || m.Redrive != nil || !utf8.ValidString(m.Key)) {
 		return
 	}
 	w.Text(1, m.Key)

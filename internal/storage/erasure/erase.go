@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -279,7 +280,8 @@ func (p *platform) remove(ctx context.Context, r Request, result *Result) error 
 func erasedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
 	erased := txnlog.Erased(r)
 	if erased.GetError() == nil {
-		erased.Error = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").ToProto()
+		erased.Error = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").
+			With(errdetail.Outcome, errdetail.OutcomeKept).ToProto()
 	}
 	return erased
 }

@@ -10,8 +10,11 @@ const (
 	OriginalTxnID = "original_txn_id"
 	// Outcome is set to OutcomeUnknown if the transaction may or may not have taken effect.
 	Outcome = "outcome"
-	// OutcomeUnknown is the value of Outcome.
+	// OutcomeUnknown is a value of Outcome.
 	OutcomeUnknown = "unknown"
+	// OutcomeKept is the value of Outcome if the transaction took effect, and the error stands in for a response that
+	// is no longer available.
+	OutcomeKept = "kept"
 	// Concern is the Concern of the step that failed.
 	Concern = "concern"
 	// Key is the instance key of the step that failed.
@@ -73,7 +76,7 @@ const (
 // KeptEffects reports whether a transaction that failed with the given error details left effects
 // behind. Running it again would repeat those effects.
 func KeptEffects(details map[string]string) bool {
-	return details[Saga] == SagaStuck || details[Kept] != ""
+	return details[Saga] == SagaStuck || details[Kept] != "" || details[Outcome] == OutcomeKept
 }
 
 // Plan is the key of a detail that marks an error as the result of txn.WithExplain. Such an error does

@@ -1113,7 +1113,9 @@ type Idempotency struct {
 	// If true, the request only looks up the key: the response contains the ID and the signature of
 	// the transaction that first used it. The transaction does not run, and no idempotency record is
 	// created.
-	Probe         bool `protobuf:"varint,9,opt,name=probe,proto3" json:"probe,omitempty"`
+	Probe bool `protobuf:"varint,9,opt,name=probe,proto3" json:"probe,omitempty"`
+	// Set if the request is the redrive of a dead letter.
+	Redrive       *RedriveAttempt `protobuf:"bytes,10,opt,name=redrive,proto3" json:"redrive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1183,6 +1185,71 @@ func (x *Idempotency) GetProbe() bool {
 	return false
 }
 
+func (x *Idempotency) GetRedrive() *RedriveAttempt {
+	if x != nil {
+		return x.Redrive
+	}
+	return nil
+}
+
+// RedriveAttempt describes one run of a request that has an idempotency key. All runs use that key, so
+// at most one of them takes effect.
+type RedriveAttempt struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0 for the original request, 1 for the redrive of its dead letter, and so on. A run replaces the
+	// stored failure of a run with a lower number, provided that the failure had no effect.
+	Number uint32 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// No run had taken effect before this time, in Unix ms. For one idempotency window from then, a
+	// missing idempotency record proves that none has.
+	SinceMs       int64 `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RedriveAttempt) Reset() {
+	*x = RedriveAttempt{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RedriveAttempt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RedriveAttempt) ProtoMessage() {}
+
+func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RedriveAttempt.ProtoReflect.Descriptor instead.
+func (*RedriveAttempt) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RedriveAttempt) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *RedriveAttempt) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
 // StepResult is the result of one step.
 type StepResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1204,7 +1271,7 @@ type StepResult struct {
 
 func (x *StepResult) Reset() {
 	*x = StepResult{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1283,7 @@ func (x *StepResult) String() string {
 func (*StepResult) ProtoMessage() {}
 
 func (x *StepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1296,7 @@ func (x *StepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepResult.ProtoReflect.Descriptor instead.
 func (*StepResult) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StepResult) GetValue() []byte {
@@ -1286,7 +1353,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1298,7 +1365,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1311,7 +1378,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Participant) GetTopic() string {
@@ -1375,7 +1442,7 @@ type Visit struct {
 
 func (x *Visit) Reset() {
 	*x = Visit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1387,7 +1454,7 @@ func (x *Visit) String() string {
 func (*Visit) ProtoMessage() {}
 
 func (x *Visit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1400,7 +1467,7 @@ func (x *Visit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Visit.ProtoReflect.Descriptor instead.
 func (*Visit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Visit) GetTxn() *Transaction {
@@ -1534,7 +1601,7 @@ type Saga struct {
 
 func (x *Saga) Reset() {
 	*x = Saga{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1546,7 +1613,7 @@ func (x *Saga) String() string {
 func (*Saga) ProtoMessage() {}
 
 func (x *Saga) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1559,7 +1626,7 @@ func (x *Saga) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saga.ProtoReflect.Descriptor instead.
 func (*Saga) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Saga) GetSteps() []*Step {
@@ -1629,7 +1696,7 @@ type SentMarker struct {
 
 func (x *SentMarker) Reset() {
 	*x = SentMarker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1641,7 +1708,7 @@ func (x *SentMarker) String() string {
 func (*SentMarker) ProtoMessage() {}
 
 func (x *SentMarker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1654,7 +1721,7 @@ func (x *SentMarker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SentMarker.ProtoReflect.Descriptor instead.
 func (*SentMarker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SentMarker) GetTo() *Participant {
@@ -1684,7 +1751,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1696,7 +1763,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1709,7 +1776,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Cancel) GetTxnId() []byte {
@@ -1736,7 +1803,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1748,7 +1815,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1761,7 +1828,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Retry) GetTxnId() []byte {
@@ -1782,7 +1849,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +1861,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +1874,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Outcome) GetKey() string {
@@ -1845,7 +1912,7 @@ type Related struct {
 
 func (x *Related) Reset() {
 	*x = Related{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1857,7 +1924,7 @@ func (x *Related) String() string {
 func (*Related) ProtoMessage() {}
 
 func (x *Related) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1870,7 +1937,7 @@ func (x *Related) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Related.ProtoReflect.Descriptor instead.
 func (*Related) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Related) GetParent() string {
@@ -1928,7 +1995,7 @@ type RelatedInstance struct {
 
 func (x *RelatedInstance) Reset() {
 	*x = RelatedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +2007,7 @@ func (x *RelatedInstance) String() string {
 func (*RelatedInstance) ProtoMessage() {}
 
 func (x *RelatedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,7 +2020,7 @@ func (x *RelatedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelatedInstance.ProtoReflect.Descriptor instead.
 func (*RelatedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RelatedInstance) GetConcern() string {
@@ -1991,7 +2058,7 @@ type Marker struct {
 
 func (x *Marker) Reset() {
 	*x = Marker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2070,7 @@ func (x *Marker) String() string {
 func (*Marker) ProtoMessage() {}
 
 func (x *Marker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2083,7 @@ func (x *Marker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Marker.ProtoReflect.Descriptor instead.
 func (*Marker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Marker) GetTxnId() []byte {
@@ -2068,7 +2135,7 @@ type ProcessRecord struct {
 
 func (x *ProcessRecord) Reset() {
 	*x = ProcessRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2147,7 @@ func (x *ProcessRecord) String() string {
 func (*ProcessRecord) ProtoMessage() {}
 
 func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2160,7 @@ func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessRecord.ProtoReflect.Descriptor instead.
 func (*ProcessRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ProcessRecord) GetKind() isProcessRecord_Kind {
@@ -2253,7 +2320,7 @@ type End struct {
 
 func (x *End) Reset() {
 	*x = End{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2265,7 +2332,7 @@ func (x *End) String() string {
 func (*End) ProtoMessage() {}
 
 func (x *End) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2278,7 +2345,7 @@ func (x *End) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use End.ProtoReflect.Descriptor instead.
 func (*End) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *End) GetTxnId() []byte {
@@ -2305,7 +2372,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2384,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2397,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2365,7 +2432,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2377,7 +2444,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2390,7 +2457,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -2413,7 +2480,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2492,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2505,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2464,7 +2531,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2543,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2556,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2538,7 +2605,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2550,7 +2617,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2563,7 +2630,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -2605,7 +2672,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2684,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2697,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -2697,7 +2764,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2709,7 +2776,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2722,7 +2789,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -2774,7 +2841,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2786,7 +2853,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2799,7 +2866,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -2864,7 +2931,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +2943,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +2956,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -2915,7 +2982,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +2994,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3007,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -3023,7 +3090,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3035,7 +3102,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3048,7 +3115,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -3079,7 +3146,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3091,7 +3158,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3104,7 +3171,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -3139,7 +3206,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3218,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3231,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -3222,7 +3289,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3234,7 +3301,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3247,7 +3314,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -3347,7 +3414,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3426,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3439,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Event) GetType() string {
@@ -3424,7 +3491,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3503,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3516,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3523,7 +3590,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3535,7 +3602,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3548,7 +3615,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -3589,14 +3656,16 @@ type IdempotencyRecord struct {
 	// cannot make it fail.
 	Accepted bool `protobuf:"varint,13,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	// True if the running transaction is a saga, which commits changes before it has an outcome.
-	Saga          bool `protobuf:"varint,14,opt,name=saga,proto3" json:"saga,omitempty"`
+	Saga bool `protobuf:"varint,14,opt,name=saga,proto3" json:"saga,omitempty"`
+	// RedriveAttempt.number of the transaction.
+	Redrive       uint32 `protobuf:"varint,20,opt,name=redrive,proto3" json:"redrive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3677,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3690,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -3680,6 +3749,13 @@ func (x *IdempotencyRecord) GetSaga() bool {
 	return false
 }
 
+func (x *IdempotencyRecord) GetRedrive() uint32 {
+	if x != nil {
+		return x.Redrive
+	}
+	return 0
+}
+
 // IdempotencyBlock holds idempotency records of ended transactions.
 type IdempotencyBlock struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3702,7 +3778,7 @@ type IdempotencyBlock struct {
 
 func (x *IdempotencyBlock) Reset() {
 	*x = IdempotencyBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3790,7 @@ func (x *IdempotencyBlock) String() string {
 func (*IdempotencyBlock) ProtoMessage() {}
 
 func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +3803,7 @@ func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBlock.ProtoReflect.Descriptor instead.
 func (*IdempotencyBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *IdempotencyBlock) GetDigests() []byte {
@@ -3791,7 +3867,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3803,7 +3879,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +3892,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -3858,7 +3934,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3870,7 +3946,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3883,7 +3959,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -3922,7 +3998,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4010,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4023,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4153,7 +4229,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4165,7 +4241,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4178,7 +4254,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4290,7 +4366,7 @@ type Suspect struct {
 
 func (x *Suspect) Reset() {
 	*x = Suspect{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4302,7 +4378,7 @@ func (x *Suspect) String() string {
 func (*Suspect) ProtoMessage() {}
 
 func (x *Suspect) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4315,7 +4391,7 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
 func (*Suspect) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Suspect) GetTxnId() []byte {
@@ -4369,7 +4445,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4457,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4470,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4486,7 +4562,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4498,7 +4574,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4511,7 +4587,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -4689,7 +4765,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4777,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4790,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -4765,14 +4841,16 @@ type DeadLetter struct {
 	// If a handler or function failed, the calls that its transaction had made, in the form of Step.calls.
 	Calls []*Step `protobuf:"bytes,14,rep,name=calls,proto3" json:"calls,omitempty"`
 	// The content-type header of a source's record, which determines how value is decoded.
-	ContentType   string `protobuf:"bytes,15,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
+	ContentType string `protobuf:"bytes,15,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
+	// For a source's record, the run that failed. In the topic of redriven source records, the run to make.
+	Attempt       *RedriveAttempt `protobuf:"bytes,16,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4784,7 +4862,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4797,7 +4875,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -4905,6 +4983,13 @@ func (x *DeadLetter) GetContentType() string {
 	return ""
 }
 
+func (x *DeadLetter) GetAttempt() *RedriveAttempt {
+	if x != nil {
+		return x.Attempt
+	}
+	return nil
+}
+
 // Redrive records the decision to redrive or discard a dead letter in the same topic. The first
 // decision for a dead letter is binding.
 type Redrive struct {
@@ -4925,7 +5010,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5022,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5035,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5008,7 +5093,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5020,7 +5105,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5033,7 +5118,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5066,7 +5151,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5078,7 +5163,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5091,7 +5176,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5117,7 +5202,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5129,7 +5214,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5142,7 +5227,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5221,13 +5306,18 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bend_user\x18\x15 \x01(\bR\aendUser\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe0\x01\n" +
 	"\vIdempotency\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x126\n" +
 	"\vcoordinator\x18\x03 \x01(\v2\x14.rkcy.v1.ParticipantR\vcoordinator\x12\x1c\n" +
 	"\tsignature\x18\b \x01(\fR\tsignature\x12\x14\n" +
-	"\x05probe\x18\t \x01(\bR\x05probe\"\xb1\x01\n" +
+	"\x05probe\x18\t \x01(\bR\x05probe\x121\n" +
+	"\aredrive\x18\n" +
+	" \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aredrive\"C\n" +
+	"\x0eRedriveAttempt\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x19\n" +
+	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xb1\x01\n" +
 	"\n" +
 	"StepResult\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
@@ -5403,7 +5493,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tCallState\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\rR\x06failed\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\x8a\x02\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xa4\x02\n" +
 	"\x11IdempotencyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
@@ -5412,7 +5502,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\awaiters\x18\x06 \x03(\v2\x15.rkcy.v1.WaitingRetryR\awaiters\x12\x1c\n" +
 	"\tsignature\x18\f \x01(\fR\tsignature\x12\x1a\n" +
 	"\baccepted\x18\r \x01(\bR\baccepted\x12\x12\n" +
-	"\x04saga\x18\x0e \x01(\bR\x04saga\"\xc6\x01\n" +
+	"\x04saga\x18\x0e \x01(\bR\x04saga\x12\x18\n" +
+	"\aredrive\x18\x14 \x01(\rR\aredrive\"\xc6\x01\n" +
 	"\x10IdempotencyBlock\x12\x18\n" +
 	"\adigests\x18\x01 \x01(\fR\adigests\x12\x18\n" +
 	"\aentries\x18\x02 \x01(\fR\aentries\x12\x14\n" +
@@ -5500,7 +5591,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0eCachedInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +
-	"\amissing\x18\x03 \x01(\bR\amissing\"\xda\x03\n" +
+	"\amissing\x18\x03 \x01(\bR\amissing\"\x8d\x04\n" +
 	"\n" +
 	"DeadLetter\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
@@ -5518,7 +5609,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0erecord_time_ms\x18\f \x01(\x03R\frecordTimeMs\x12\x16\n" +
 	"\x06source\x18\r \x01(\tR\x06source\x12#\n" +
 	"\x05calls\x18\x0e \x03(\v2\r.rkcy.v1.StepR\x05calls\x12!\n" +
-	"\fcontent_type\x18\x0f \x01(\tR\vcontentType\"\x9a\x01\n" +
+	"\fcontent_type\x18\x0f \x01(\tR\vcontentType\x121\n" +
+	"\aattempt\x18\x10 \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aattempt\"\x9a\x01\n" +
 	"\aRedrive\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x15\n" +
 	"\x06txn_id\x18\x02 \x01(\fR\x05txnId\x12\x1c\n" +
@@ -5585,7 +5677,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -5601,145 +5693,148 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*ReplyTo)(nil),            // 11: rkcy.v1.ReplyTo
 	(*Transaction)(nil),        // 12: rkcy.v1.Transaction
 	(*Idempotency)(nil),        // 13: rkcy.v1.Idempotency
-	(*StepResult)(nil),         // 14: rkcy.v1.StepResult
-	(*Participant)(nil),        // 15: rkcy.v1.Participant
-	(*Visit)(nil),              // 16: rkcy.v1.Visit
-	(*Saga)(nil),               // 17: rkcy.v1.Saga
-	(*SentMarker)(nil),         // 18: rkcy.v1.SentMarker
-	(*Cancel)(nil),             // 19: rkcy.v1.Cancel
-	(*Retry)(nil),              // 20: rkcy.v1.Retry
-	(*Outcome)(nil),            // 21: rkcy.v1.Outcome
-	(*Related)(nil),            // 22: rkcy.v1.Related
-	(*RelatedInstance)(nil),    // 23: rkcy.v1.RelatedInstance
-	(*Marker)(nil),             // 24: rkcy.v1.Marker
-	(*ProcessRecord)(nil),      // 25: rkcy.v1.ProcessRecord
-	(*End)(nil),                // 26: rkcy.v1.End
-	(*PositionRequest)(nil),    // 27: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 28: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 29: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 30: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 31: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 32: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 33: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 34: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 35: rkcy.v1.Snapshot
-	(*Received)(nil),           // 36: rkcy.v1.Received
-	(*MessageStream)(nil),      // 37: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 38: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 39: rkcy.v1.Instance
-	(*Lock)(nil),               // 40: rkcy.v1.Lock
-	(*Event)(nil),              // 41: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 42: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 43: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 44: rkcy.v1.IdempotencyRecord
-	(*IdempotencyBlock)(nil),   // 45: rkcy.v1.IdempotencyBlock
-	(*IdempotencyBounds)(nil),  // 46: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 47: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 48: rkcy.v1.StateRecord
-	(*Checkpoint)(nil),         // 49: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 50: rkcy.v1.Suspect
-	(*Deferred)(nil),           // 51: rkcy.v1.Deferred
-	(*Response)(nil),           // 52: rkcy.v1.Response
-	(*CachedInstance)(nil),     // 53: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 54: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 55: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 56: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 57: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 58: rkcy.v1.Empty
-	nil,                        // 59: rkcy.v1.Error.DetailsEntry
-	nil,                        // 60: rkcy.v1.Transaction.HeadersEntry
+	(*RedriveAttempt)(nil),     // 14: rkcy.v1.RedriveAttempt
+	(*StepResult)(nil),         // 15: rkcy.v1.StepResult
+	(*Participant)(nil),        // 16: rkcy.v1.Participant
+	(*Visit)(nil),              // 17: rkcy.v1.Visit
+	(*Saga)(nil),               // 18: rkcy.v1.Saga
+	(*SentMarker)(nil),         // 19: rkcy.v1.SentMarker
+	(*Cancel)(nil),             // 20: rkcy.v1.Cancel
+	(*Retry)(nil),              // 21: rkcy.v1.Retry
+	(*Outcome)(nil),            // 22: rkcy.v1.Outcome
+	(*Related)(nil),            // 23: rkcy.v1.Related
+	(*RelatedInstance)(nil),    // 24: rkcy.v1.RelatedInstance
+	(*Marker)(nil),             // 25: rkcy.v1.Marker
+	(*ProcessRecord)(nil),      // 26: rkcy.v1.ProcessRecord
+	(*End)(nil),                // 27: rkcy.v1.End
+	(*PositionRequest)(nil),    // 28: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 29: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 30: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 31: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 32: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 33: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 34: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 35: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 36: rkcy.v1.Snapshot
+	(*Received)(nil),           // 37: rkcy.v1.Received
+	(*MessageStream)(nil),      // 38: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 39: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 40: rkcy.v1.Instance
+	(*Lock)(nil),               // 41: rkcy.v1.Lock
+	(*Event)(nil),              // 42: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 43: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 44: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 45: rkcy.v1.IdempotencyRecord
+	(*IdempotencyBlock)(nil),   // 46: rkcy.v1.IdempotencyBlock
+	(*IdempotencyBounds)(nil),  // 47: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 48: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 49: rkcy.v1.StateRecord
+	(*Checkpoint)(nil),         // 50: rkcy.v1.Checkpoint
+	(*Suspect)(nil),            // 51: rkcy.v1.Suspect
+	(*Deferred)(nil),           // 52: rkcy.v1.Deferred
+	(*Response)(nil),           // 53: rkcy.v1.Response
+	(*CachedInstance)(nil),     // 54: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 55: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 56: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 57: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 58: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 59: rkcy.v1.Empty
+	nil,                        // 60: rkcy.v1.Error.DetailsEntry
+	nil,                        // 61: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	59, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	60, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
-	14, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
+	15, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
 	7,  // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
 	6,  // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
 	6,  // 7: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
-	14, // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
+	15, // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
 	6,  // 12: rkcy.v1.Transaction.hints:type_name -> rkcy.v1.Step
-	60, // 13: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	61, // 13: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 14: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	15, // 15: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	5,  // 16: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	12, // 17: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	6,  // 18: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	15, // 19: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	17, // 20: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	22, // 21: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	6,  // 22: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	6,  // 23: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	6,  // 24: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	6,  // 25: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	5,  // 26: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	18, // 27: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	15, // 28: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	24, // 29: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	52, // 30: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	23, // 31: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
-	16, // 32: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	24, // 33: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	21, // 34: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	19, // 35: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	20, // 36: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	22, // 37: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
-	27, // 38: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	28, // 39: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	26, // 40: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	11, // 41: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	30, // 42: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	31, // 43: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	33, // 44: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	34, // 45: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	34, // 46: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	34, // 47: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	34, // 48: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	31, // 49: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	37, // 50: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	38, // 51: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	23, // 52: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
-	2,  // 53: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	39, // 54: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	41, // 55: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 56: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	16, // 57: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 58: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	43, // 59: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	52, // 60: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	47, // 61: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	46, // 62: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 63: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	40, // 64: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	42, // 65: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	44, // 66: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	19, // 67: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	22, // 68: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
-	36, // 69: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	35, // 70: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	51, // 71: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	49, // 72: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	46, // 73: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	50, // 74: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 75: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	15, // 76: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	53, // 77: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	24, // 78: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	4,  // 79: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 80: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	55, // 81: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 82: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	39, // 83: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	39, // 84: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	85, // [85:85] is the sub-list for method output_type
-	85, // [85:85] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	16, // 15: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	14, // 16: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	5,  // 17: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	12, // 18: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	6,  // 19: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	16, // 20: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	18, // 21: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	23, // 22: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
+	6,  // 23: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	6,  // 24: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	6,  // 25: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	6,  // 26: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	5,  // 27: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	19, // 28: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	16, // 29: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	25, // 30: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	53, // 31: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	24, // 32: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
+	17, // 33: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	25, // 34: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	22, // 35: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	20, // 36: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	21, // 37: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	23, // 38: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
+	28, // 39: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	29, // 40: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	27, // 41: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	11, // 42: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	31, // 43: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	32, // 44: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	34, // 45: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	35, // 46: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	35, // 47: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	35, // 48: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	35, // 49: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	32, // 50: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	38, // 51: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	39, // 52: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	24, // 53: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
+	2,  // 54: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	40, // 55: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	42, // 56: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 57: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	17, // 58: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 59: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	44, // 60: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	53, // 61: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	48, // 62: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	47, // 63: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 64: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	41, // 65: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	43, // 66: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	45, // 67: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	20, // 68: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	23, // 69: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
+	37, // 70: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	36, // 71: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	52, // 72: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	50, // 73: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	47, // 74: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	51, // 75: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 76: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	16, // 77: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	54, // 78: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	25, // 79: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	4,  // 80: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 81: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	56, // 82: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 83: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	14, // 84: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	40, // 85: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	40, // 86: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	87, // [87:87] is the sub-list for method output_type
+	87, // [87:87] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -5747,7 +5842,7 @@ func file_rkcy_v1_txn_proto_init() {
 	if File_rkcy_v1_txn_proto != nil {
 		return
 	}
-	file_rkcy_v1_txn_proto_msgTypes[20].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[21].OneofWrappers = []any{
 		(*ProcessRecord_Visit)(nil),
 		(*ProcessRecord_Marker)(nil),
 		(*ProcessRecord_Outcome)(nil),
@@ -5758,13 +5853,13 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_Barrier)(nil),
 		(*ProcessRecord_End)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[31].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[32].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[35].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[43].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[36].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[44].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -5782,7 +5877,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   56,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

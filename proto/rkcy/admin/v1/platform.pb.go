@@ -3172,7 +3172,9 @@ type RedriveRequest struct {
 	// Wait for each transaction to end, and show its outcome.
 	Wait bool `protobuf:"varint,12,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Select all dead letters; required if there is no filter.
-	All           bool `protobuf:"varint,13,opt,name=all,proto3" json:"all,omitempty"`
+	All bool `protobuf:"varint,13,opt,name=all,proto3" json:"all,omitempty"`
+	// Also redrive requests whose idempotency keys may have expired, having checked that no retry took effect.
+	Checked       bool `protobuf:"varint,14,opt,name=checked,proto3" json:"checked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3294,6 +3296,13 @@ func (x *RedriveRequest) GetWait() bool {
 func (x *RedriveRequest) GetAll() bool {
 	if x != nil {
 		return x.All
+	}
+	return false
+}
+
+func (x *RedriveRequest) GetChecked() bool {
+	if x != nil {
+		return x.Checked
 	}
 	return false
 }
@@ -5847,7 +5856,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bfunction\x18\r \x01(\tR\bfunction\"H\n" +
 	"\x14GetDeadLetterRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\xc4\x02\n" +
+	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\xde\x02\n" +
 	"\x0eRedriveRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x18\n" +
 	"\aoffsets\x18\x02 \x03(\x03R\aoffsets\x12\x10\n" +
@@ -5863,7 +5872,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\vdeadline_ms\x18\v \x01(\x03R\n" +
 	"deadlineMs\x12\x12\n" +
 	"\x04wait\x18\f \x01(\bR\x04wait\x12\x10\n" +
-	"\x03all\x18\r \x01(\bR\x03all\"r\n" +
+	"\x03all\x18\r \x01(\bR\x03all\x12\x18\n" +
+	"\achecked\x18\x0e \x01(\bR\achecked\"r\n" +
 	"\x0fRedriveResponse\x120\n" +
 	"\x05items\x18\x01 \x03(\v2\x1a.rkcy.admin.v1.RedriveItemR\x05items\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x19\n" +
