@@ -61,11 +61,11 @@ async function followInstance<Desc extends DescMessage>(
   let loaded = false;
   let row: Row<MessageShape<Desc>> | undefined;
   const onRetry = (error: EdgeError) => publish({ state: loaded ? "reconnecting" : "loading", row, error });
-  const onResume = () => loaded && publish({ state: "live", row });
+  const onOpen = () => loaded && publish({ state: "live", row });
   for (;;) {
     let received = false;
     try {
-      for await (row of edge.subscribe(schema, key, { signal, onRetry, onResume })) {
+      for await (row of edge.subscribe(schema, key, { signal, onRetry, onOpen })) {
         loaded = received = true;
         publish({ state: "live", row });
       }

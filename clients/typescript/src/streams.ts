@@ -16,8 +16,8 @@ export interface FollowOptions {
   signal?: AbortSignal;
   /** Called when the stream has failed and is about to be reopened. */
   onRetry?: (error: EdgeError) => void;
-  /** Called when the stream works again after `onRetry`, even if nothing has changed in between. */
-  onResume?: () => void;
+  /** Called each time that the stream has been opened and is working, even if it has nothing new to report. */
+  onOpen?: () => void;
 }
 
 /** Streams opens server streams, and reopens them after failures. */
@@ -45,32 +45,29 @@ export class Streams {
     const scope = edges.enter(options.signal);
     let failures = 0; // consecutive attempts that failed quickly
     let refreshed = false; // an edge has rejected the previous token, so this one is new
-    let interrupted = false; // onRetry was called, and onResume is due
     try {
       for (;;) {
         const edge = edges.current;
-        const started = performance.now();
         const attempt = new Scope(scope.signal);
         // Without jitter, the streams that have left a failed edge together would keep reopening together.
         const silenceMs = idleMs * (1 + Math.random() / 4);
         let token: string | undefined;
-        let sent = false;
+        let sentAt: number | undefined; // stays undefined if the token function fails
         let received = false;
         let error: EdgeError;
         try {
           token = await scope.wait(edges.tokens.get());
           const input = snapshot(method.input, request(heartbeatMs));
-          sent = true;
+          sentAt = performance.now();
           attempt.expireIn(silenceMs);
           const events = await this.#open(edge, token, method, input, attempt);
           for await (const event of events) {
-            received = true;
             attempt.expireIn(0); // a slow consumer is not a silent edge
             yield event;
             scope.signal.throwIfAborted();
-            if (interrupted) {
-              interrupted = false;
-              notify(() => options.onResume?.());
+            if (!received) {
+              received = true;
+              notify(() => options.onOpen?.());
             }
             attempt.expireIn(silenceMs);
           }
@@ -83,7 +80,7 @@ export class Streams {
         }
 
         // Only its duration shows that a stream was healthy. It may have no events, or always fail after the first.
-        const lasted = performance.now() - started > maxBackoffMs;
+        const lasted = sentAt !== undefined && performance.now() - sentAt > maxBackoffMs;
         if (lasted) {
           failures = 0;
         }
@@ -91,16 +88,15 @@ export class Streams {
           refreshed = false;
         }
         if (error.code === Code.DeadlineExceeded || error.code === Code.Unavailable) {
-          if (sent) { // otherwise the token function has failed, and not the edge
+          if (sentAt !== undefined) {
             edges.leave(edge);
             refreshed = false; // the token may expire before an edge can check it
           }
-        } else if (error.code === Code.Unauthenticated && sent && edges.tokens.reject(token) && !refreshed) {
+        } else if (error.code === Code.Unauthenticated && sentAt !== undefined && edges.tokens.reject(token) && !refreshed) {
           refreshed = true;
         } else if (error.retryAfterMs === undefined && error.reason !== "SLOW_READER") {
           throw error;
         }
-        interrupted = true;
         edges.reportRetry(error, edge);
         notify(() => options.onRetry?.(error));
         await scope.sleep(edges.delay(++failures, error));

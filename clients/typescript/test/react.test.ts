@@ -92,6 +92,7 @@ test("useInstance follows an instance through a reconnect, a deletion and a revo
 
   call.drop();
   assert.equal(await shown.next(), "reconnecting 5");
+  (await calls.next()).fail({ code: Code.OutOfRange, reason: "POSITION_EXPIRED" });
   call = await calls.next();
   call.send(InstanceEventSchema, current);
   assert.equal(await shown.next(), "live 5");

@@ -13,7 +13,7 @@ import {
   WatchRequestSchema,
 } from "../src/gen/rkcy/edge/v1/push_pb.js";
 import { Code, EdgeClient, TransactionEvent_Kind as Txn } from "../src/index.js";
-import { account, failure, jwt, Queue, setup } from "./fake.js";
+import { account, type Call, failure, jwt, Queue, setup } from "./fake.js";
 import { AccountSchema, Bank } from "./gen/test_pb.js";
 
 test("a watch resumes at the next edge, and its commit joins the session", async (t) => {
@@ -285,4 +285,49 @@ test("a stream outlives a token that expires before an edge can check it", async
   assert.equal(call.headers.authorization, "Bearer t3");
   call.send(TransactionEventSchema, { kind: Txn.COMMITTED, position: 1n });
   await result;
+});
+
+test("a slow token function does not make a rejected token look as if it had worked", async (t) => {
+  const { client, calls } = await setup(t, { maxBackoffMs: 60_000, token: () => ((now += 120_000), "t") });
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  const result = failure(client.outcome("t1"));
+  (await calls.next()).fail({ code: Code.Unauthenticated });
+  (await calls.next()).fail({ code: Code.Unauthenticated });
+  assert.equal((await Promise.race([result, calls.next().then(() => assert.fail("a third attempt"))])).code, Code.Unauthenticated);
+});
+
+test("a live list and a subscription outlast a proxy's 404 page, and try each URL", async (t) => {
+  const { client, calls } = await setup(t, { attempts: 1, maxBackoffMs: 1 });
+  /** Breaks a stream, shows the page to the next attempts, and returns the attempt after those. */
+  const outage = async (call: Call, ended: Promise<unknown>) => {
+    const next = () => Promise.race([calls.next(), ended.then(() => assert.fail("the stream has ended"))]);
+    call.drop();
+    for (let i = 0; i < 10; i++) {
+      const previous = call.edge;
+      call = await next();
+      assert.notEqual(call.edge, previous);
+      call.page(404);
+    }
+    return next();
+  };
+
+  const list = client.liveList(AccountSchema, "");
+  let call = await calls.next();
+  call.send(ListEventSchema, { kind: List.RESET }, row(List.CURRENT, "a", 1), { kind: List.CAUGHT_UP });
+  await list.until();
+  const grown = list.until((rows) => rows.length === 2);
+  call = await outage(call, grown);
+  call.send(ListEventSchema, row(List.ADDED, "b", 1), { kind: List.CAUGHT_UP });
+  await grown;
+
+  const states = client.subscribe(AccountSchema, "a");
+  const first = states.next();
+  call = await calls.next();
+  call.send(InstanceEventSchema, { kind: Instance.CURRENT, position: "p1" });
+  await first;
+  const second = states.next();
+  call = await outage(call, second);
+  call.send(InstanceEventSchema, { kind: Instance.CHANGED, position: "p2", version: 1n, instance: account(5) });
+  assert.equal((await second).value?.value.balance, 5n);
 });
