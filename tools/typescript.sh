@@ -5,6 +5,7 @@
 #   tools/typescript.sh test       run the tests of the TypeScript client
 #   tools/typescript.sh pack       write the client's npm package to build/
 #   tools/typescript.sh tour URL   run the example of docs/guide/typescript.md against an edge
+#   tools/typescript.sh signin DIR bundle the page of the sign-in test into DIR
 #
 # Every command builds first, unless the sources are unchanged.
 # Without Node.js, it prints a notice and succeeds, unless the command is pack or the variable CI is set.
@@ -12,9 +13,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 command=${1:-}
 case $command in
-build | test | pack | tour) ;;
+build | test | pack | tour | signin) ;;
 *)
-	echo "usage: $0 build | test | pack | tour URL..." >&2
+	echo "usage: $0 build | test | pack | tour URL... | signin DIR" >&2
 	exit 2
 	;;
 esac
@@ -30,7 +31,7 @@ if ! command -v npm >/dev/null || ! node -e 'process.exit(parseInt(process.versi
 fi
 
 # Install the locked versions, unless the last installation used the same files.
-manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/rpg/web/package.json | cksum)
+manifest=$(cat package-lock.json package.json clients/typescript/package.json examples/rpg/web/package.json test/integration/signin/package.json | cksum)
 if [ "$(cat node_modules/.installed 2>/dev/null)" != "$manifest" ]; then
 	npm ci --include=dev --no-audit --no-fund --loglevel=error >/dev/null
 	echo "$manifest" >node_modules/.installed
@@ -77,5 +78,8 @@ pack) # .npmrc disables lifecycle scripts, so "npm pack" alone would write a pac
 tour)
 	node_modules/.bin/esbuild examples/rpg/web/src/tour.ts --bundle --platform=node --format=esm --log-level=warning --outfile="$out/tour.mjs"
 	node "$out/tour.mjs" "${@:2}"
+	;;
+signin) # without --minify, esbuild chooses React's development build, which strict mode needs
+	node_modules/.bin/esbuild test/integration/signin/{page.jsx,index.html} --bundle --format=esm --jsx=automatic --loader:.html=copy --log-level=warning --outdir="$2"
 	;;
 esac

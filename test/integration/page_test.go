@@ -145,12 +145,8 @@ func newFleet(t *testing.T, edges int) *fleet {
 		t.Cleanup(relays[i].Close)
 		f.origins = append(f.origins, "http://"+relays[i].Listener.Addr().String())
 	}
-	file, err := os.ReadFile(f.system.file)
-	if err != nil {
-		t.Fatal(err)
-	}
 	if edges > 0 {
-		f.system.write(fmt.Sprintf("%sedge:\n  allowed_origins: [%s]\n", file, strings.Join(f.origins, ", ")))
+		f.system.configure(fmt.Sprintf("edge:\n  allowed_origins: [%s]\n", strings.Join(f.origins, ", ")))
 	}
 	key := filepath.Join(t.TempDir(), "dev.key")
 	f.core = f.system.start("--dev-key", key)

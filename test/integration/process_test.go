@@ -58,17 +58,23 @@ func launchProgram(t testing.TB, path string, env []string, args ...string) *pro
 // launchCommand is like launchProgram for another command that serves, such as "edge serve".
 func launchCommand(t testing.TB, path string, env []string, command string, args ...string) *process {
 	t.Helper()
-	dir := t.TempDir()
-	p := &process{
-		t: t, readyFile: filepath.Join(dir, "ready.json"), logFile: filepath.Join(dir, "log"), done: make(chan struct{}),
-	}
+	readyFile := filepath.Join(t.TempDir(), "ready.json")
+	args = slices.Concat(strings.Fields(command), []string{"--ready-file", readyFile, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--log-level", "info"}, args)
+	cmd := exec.Command(path, args...)
+	cmd.Env = append(os.Environ(), env...)
+	p := spawn(t, cmd)
+	p.readyFile = readyFile
+	return p
+}
+
+// spawn starts a command, which is interrupted when the test ends.
+func spawn(t testing.TB, cmd *exec.Cmd) *process {
+	t.Helper()
+	p := &process{t: t, cmd: cmd, logFile: filepath.Join(t.TempDir(), "log"), done: make(chan struct{})}
 	log, err := os.Create(p.logFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	args = slices.Concat(strings.Fields(command), []string{"--ready-file", p.readyFile, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--log-level", "info"}, args)
-	p.cmd = exec.Command(path, args...)
-	p.cmd.Env = append(os.Environ(), env...)
 	p.cmd.Stdout, p.cmd.Stderr = log, log
 	p.cmd.SysProcAttr = endWithTest()
 	if err := p.cmd.Start(); err != nil {
@@ -110,7 +116,7 @@ func (p *process) cleanup() {
 		log = log[max(0, crash[0]-most/4):]
 		log = log[:min(len(log), most)]
 	}
-	p.t.Logf("log of rpg, pid %d, %v:\n%s", p.cmd.Process.Pid, p.cmd.ProcessState, log[max(0, len(log)-most):])
+	p.t.Logf("log of %s, pid %d, %v:\n%s", filepath.Base(p.cmd.Path), p.cmd.Process.Pid, p.cmd.ProcessState, log[max(0, len(log)-most):])
 }
 
 // crashed matches log lines that report a crash or a data race.
