@@ -179,7 +179,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	switch want := t.GetIdempotency(); {
 	case !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
 		k.respondError(v, txn.Errorf(errcode.InvalidArgument,
-			"idempotency key %q was used with another request; use a new key for a new request", want.GetKey()).With(errdetail.Field, "idempotency_key"))
+			"idempotency key %q was used with another request or by another caller; use a new key for a new request", want.GetKey()).With(errdetail.Field, "idempotency_key"))
 	case rec.GetOutcome() != nil:
 		k.env.stats.Repeats++
 		k.out.respond(v, retryResponse(rec, t.GetId()))

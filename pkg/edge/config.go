@@ -44,7 +44,7 @@ type Config struct {
 	// server's capacity. The share is a percentage, which applies separately to each of MaxInFlight, MaxWatches and
 	// WebSocket.MaxConnections. By default, only end users are limited.
 	Callers []*platformv1.CallerLimit
-	// Clock is the time source for rate limits. Default time.Now.
+	// Clock is the time source for rate limits, and for the dates of the clients' idempotency keys. Default time.Now.
 	Clock func() time.Time
 	// DefaultTimeout applies to requests that have no deadline, and is the longest timeout that an end user can
 	// get. Default 30 s.

@@ -67,6 +67,24 @@ func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 	}
 }
 
+func TestCORSCoversClock(t *testing.T) {
+	s := start(t, edge.Config{AllowedOrigins: []string{"https://game.example"}}, &fake{})
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodOptions, "http://"+s.HTTPAddr()+"/rkcy.edge.v1.ClockService/GetTime", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Header.Set("Origin", "https://game.example")
+	r.Header.Set("Access-Control-Request-Method", http.MethodPost)
+	resp, err := s.web.Do(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = resp.Body.Close()
+	if got := resp.Header.Get("Access-Control-Allow-Origin"); got != "https://game.example" {
+		t.Errorf("the preflight has the status %d and allows %q", resp.StatusCode, got)
+	}
+}
+
 // After DNS rebinding, the browser treats the attacker's page as same-origin. An unauthenticated
 // edge detects this from the Host header.
 func TestDNSRebindingIsRejected(t *testing.T) {

@@ -109,7 +109,7 @@ func optionsOf(m protoreflect.MethodDescriptor) *edgev1.MethodOptions {
 	return proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
 }
 
-// methods returns the methods that the edge serves, other than gRPC's health check and reflection.
+// methods returns the methods that the edge serves, other than the clock and gRPC's health check and reflection.
 func (w *world) methods(t *testing.T) (all []protoreflect.MethodDescriptor) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+w.callers[len(w.callers)-1].token))
@@ -126,6 +126,9 @@ func (w *world) methods(t *testing.T) (all []protoreflect.MethodDescriptor) {
 		t.Fatal(err)
 	}
 	for _, s := range response.GetListServicesResponse().GetService() {
+		if s.GetName() == edgev1.ClockService_ServiceDesc.ServiceName {
+			continue
+		}
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.GetName()))
 		if err != nil {
 			t.Fatal(err)

@@ -6,15 +6,14 @@ import (
 	"fmt"
 	"strings"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -44,11 +43,8 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 // repeatable reports whether a failed request may succeed if it is retried with the same
 // idempotency key.
 func repeatable(st *status.Status) bool {
-	for _, d := range st.Details() {
-		info, ok := d.(*errdetails.ErrorInfo)
-		if ok && info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown {
-			return true
-		}
+	if outcome.IsUnknown(st) {
+		return true
 	}
 	switch st.Code() {
 	case codes.Unavailable, codes.Aborted, codes.Canceled, codes.DeadlineExceeded:

@@ -99,10 +99,11 @@ func (s *Gateway) register(list []Service) error {
 	}
 	edgev1.RegisterBatchServiceServer(services, batchService{calls: s.calls})
 	healthv1.RegisterHealthServer(builtin, s.health)
+	edgev1.RegisterClockServiceServer(builtin, Clock{Now: s.calls.cfg.Clock})
 	for _, m := range services.methods {
 		s.calls.intercept(m)
 	}
-	for _, m := range builtin.methods { // health checks need no credentials or slot
+	for _, m := range builtin.methods { // they need no credentials or slot
 		m.overGRPC = m.stream
 		if m.unary != nil {
 			m.overGRPC = s.calls.unary(m)

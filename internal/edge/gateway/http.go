@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // grace is the extra time that a handler gets to return after its context ends.
@@ -62,6 +63,8 @@ func (g *httpHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		serveFixed(out, r, g.openapi())
+	case edgev1.ClockService_GetTime_FullMethodName:
+		g.clock.ServeHTTP(out, r)
 	case SocketPath:
 		if g.cfg.WebSocket.Disabled {
 			g.noRoute(out, r, http.StatusNotFound)

@@ -81,8 +81,9 @@ func (c *calls) unary(m *method) grpc.StreamHandler {
 		list = append(list, c.filterResponse)
 	}
 	list = append(list, c.cfg.Interceptors...)
-	if m.name == edgev1.BatchService_Batch_FullMethodName {
-		list = nil // each item is intercepted, but not the batch itself
+	// Each item is intercepted, but not the batch itself. An interceptor that rejected GetTime would stop all writes.
+	if m.name == edgev1.BatchService_Batch_FullMethodName || m.name == edgev1.ClockService_GetTime_FullMethodName {
+		list = nil
 	}
 	return func(srv any, stream grpc.ServerStream) error {
 		ctx := stream.Context()

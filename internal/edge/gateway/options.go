@@ -46,6 +46,9 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 		}
 	}
 	result, err := r.run(ctx, o, step)
+	if o != nil && !step.ReadOnly() && !txnctx.Explaining(ctx) {
+		o.effects.add(err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -76,6 +79,7 @@ type requestOptions struct {
 	async                bool
 	hasWait              bool
 	wait                 time.Duration
+	effects              effects
 
 	mu                sync.Mutex
 	preconditionAdded bool   // the precondition was added to a transaction that may write
@@ -112,7 +116,7 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 		return m.output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
 	}
 	if err != nil {
-		return nil, err
+		return nil, o.effects.qualify(err)
 	}
 	if response, ok := out.(proto.Message); ok && response.ProtoReflect().IsValid() {
 		err = o.tag(ctx, response)

@@ -61,6 +61,7 @@ type httpHandler struct {
 	openapi func() []byte // nil if no service has an OpenAPI document
 	mux     *runtime.ServeMux
 	connect *connectServer
+	clock   http.Handler
 	api     http.Handler // serves all paths except health, OpenAPI and WebSocket
 }
 
@@ -75,6 +76,7 @@ func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []
 		return nil, err
 	}
 	g.connect = newConnectServer(g)
+	g.clock = s.origins.crossOrigin(Clock{Now: c.cfg.Clock}.handler())
 	g.api = g.connect.recognize(s.origins.requireLocalHost(g.api))
 	if c.cfg.Wrap != nil {
 		g.api = c.cfg.Wrap(g.api)

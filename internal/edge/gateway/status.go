@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -209,6 +210,9 @@ func (f errorMapper) clientStatus(ctx context.Context, method string, err error)
 		}
 		f.logger.Log(ctx, level, "request failed", "method", method, errdetail.ErrorID, id, "error", err)
 	}
+	if _, ok := errors.AsType[unfinishedError](err); ok {
+		st = unfinished(st)
+	}
 	if access.CallerFrom(ctx).EndUser {
 		return f.endUserStatus(ctx, st)
 	}
@@ -262,21 +266,13 @@ func retriableIn(wait time.Duration, s *status.Status) *status.Status {
 }
 
 // reasonOf returns the reason in the ErrorInfo of s, or "".
-func reasonOf(s *status.Status) string {
-	for _, d := range s.Details() {
-		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			return info.GetReason()
-		}
-	}
-	return ""
-}
+func reasonOf(s *status.Status) string { return outcome.Info(s).GetReason() }
 
 // retryAfter returns the retry delay of s in whole seconds, or 0 if s has none.
 func retryAfter(s *status.Status) int {
-	for _, d := range s.Details() {
-		if info, ok := d.(*errdetails.RetryInfo); ok {
-			return max(1, int((info.GetRetryDelay().AsDuration()+time.Second-1)/time.Second)) // rounded up
-		}
+	wait, requested := outcome.RetryDelay(s)
+	if !requested {
+		return 0
 	}
-	return 0
+	return max(1, int((wait+time.Second-1)/time.Second)) // rounded up
 }

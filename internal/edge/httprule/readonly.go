@@ -2,10 +2,13 @@ package httprule
 
 import (
 	"slices"
+	"strings"
+	"sync"
 
 	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
@@ -23,4 +26,24 @@ func IsReadOnly(m protoreflect.MethodDescriptor) bool {
 	}
 	rule, _ := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule)
 	return !notGet(rule) && !slices.ContainsFunc(rule.GetAdditionalBindings(), notGet)
+}
+
+// readOnlyCalls caches the results of IsReadOnlyCall.
+var readOnlyCalls sync.Map
+
+// IsReadOnlyCall is IsReadOnly for a method that is given as /package.Service/Method. It returns false if this program
+// does not know the method.
+func IsReadOnlyCall(method string) bool {
+	if known, ok := readOnlyCalls.Load(method); ok {
+		return known == true
+	}
+	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
+	if err != nil {
+		return false
+	}
+	m, ok := d.(protoreflect.MethodDescriptor)
+	reads := ok && IsReadOnly(m)
+	readOnlyCalls.Store(method, reads)
+	return reads
 }

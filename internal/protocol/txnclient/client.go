@@ -216,6 +216,11 @@ func (c *Client) send(ctx context.Context, p submission) error {
 		if ctx.Err() != nil {
 			return unknownOutcome(ctx, p.id)
 		}
+		// With an id, clients would take a permanent error for the outcome of the idempotency key, and stop doubting
+		// their earlier attempts.
+		if !protocol.MayRunAgain(txn.AsError(err).ToProto()) {
+			return err
+		}
 		return txn.AsError(err).With(errdetail.TxnID, p.id.String())
 	}
 	return nil

@@ -183,6 +183,10 @@ func TestClientRejectsInvalidTransactions(t *testing.T) {
 	if txn.CodeOf(err) != errcode.Unavailable || isUnknown(err) || txn.AsError(err).Details[errdetail.TxnID] == "" {
 		t.Errorf("send failed: %v", err)
 	}
+	log.respond = func(context.Context, *rkcyv1.Visit) error { return txn.Errorf(errcode.PermissionDenied, "no ACL") }
+	if e := txn.AsError(run(oneStep())); e.Code != errcode.PermissionDenied || e.Details[errdetail.TxnID] != "" {
+		t.Errorf("a record that the brokers reject looks like the outcome of a transaction: %v, %v", e, e.Details)
+	}
 }
 
 func TestClientReturnsErrorResponses(t *testing.T) {

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/google/uuid"
+
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -31,6 +33,7 @@ type Request struct {
 	key         string
 	branch      string // key prefix set by WithBranch; empty outside a branch
 	fingerprint []byte // if nil, computed from each transaction
+	caller      string // the scope of the caller if the key is random, and otherwise empty
 	// redrive is nil unless the request is the redrive of a dead letter.
 	redrive *rkcyv1.RedriveAttempt
 
@@ -59,8 +62,8 @@ type Request struct {
 
 type requestKey struct{}
 
-func newRequest(key, branch string, fingerprint []byte, redrive *rkcyv1.RedriveAttempt) *Request {
-	return &Request{key: key, branch: branch, fingerprint: fingerprint, redrive: redrive, turn: make(chan struct{}, 1)}
+func newRequest(key, caller, branch string, fingerprint []byte, redrive *rkcyv1.RedriveAttempt) *Request {
+	return &Request{key: key, caller: caller, branch: branch, fingerprint: fingerprint, redrive: redrive, turn: make(chan struct{}, 1)}
 }
 
 type redriveKey struct{}
@@ -70,23 +73,48 @@ func WithRedrive(ctx context.Context, attempt *rkcyv1.RedriveAttempt) context.Co
 	return context.WithValue(ctx, redriveKey{}, attempt)
 }
 
-// WithKey returns a context for a request with the given idempotency key, which must be valid. The key is scoped to the
-// Caller in ctx. The fingerprint identifies the request's content, so that reuse of the key for a different request can
-// be detected. If it is nil, a fingerprint is computed from each transaction.
-func WithKey(ctx context.Context, key string, fingerprint []byte) context.Context {
-	redrive, _ := ctx.Value(redriveKey{}).(*rkcyv1.RedriveAttempt)
-	return context.WithValue(ctx, requestKey{}, newRequest(scoped(CallerOf(ctx), key), "", fingerprint, redrive))
+// RandomKeySuffix follows a UUID in an idempotency key, and declares that no other caller knows that UUID.
+const RandomKeySuffix = "#random"
+
+// IsRandomKey reports whether an idempotency key consists of an optional tag in braces, a UUID and RandomKeySuffix.
+// No key that is scoped to a caller has that form.
+func IsRandomKey(key string) bool {
+	id, ok := strings.CutSuffix(key, RandomKeySuffix)
+	if strings.HasPrefix(id, "{") {
+		_, id, _ = strings.Cut(id, "}")
+	}
+	return ok && len(id) == 36 && uuid.Validate(id) == nil
 }
 
-// scoped returns the form in which the idempotency key of c is stored. A caller that uses the same key as another can
-// then neither read the other's result nor suppress its request.
-func scoped(c Caller, key string) string {
-	if c.ID == "" {
-		return key
+// WithKey returns a context for a request with the given idempotency key, which must be valid. The fingerprint
+// identifies the request's content, so that reuse of the key for a different request can be detected. If it is nil, a
+// fingerprint is computed from each transaction.
+//
+// Callers that choose the same key have separate records. A random key has only one, and the Caller in ctx is a part of
+// its fingerprint: another caller can have that key only as a retry whose credentials have changed, which must be
+// rejected instead of taking effect again.
+func WithKey(ctx context.Context, key string, fingerprint []byte) context.Context {
+	caller := scopeOf(CallerOf(ctx))
+	if !IsRandomKey(key) {
+		key, caller = scoped(caller, key), ""
 	}
-	id := c.ID
-	if c.EndUser { // the same name can be another user in another tenant, or have had a staff role
-		id += "\t" + c.Tenant // names contain no tab
+	redrive, _ := ctx.Value(redriveKey{}).(*rkcyv1.RedriveAttempt)
+	return context.WithValue(ctx, requestKey{}, newRequest(key, caller, "", fingerprint, redrive))
+}
+
+// scopeOf returns what distinguishes c from other callers, or "" if it is anonymous.
+func scopeOf(c Caller) string {
+	if c.ID != "" && c.EndUser { // the same name can be another user in another tenant, or have had a staff role
+		return c.ID + "\t" + c.Tenant // names contain no tab
+	}
+	return c.ID
+}
+
+// scoped returns the form in which the idempotency key of the caller with the scope id is stored. A caller that uses
+// the same key as another can then neither read the other's result nor suppress its request.
+func scoped(id, key string) string {
+	if id == "" {
+		return key
 	}
 	// The length prefix keeps the encoding unambiguous if the ID contains a colon.
 	own := strconv.Itoa(len(id)) + ":" + id + ":" + key
@@ -116,7 +144,7 @@ func WithBranch(ctx context.Context, name string) context.Context {
 			r.branches = map[string]*Request{}
 		}
 		sum := sha256.Sum256([]byte(r.branch + "/" + name))
-		r.branches[name] = newRequest(r.key, hex.EncodeToString(sum[:16])+".", r.fingerprint, r.redrive)
+		r.branches[name] = newRequest(r.key, r.caller, hex.EncodeToString(sum[:16])+".", r.fingerprint, r.redrive)
 	}
 	return context.WithValue(ctx, requestKey{}, r.branches[name])
 }
@@ -141,6 +169,10 @@ func (r *Request) record(t *rkcyv1.Transaction, suffix string) (*rkcyv1.Idempote
 	var err error
 	if out.Fingerprint == nil {
 		out.Fingerprint, err = fingerprintOf(t)
+	}
+	if r.caller != "" {
+		sum := sha256.Sum256(append([]byte(r.caller+"\x00"), out.Fingerprint...))
+		out.Fingerprint = sum[:]
 	}
 	return out, err
 }

@@ -17,6 +17,10 @@ const (
 	Explained    = "EXPLAINED"           // the client asked for the transaction's plan, which is in the error message
 )
 
+// NoResponse is the reason that a client gives if a request has an unknown outcome, and its last attempt got no
+// response from an edge.
+const NoResponse = "NO_RESPONSE"
+
 // Reasons for rejecting or ending a watch or subscription.
 const (
 	TooManyWatches = "TOO_MANY_WATCHES" // the edge or the connection has reached its limit

@@ -1,0 +1,51 @@
+package gateway
+
+import (
+	"sync/atomic"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// effects tracks what the write transactions of a request have done. A handwritten method may run several, and returns
+// only one error, which must not claim for the whole request that it had no effect.
+type effects struct {
+	committed atomic.Bool
+	unknown   atomic.Bool
+}
+
+// add notes the result of a write transaction.
+func (e *effects) add(err error) {
+	if err == nil {
+		e.committed.Store(true)
+	} else if txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown {
+		e.unknown.Store(true)
+	}
+}
+
+// qualify returns the method's error as an unfinishedError if a transaction has an unknown outcome, or if one has
+// committed and the error invites a retry.
+func (e *effects) qualify(err error) error {
+	if e.unknown.Load() || e.committed.Load() && repeatable(StatusOf(err)) {
+		return unfinishedError{err}
+	}
+	return err
+}
+
+// unfinishedError is the error of a request that only a retry with the same idempotency key may complete.
+type unfinishedError struct{ error }
+
+func (e unfinishedError) Unwrap() error { return e.error }
+
+// unfinished returns st as the status of an unfinishedError. If st asks for a retry, it becomes Unavailable, which
+// clients retry only with a key.
+func unfinished(st *status.Status) *status.Status {
+	if _, requested := outcome.RetryDelay(st); requested {
+		st = newStatus(codes.Unavailable, "", outcome.Info(st).GetMetadata(), "%s", st.Message())
+	}
+	return outcome.Unknown(st)
+}
