@@ -9,6 +9,8 @@ import (
 	"net"
 	"os"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -20,7 +22,10 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	bankv1 "github.com/rocketcycle/rocketcycle/test/bench/proto/bank/v1"
 )
 
@@ -100,7 +105,16 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 	if err != nil {
 		return err
 	}
-	server, s := grpc.NewServer(grpc.NumStreamWorkers(scaleInFlight)), &pgxService{pool: pool}
+	// The client expects an edge: it asks for the time, and takes errors in any other form for transport failures.
+	asEdge := func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		out, err := next(ctx, in)
+		if err != nil {
+			return nil, gateway.StatusOf(status.Convert(err).Err()).Err()
+		}
+		return out, nil
+	}
+	server, s := grpc.NewServer(grpc.NumStreamWorkers(scaleInFlight), grpc.UnaryInterceptor(asEdge)), &pgxService{pool: pool}
+	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
 	rpgv1.RegisterRpgServiceServer(server, s)
 	bankv1.RegisterBankServer(server, s)
 	done := make(chan error, 1)
@@ -125,13 +139,13 @@ func (s *pgxService) once(ctx context.Context, request proto.Message, sql string
 	if len(keys) != 1 || err != nil {
 		return nil, status.Error(codes.InvalidArgument, "the request needs one idempotency key")
 	}
-	fingerprint := sha256.Sum256(encoded)
-	err = s.pool.QueryRow(ctx, sql, append([]any{keys[0], fingerprint[:]}, args...)...).Scan(&response)
+	key, fingerprint := strings.TrimSuffix(keys[0], txnctx.RandomKeySuffix), sha256.Sum256(encoded)
+	err = s.pool.QueryRow(ctx, sql, append([]any{key, fingerprint[:]}, args...)...).Scan(&response)
 	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != "23505" {
 		return response, err
 	}
 	var stored []byte
-	err = s.pool.QueryRow(ctx, "SELECT fingerprint, response FROM request WHERE key = $1", keys[0]).Scan(&stored, &response)
+	err = s.pool.QueryRow(ctx, "SELECT fingerprint, response FROM request WHERE key = $1", key).Scan(&stored, &response)
 	if err == nil && !bytes.Equal(stored, fingerprint[:]) {
 		return nil, status.Error(codes.InvalidArgument, "the idempotency key was used for another request")
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -23,10 +24,12 @@ type Item struct {
 }
 
 // Batch sends several requests in one call. It returns one error per item, which is nil on success,
-// or a single error if the batch as a whole failed. A batch is not a transaction: each item
-// succeeds or fails independently. Retrying the batch does not repeat an item's effect.
+// or a single error if the batch as a whole was rejected. A batch is not a transaction: each item
+// succeeds or fails independently. An item that may have taken effect has an *UnknownOutcomeError
+// with its key. Retrying the batch with those keys does not repeat an item's effect.
 func (c *Client) Batch(ctx context.Context, mode edgev1.BatchRequest_Mode, items ...Item) ([]error, error) {
-	in := &edgev1.BatchRequest{Mode: mode}
+	in, out := &edgev1.BatchRequest{Mode: mode}, &edgev1.BatchResponse{}
+	r := &request{method: edgev1.BatchService_Batch_FullMethodName, in: in, out: out, keyed: true}
 	for _, i := range items {
 		body, err := proto.Marshal(i.Request)
 		if err != nil {
@@ -34,29 +37,42 @@ func (c *Client) Batch(ctx context.Context, mode edgev1.BatchRequest_Mode, items
 		}
 		e := &edgev1.Envelope{Method: strings.TrimPrefix(i.Method, "/"), Body: body, IdempotencyKey: i.IdempotencyKey}
 		if e.IdempotencyKey == "" && hasEffects(i.Method) {
-			e.IdempotencyKey = newKey(ctx)
+			if e.IdempotencyKey, err = c.NewIdempotencyKey(ctx); err != nil {
+				return nil, err
+			}
+		}
+		if !httprule.IsReadOnlyCall(i.Method) {
+			r.writes, r.keyed = true, r.keyed && hasEffects(i.Method)
 		}
 		in.Items = append(in.Items, e)
 	}
-	out, err := edgev1.NewBatchServiceClient(c).Batch(ctx, in)
-	if err != nil {
+	err := c.send(ctx, r)
+	if err == nil && len(out.GetResults()) != len(items) {
+		err, r.inDoubt = status.Errorf(codes.Internal, "received %d results for %d items", len(out.GetResults()), len(items)), r.writes
+	}
+	if err != nil && !r.inDoubt {
 		return nil, err
 	}
-	if len(out.GetResults()) != len(items) {
-		return nil, status.Errorf(codes.Internal, "received %d results for %d items", len(out.GetResults()), len(items))
-	}
 	errs := make([]error, len(items))
-	for i, a := range out.GetResults() {
-		if !onlyReads(items[i].Method) {
-			c.session.addHeader(a.GetHeaders()[txnIDKey])
+	for i, item := range items {
+		errs[i] = err
+		if err == nil {
+			errs[i] = c.result(item, out.GetResults()[i])
 		}
-		if a.GetError() != nil {
-			errs[i] = status.FromProto(a.GetError()).Err()
-			continue
-		}
-		if items[i].Response != nil {
-			errs[i] = proto.Unmarshal(a.GetBody(), items[i].Response)
+		if errs[i] != nil && !httprule.IsReadOnlyCall(item.Method) && staysInDoubt(r.inDoubt, status.Convert(errs[i])) {
+			errs[i] = &UnknownOutcomeError{IdempotencyKey: in.GetItems()[i].GetIdempotencyKey(), Err: errs[i]}
 		}
 	}
 	return errs, nil
+}
+
+// result delivers the response to an item, or returns its error.
+func (c *Client) result(item Item, a *edgev1.Response) error {
+	if !httprule.IsReadOnlyCall(item.Method) {
+		c.session.addHeader(a.GetHeaders()[txnIDKey])
+	}
+	if a.GetError() != nil || item.Response == nil {
+		return status.ErrorProto(a.GetError())
+	}
+	return proto.Unmarshal(a.GetBody(), item.Response)
 }

@@ -4,22 +4,18 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/google/uuid"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // gRPC metadata keys.
@@ -33,6 +29,7 @@ const (
 type Client struct {
 	cfg     Config
 	session session
+	skew    atomic.Pointer[skew]
 	life    context.Context //nolint:containedctx // canceled by Close
 	end     context.CancelFunc
 	calls   sync.WaitGroup
@@ -112,7 +109,7 @@ func (c *Client) connection(addr string) (*grpc.ClientConn, error) {
 	if conn := c.conns[addr]; conn != nil {
 		return conn, nil
 	}
-	conn, err := c.cfg.dial(addr)
+	conn, err := c.dial(addr)
 	if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "edge %s: %v", addr, err)
 	}
@@ -120,55 +117,25 @@ func (c *Client) connection(addr string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// The lost method switches the client to the next edge after the edge at addr has become unavailable. It does
-// nothing if another call has already switched.
-func (c *Client) lost(addr string) {
+// failed interprets the error of a call on conn; see outcome.OfAttempt. If the edge is unavailable, or has let the
+// deadline pass without a word, it switches the client to the next edge, unless another call has already done so.
+func (c *Client) failed(ctx context.Context, conn *grpc.ClientConn, err error, sent bool) *status.Status {
+	if c.life.Err() != nil {
+		return status.Convert(errClosed())
+	}
+	st := outcome.OfAttempt(ctx, status.Convert(err), strings.TrimPrefix(conn.Target(), scheme), sent)
+	if st.Code() != codes.Unavailable && (st.Code() != codes.DeadlineExceeded || outcome.Info(st) != nil) {
+		return st
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.cfg.Addrs[c.at] == addr {
+	if c.conns[c.cfg.Addrs[c.at]] == conn {
 		c.at = (c.at + 1) % len(c.cfg.Addrs)
 	}
-}
-
-// Invoke implements grpc.ClientConnInterface. It sends the outgoing metadata in ctx. If the method
-// has side effects and the metadata has no idempotency-key, it generates one. The only supported
-// call option is grpc.Header.
-func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	ctx, leave, err := c.enter(ctx)
-	if err != nil {
-		return err
+	if !sent && st.Code() == codes.Unavailable { // as an edge would, say that any request may be repeated
+		st, _ = st.WithDetails(&errdetails.RetryInfo{}) // fails only for the code OK
 	}
-	defer leave()
-	if _, has := ctx.Deadline(); !has {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.cfg.Timeout)
-		defer cancel()
-	}
-	md, _ := metadata.FromOutgoingContext(ctx)
-	if md = md.Copy(); md == nil {
-		md = metadata.MD{}
-	}
-	if !hasKey(md) {
-		md.Delete(idempotencyKey) // it may be present but empty
-		if hasEffects(method) {
-			md.Set(idempotencyKey, newKey(ctx))
-		}
-	}
-	var header metadata.MD
-	ctx = metadata.NewOutgoingContext(ctx, md)
-	err = c.withRetries(ctx, repeatable(method, args, md), func(conn *grpc.ClientConn) (bool, error) {
-		header = nil
-		return false, conn.Invoke(ctx, method, args, reply, grpc.Header(&header))
-	})
-	for _, o := range opts {
-		if h, ok := o.(grpc.HeaderCallOption); ok {
-			*h.HeaderAddr = header
-		}
-	}
-	if !onlyReads(method) { // later reads need not wait for a read-only transaction, so omit it from the session
-		c.session.addHeader(header.Get(txnIDKey)...)
-	}
-	return err
+	return st
 }
 
 // NewStream implements grpc.ClientConnInterface. Unlike Watch and Subscribe, it does not reopen a
@@ -187,7 +154,7 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 // effect.
 func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error)) error {
 	for attempt := 1; ; attempt++ {
-		conn, addr, err := c.current()
+		conn, _, err := c.current()
 		if err != nil {
 			return err
 		}
@@ -198,16 +165,14 @@ func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc
 		if fresh {
 			attempt = 1
 		}
-		if fresh && isSlowReader(err) { // the callback has consumed the backlog, so reopen the stream at once
-			continue
+		st := status.Convert(err)
+		if fresh && outcome.Info(st).GetReason() == errreason.SlowReader {
+			continue // the callback has consumed the backlog, so reopen the stream at once
 		}
-		wait, requested := retry(err)
-		unavailable := status.Code(err) == codes.Unavailable
+		wait, requested := outcome.RetryDelay(st)
+		unavailable := st.Code() == codes.Unavailable
 		if c.life.Err() != nil {
 			return errClosed()
-		}
-		if unavailable && ctx.Err() == nil {
-			c.lost(addr)
 		}
 		if safe := requested || unavailable && repeatable; !safe || attempt >= c.cfg.Attempts || ctx.Err() != nil {
 			return err
@@ -216,43 +181,6 @@ func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc
 			return err // the last attempt's error is more informative than a deadline error
 		}
 	}
-}
-
-// The retry function reports whether err has a google.rpc.RetryInfo detail, which an edge adds if the request had
-// no effect. It also returns the minimum delay that the edge requests before the next attempt.
-func retry(err error) (wait time.Duration, requested bool) {
-	for _, d := range status.Convert(err).Details() {
-		if info, ok := d.(*errdetails.RetryInfo); ok {
-			wait, requested = info.GetRetryDelay().AsDuration(), true
-		}
-	}
-	return wait, requested
-}
-
-// isSlowReader reports whether the edge ended a stream because the client did not read it.
-func isSlowReader(err error) bool {
-	for _, d := range status.Convert(err).Details() {
-		if info, ok := d.(*errdetails.ErrorInfo); ok && info.GetReason() == "SLOW_READER" {
-			return true
-		}
-	}
-	return false
-}
-
-// repeatable reports whether a request is safe to send twice. That is the case if it is read-only
-// or has an idempotency key. A key does not count for the platform's own methods, which ignore it.
-func repeatable(method string, in any, md metadata.MD) bool {
-	if batch, ok := in.(*edgev1.BatchRequest); ok {
-		return !slices.ContainsFunc(batch.GetItems(), func(i *edgev1.Envelope) bool {
-			return !onlyReads(i.GetMethod()) && (i.GetIdempotencyKey() == "" || !hasEffects(i.GetMethod()))
-		})
-	}
-	return onlyReads(method) || hasKey(md) && hasEffects(method)
-}
-
-// hasKey reports whether md has a non-empty idempotency key.
-func hasKey(md metadata.MD) bool {
-	return slices.ContainsFunc(md.Get(idempotencyKey), func(k string) bool { return k != "" })
 }
 
 // pause waits before the next attempt. It returns false if ctx ends during the wait, or has a
@@ -271,58 +199,4 @@ func (c *Client) pause(ctx context.Context, attempt int, least time.Duration) bo
 	case <-timer.C:
 		return true
 	}
-}
-
-// hasEffects reports whether a method needs an idempotency key. Read-only methods and the
-// platform's own methods do not.
-func hasEffects(method string) bool {
-	return !strings.HasPrefix(dotted(method), "rkcy.") && !onlyReads(method)
-}
-
-// readOnlyCache caches the results of onlyReads.
-var readOnlyCache sync.Map
-
-// onlyReads reports whether a method is marked NO_SIDE_EFFECTS or is bound to GET.
-func onlyReads(method string) bool {
-	if known, ok := readOnlyCache.Load(method); ok {
-		return known == true
-	}
-	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(dotted(method)))
-	if err != nil {
-		return false
-	}
-	m, ok := d.(protoreflect.MethodDescriptor)
-	reads := ok && httprule.IsReadOnly(m)
-	readOnlyCache.Store(method, reads)
-	return reads
-}
-
-// dotted converts /package.Service/Method to the descriptor name package.Service.Method.
-func dotted(method string) string {
-	return strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
-}
-
-// newKey returns an idempotency key. The time in a UUIDv7 lets processors
-// recognize a new key without a database lookup.
-func newKey(ctx context.Context) string {
-	tag, _ := ctx.Value(tagKey{}).(string)
-	return tag + uuid.Must(uuid.NewV7()).String()
-}
-
-// tagKey is the context key for the prefix of generated idempotency keys.
-type tagKey struct{}
-
-// maxTagBytes is the length of the longest partition key that an idempotency key can contain.
-const maxTagBytes = 128
-
-// WithPartitionKey returns a context for requests whose instances have the given partition key, such as a realm. The
-// idempotency keys that the client generates then begin with "{value}", so that their records are on the same worker
-// as those instances. The value affects only speed. It is ignored if it has more than 128 bytes, or contains a closing
-// brace or anything but printable ASCII.
-func WithPartitionKey(ctx context.Context, value string) context.Context {
-	tag := "{" + value + "}"
-	if len(value) > maxTagBytes || strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' || r == '}' }) {
-		tag = ""
-	}
-	return context.WithValue(ctx, tagKey{}, tag)
 }

@@ -294,7 +294,7 @@ func TestGeneratedKeyBeginsWithThePartitionKey(t *testing.T) {
 			t.Fatal(err)
 		}
 		keys := g.seen()
-		if id, ok := strings.CutPrefix(keys[len(keys)-1], want); !ok || len(id) != len(txn.NewID().String()) {
+		if id, ok := strings.CutPrefix(keys[len(keys)-1], want); !ok || len(id) != len(txn.NewID().String()+"#random") {
 			t.Errorf("the partition key %q gives the idempotency key %q, want %q and a UUID", value, keys[len(keys)-1], want)
 		}
 	}

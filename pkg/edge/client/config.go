@@ -20,6 +20,7 @@ type Config struct {
 	// Token, if set, returns the token to send as "Authorization: Bearer …". It is called before
 	// every attempt. If it fails, the attempt is not sent, and fails with an error that wraps Token's.
 	// Its code is Unauthenticated for ErrSignedOut, which is final, and otherwise Unavailable, which is retried.
+	// A request with a key of the caller's choice keeps its token once an attempt may have taken effect.
 	Token func() (string, error)
 	// APIKey, if set, is sent in the x-api-key header.
 	APIKey string
@@ -37,8 +38,8 @@ type Config struct {
 	// an owner is unreachable or runs no edge, Read falls back to the current edge.
 	AskOwners bool
 	// KeepAlive is the time after which the client pings a silent connection that has pending
-	// requests. If there is no reply within the same time, the connection is closed. gRPC enforces
-	// a minimum of 10 s. Default 30 s.
+	// requests. If there is no reply within half that time, its calls move to the next edge. gRPC
+	// enforces a minimum of 10 s, which is the default: a frozen edge is left after 15 s.
 	KeepAlive time.Duration
 }
 
@@ -57,7 +58,7 @@ func (c Config) WithDefaults() Config {
 		c.MaxBackoff = 5 * time.Second
 	}
 	if c.KeepAlive == 0 {
-		c.KeepAlive = 30 * time.Second
+		c.KeepAlive = 10 * time.Second
 	}
 	return c
 }

@@ -3,9 +3,12 @@ package client
 import (
 	"context"
 	"errors"
+	"io"
 	"math"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -14,37 +17,54 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// dial returns a connection to one edge. It connects on first use, and adds the client's
-// credentials to every call.
-func (c Config) dial(addr string) (*grpc.ClientConn, error) {
+// scheme is the prefix of a connection's target. Without it, gRPC could mistake a host name for a scheme.
+const scheme = "dns:///"
+
+// dial returns a connection to one edge, which connects on first use.
+func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 	security := insecure.NewCredentials()
-	if c.TLS != nil {
-		security = credentials.NewTLS(c.TLS)
+	if c.cfg.TLS != nil {
+		security = credentials.NewTLS(c.cfg.TLS)
 	}
-	return grpc.NewClient("dns:///"+addr,
+	reconnect := backoff.DefaultConfig
+	reconnect.BaseDelay, reconnect.MaxDelay = c.cfg.Backoff, c.cfg.MaxBackoff
+	return grpc.NewClient(scheme+addr,
 		grpc.WithTransportCredentials(security),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.KeepAlive, Timeout: c.KeepAlive}),
+		// The kernel of a frozen edge still accepts connections, so the handshake has the same time limit as a ping.
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: max(c.cfg.KeepAlive/2, time.Second)}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: c.cfg.KeepAlive, Timeout: c.cfg.KeepAlive / 2}),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
-		grpc.WithUnaryInterceptor(c.authenticateCall),
-		grpc.WithStreamInterceptor(c.authenticateStream))
+		grpc.WithStreamInterceptor(c.openStream))
 }
 
-func (c Config) authenticateCall(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	ctx, err := c.withCredentials(ctx)
-	if err != nil {
-		return err
-	}
-	return invoke(ctx, method, in, out, conn, opts...)
-}
-
-func (c Config) authenticateStream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	ctx, err := c.withCredentials(ctx)
+// openStream is the interceptor that adds the client's credentials to a stream, and interprets its failures.
+func (c *Client) openStream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	ctx, err := c.cfg.withCredentials(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return open(ctx, desc, conn, method, opts...)
+	opened, err := open(ctx, desc, conn, method, opts...)
+	if err != nil {
+		return nil, c.failed(ctx, conn, err, false).Err()
+	}
+	return stream{opened, func(err error) error { return c.failed(ctx, conn, err, true).Err() }}, nil
+}
+
+// stream passes the error that ends a stream through the function failed.
+type stream struct {
+	grpc.ClientStream
+	failed func(error) error
+}
+
+// RecvMsg implements grpc.ClientStream.
+func (s stream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if err == nil || errors.Is(err, io.EOF) {
+		return err
+	}
+	return s.failed(err)
 }
 
 // withCredentials adds the API key and the token to the outgoing metadata of ctx.

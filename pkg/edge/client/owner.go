@@ -101,6 +101,9 @@ func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest
 	if err != nil {
 		return nil, err
 	}
+	if ctx, err = c.cfg.withCredentials(ctx); err != nil {
+		return nil, err
+	}
 	out, err := edgev1.NewReadServiceClient(conn).Read(ctx, in)
 	return out.GetResults(), err
 }

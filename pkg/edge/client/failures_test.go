@@ -1,0 +1,258 @@
+package client_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// failure is a row of testdata/failures.json, which the TypeScript client's failures.test.ts runs too. The client has
+// two edges and may make three attempts.
+type failure struct {
+	Name     string
+	Method   string // "read", "admin" for a method that ignores keys, or empty for a write
+	Key      string // the caller's own idempotency key
+	Attempts []attempt
+	Edges    []int       // the edge of each attempt, and then of the next call
+	Code     *codes.Code // nil if the clients may differ
+	Unknown  bool        // the error must report an unknown outcome; otherwise it must not
+}
+
+// attempt describes what happens to one attempt.
+type attempt struct {
+	Do      string
+	Status  int
+	Code    codes.Code
+	Details map[string]string
+	RetryMs time.Duration
+}
+
+// arrival is an attempt that has reached a scripted edge.
+type arrival struct {
+	edge int
+	key  string
+}
+
+// scripted is a pair of fake edges.
+type scripted struct {
+	addrs    []string
+	script   chan attempt // an attempt succeeds if it is empty
+	arrivals chan arrival
+	cancel   func() // cancels the call
+}
+
+type attemptKey struct{}
+
+func newScripted(t *testing.T, cancel func()) *scripted {
+	t.Helper()
+	s := &scripted{script: make(chan attempt, 3), arrivals: make(chan arrival, 10), cancel: cancel}
+	rpc := grpc.NewServer(grpc.UnknownServiceHandler(respond))
+	edgev1.RegisterClockServiceServer(rpc, gateway.Clock{Now: time.Now})
+	t.Cleanup(rpc.Stop)
+	for edge := range 2 {
+		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serve(edge, rpc, w, r) }))
+		server.Config.Protocols = new(http.Protocols)
+		server.Config.Protocols.SetUnencryptedHTTP2(true)
+		server.Start()
+		t.Cleanup(server.Close)
+		s.addrs = append(s.addrs, server.Listener.Addr().String())
+	}
+	return s
+}
+
+func (s *scripted) serve(edge int, rpc http.Handler, w http.ResponseWriter, r *http.Request) {
+	a := attempt{Do: "succeed"}
+	if r.URL.Path != edgev1.ClockService_GetTime_FullMethodName {
+		select {
+		case a = <-s.script:
+		default:
+		}
+		s.arrivals <- arrival{edge, r.Header.Get("Idempotency-Key")}
+	}
+	switch a.Do {
+	case "drop":
+		panic(http.ErrAbortHandler)
+	case "page":
+		w.Header().Set("Content-Type", "text/html")
+		w.WriteHeader(a.Status)
+		_, _ = w.Write([]byte("<h1>proxy</h1>"))
+	case "cancel":
+		s.cancel()
+		<-r.Context().Done()
+	case "freeze":
+		<-r.Context().Done()
+	default:
+		rpc.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), attemptKey{}, a)))
+		if a.Do == "fail and cancel" {
+			time.AfterFunc(20*time.Millisecond, s.cancel) // the result is the same if the response has not arrived yet
+		}
+	}
+}
+
+func respond(_ any, stream grpc.ServerStream) error {
+	a := stream.Context().Value(attemptKey{}).(attempt)
+	if err := stream.RecvMsg(&emptypb.Empty{}); err != nil {
+		return err
+	}
+	st := status.New(a.Code, "rejected")
+	switch a.Do {
+	case "succeed":
+		return stream.SendMsg(&emptypb.Empty{})
+	case "fail", "fail and cancel":
+		st, _ = st.WithDetails(&errdetails.ErrorInfo{Reason: "REJECTED", Metadata: a.Details})
+	}
+	if a.RetryMs > 0 {
+		st, _ = st.WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(a.RetryMs * time.Millisecond)})
+	}
+	return st.Err()
+}
+
+func (s *scripted) connect(t *testing.T) *client.Client {
+	t.Helper()
+	c, err := client.New(client.Config{Addrs: s.addrs, Attempts: 3, Backoff: time.Millisecond, Timeout: 10 * time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
+}
+
+func TestFailures(t *testing.T) {
+	text, err := os.ReadFile("testdata/failures.json")
+	var table []failure
+	if err := errors.Join(err, json.Unmarshal(text, &table)); err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range table {
+		t.Run(row.Name, row.run)
+	}
+}
+
+func (row failure) run(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	s := newScripted(t, cancel)
+	c := s.connect(t)
+	method := map[string]string{
+		"": rpgv1.RpgService_Trade_FullMethodName, "read": rpgv1.RpgService_ReadPlayer_FullMethodName,
+		"admin": adminv1.TransactionService_CancelTransaction_FullMethodName,
+	}[row.Method]
+	call := func(ctx context.Context) error { return c.Invoke(ctx, method, &emptypb.Empty{}, &emptypb.Empty{}) }
+	if err := call(t.Context()); err != nil { // the client starts at a random edge
+		t.Fatal(err)
+	}
+	first := (<-s.arrivals).edge
+
+	for _, a := range row.Attempts {
+		s.script <- a
+		if a.Do == "freeze" {
+			var stop func()
+			ctx, stop = context.WithTimeout(ctx, time.Second) //nolint:fatcontext // only the last attempt can freeze
+			t.Cleanup(stop)
+		}
+	}
+	err := call(client.WithIdempotencyKey(ctx, row.Key))
+	if next := call(t.Context()); next != nil {
+		t.Fatalf("the call returned %v, and the next one %v", err, next)
+	}
+	var edges []int
+	var keys []string
+	for len(s.arrivals) > 0 {
+		a := <-s.arrivals
+		edges, keys = append(edges, a.edge^first), append(keys, a.key)
+	}
+	if !slices.Equal(edges, row.Edges) {
+		t.Fatalf("the requests went to the edges %v, want %v", edges, row.Edges)
+	}
+	keys = slices.Compact(keys[:len(row.Attempts)])
+	key := "" // the key that makes a retry safe
+	if row.Method == "" {
+		key = keys[0]
+	}
+	if len(keys) != 1 || row.Method == "" && (key == "" || row.Key != "" && key != row.Key) {
+		t.Errorf("the attempts have the keys %q", keys)
+	}
+	st := status.Convert(err)
+	doubt, unknown := errors.AsType[*client.UnknownOutcomeError](err)
+	if row.Code != nil && st.Code() != *row.Code || unknown != row.Unknown || outcome.IsUnknown(st) != row.Unknown {
+		t.Fatalf("got %v with the details %v, want the code %v and an unknown outcome: %t", err, st.Details(), row.Code, row.Unknown)
+	}
+	if _, invited := outcome.RetryDelay(st); unknown && (invited || doubt.IdempotencyKey != key) {
+		t.Errorf("got %v with the details %v, want the key %q and no RetryInfo", err, st.Details(), key)
+	}
+}
+
+func TestStreamsLeaveProxyPage(t *testing.T) {
+	s := newScripted(t, nil)
+	c := s.connect(t)
+	s.script <- attempt{Do: "page", Status: http.StatusNotFound}
+	s.script <- attempt{Do: "page", Status: http.StatusNotFound}
+	stream, err := edgev1.NewPushServiceClient(c).SubscribeList(t.Context(), &edgev1.SubscribeListRequest{})
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	if status.Code(err) != codes.Unavailable {
+		t.Errorf("a plain stream: got %v, want Unavailable", err)
+	}
+	if err := c.SubscribeList(t.Context(), &edgev1.SubscribeListRequest{}, func(*edgev1.ListEvent) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	if a, b, c := <-s.arrivals, <-s.arrivals, <-s.arrivals; a.edge == b.edge || b.edge == c.edge {
+		t.Errorf("the attempts went to the edges %d, %d and %d", a.edge, b.edge, c.edge)
+	}
+}
+
+func TestBatchReturnsKeysOfItemsInDoubt(t *testing.T) {
+	s := newScripted(t, nil)
+	s.script <- attempt{Do: "drop"}
+	s.script <- attempt{Do: "fail", Code: codes.Unauthenticated}
+	errs, err := s.connect(t).Batch(t.Context(), edgev1.BatchRequest_ORDERED,
+		client.Item{Method: rpgv1.RpgService_Trade_FullMethodName, Request: &rpgv1.TradeRequest{}},
+		client.Item{Method: rpgv1.RpgService_ReadPlayer_FullMethodName, Request: &rpgv1.ReadPlayerRequest{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	write, _ := errors.AsType[*client.UnknownOutcomeError](errs[0])
+	if write == nil || write.IdempotencyKey == "" || errs[1] == nil || outcome.IsUnknown(status.Convert(errs[1])) {
+		t.Errorf("got %v, want an unknown outcome with a key for the write, and a plain error for the read", errs)
+	}
+}
+
+// A request that has certainly not reached a method has no unknown outcome, and is not repeated in vain.
+func TestRequestThatCannotBeSentHasNoEffect(t *testing.T) {
+	g := &game{}
+	edge := serve(t, g)
+	c := connect(t, edge)
+	check := func(ctx context.Context, id string, want codes.Code) {
+		t.Helper()
+		if _, err := create(ctx, c, id); status.Code(err) != want || outcome.IsUnknown(status.Convert(err)) {
+			t.Errorf("got %v, want %v without doubt", err, want)
+		}
+	}
+	check(t.Context(), "\xff", codes.InvalidArgument)
+	check(t.Context(), strings.Repeat("x", 5<<20), codes.ResourceExhausted)
+	edge.stop()
+	c = connect(t, edge)
+	check(client.WithIdempotencyKey(t.Context(), "k"), "p", codes.Unavailable)
+}

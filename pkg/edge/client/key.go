@@ -1,0 +1,85 @@
+package client
+
+import (
+	"context"
+	"encoding/binary"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// NewIdempotencyKey returns a key like those that the client generates, for a caller that stores it before the first
+// attempt. The key is a UUIDv7 that is dated by the edge's clock, so NewIdempotencyKey may have to ask an edge. Its
+// suffix declares that it is random, which makes a retry safe even if the caller's credentials have changed.
+func (c *Client) NewIdempotencyKey(ctx context.Context) (string, error) {
+	now, err := c.edgeTime(ctx)
+	if err != nil {
+		return "", err
+	}
+	id := uuid.New()
+	binary.BigEndian.PutUint64(id[:], uint64(now.UnixMilli())<<16|0x7000|uint64(id[6]&0x0f)<<8|uint64(id[7])) //nolint:gosec // the time is after 1970
+	tag, _ := ctx.Value(tagKey{}).(string)
+	return tag + id.String() + txnctx.RandomKeySuffix, nil
+}
+
+// WithIdempotencyKey returns a context for one request with the given idempotency key, and for its retries.
+func WithIdempotencyKey(ctx context.Context, key string) context.Context {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	md = md.Copy()
+	md.Set(idempotencyKey, key)
+	return metadata.NewOutgoingContext(ctx, md)
+}
+
+// skew is how far the edges' clock was ahead of the local one at some time.
+type skew struct {
+	ahead    time.Duration
+	measured time.Time
+}
+
+// holds reports whether the measurement is still good. It is not after an hour, or if the wall clock has left the
+// monotonic one, as it does when someone sets it.
+func (s *skew) holds(now time.Time) bool {
+	age, wallAge := now.Sub(s.measured), now.Round(0).Sub(s.measured.Round(0))
+	return age < time.Hour && (wallAge-age).Abs() < time.Second
+}
+
+// edgeTime returns the current time by the edges' clock.
+func (c *Client) edgeTime(ctx context.Context) (time.Time, error) {
+	asked := time.Now()
+	if s := c.skew.Load(); s != nil && s.holds(asked) {
+		return asked.Add(s.ahead), nil
+	}
+	out, err := edgev1.NewClockServiceClient(c).GetTime(ctx, &edgev1.GetTimeRequest{})
+	if err != nil {
+		return time.Time{}, err
+	}
+	// The edge read its clock at some time during the call. Assume the smallest skew that explains the reading, so that
+	// a slow call does not distort a correct clock.
+	told, now := time.UnixMilli(out.GetUnixMs()), time.Now()
+	s := &skew{ahead: min(max(0, told.Sub(now)), told.Sub(asked)), measured: now}
+	c.skew.Store(s)
+	return now.Add(s.ahead), nil
+}
+
+// tagKey is the context key for the prefix of generated idempotency keys.
+type tagKey struct{}
+
+// maxTagBytes is the length of the longest partition key that an idempotency key can contain.
+const maxTagBytes = 128
+
+// WithPartitionKey returns a context for requests whose instances have the given partition key, such as a realm. The
+// idempotency keys that the client generates then begin with "{value}", so that their records are on the same worker
+// as those instances. The value affects only speed. It is ignored if it has more than 128 bytes, or contains a closing
+// brace or anything but printable ASCII.
+func WithPartitionKey(ctx context.Context, value string) context.Context {
+	tag := "{" + value + "}"
+	if len(value) > maxTagBytes || strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' || r == '}' }) {
+		tag = ""
+	}
+	return context.WithValue(ctx, tagKey{}, tag)
+}

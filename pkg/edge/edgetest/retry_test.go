@@ -1,0 +1,128 @@
+package edgetest_test
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// The connection breaks during a commit, and all further attempts fail to connect.
+func TestRetryWithReturnedKeyPaysOnce(t *testing.T) {
+	e, r := start(t, edge.Config{})
+	c := edgetest.Client(t, client.Config{Backoff: time.Millisecond, MaxBackoff: 20 * time.Millisecond, Attempts: 3}, e.Clients)
+	e.Inject(edgetest.Times(1, func(ctx context.Context, _ txn.Step, run edgetest.Next) (*txn.Result, error) {
+		defer e.Disconnect()
+		return run(ctx)
+	}))
+	_, err := fund(within(t), c, 100)
+	doubt, ok := errors.AsType[*client.UnknownOutcomeError](err)
+	if !ok {
+		t.Fatalf("got %v, want an unknown outcome", err)
+	}
+	e.Reconnect()
+	for ctx := client.WithIdempotencyKey(within(t), doubt.IdempotencyKey); status.Code(err) == codes.Unavailable; {
+		_, err = fund(ctx, c, 100)
+	}
+	if err != nil || goldIn(r) != 110 {
+		t.Errorf("got %v and %d gold, want 110", err, goldIn(r))
+	}
+}
+
+// The response is lost, and the token function then returns a token for another caller.
+func TestRetryWithNewTokenCreatesOnce(t *testing.T) {
+	_, r := start(t, edge.Config{})
+	e := edgetest.Start(t, edgetest.Config{Services: rpgedge.Services(), Runner: r, RequireCredentials: true})
+	anna := auth.Principal{Name: "anna", Tenant: "eu"}
+	for name, c := range map[string]struct {
+		then    auth.Principal
+		key     string
+		unknown bool
+	}{
+		"same":    {then: anna},
+		"tenant":  {then: auth.Principal{Name: "anna", Tenant: "us"}, unknown: true},
+		"role":    {then: auth.Principal{Name: "anna", Tenant: "eu", Role: auth.Submitter}, unknown: true},
+		"user":    {then: auth.Principal{Name: "bob", Tenant: "eu"}, unknown: true},
+		"own_key": {then: auth.Principal{Name: "anna", Tenant: "us"}, key: "order-1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var created atomic.Int32
+			defer e.Inject(edgetest.Times(1, edgetest.LoseResponse()))()
+			defer e.Inject(func(ctx context.Context, _ txn.Step, run edgetest.Next) (*txn.Result, error) {
+				result, err := run(ctx)
+				if err == nil && !result.Repeated {
+					created.Add(1)
+				}
+				return result, err
+			})()
+			who, then := anna, c.then
+			who.Name, then.Name = who.Name+name, then.Name+name
+			conn := edgetest.Client(t, client.Config{Backoff: time.Millisecond, Token: func() (string, error) {
+				if created.Load() == 0 {
+					return e.Token(who), nil
+				}
+				return e.Token(then), nil
+			}}, e.Clients)
+			_, err := rpgv1.NewRpgServiceClient(conn).CreatePlayer(client.WithIdempotencyKey(within(t), c.key),
+				&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: "anna_" + name}})
+			if _, unknown := errors.AsType[*client.UnknownOutcomeError](err); created.Load() != 1 || unknown != c.unknown || (err != nil) != unknown {
+				t.Errorf("got %v and %d players, want one, and an unknown outcome: %t", err, created.Load(), c.unknown)
+			}
+		})
+	}
+}
+
+// The method's error is about its last transaction, but the client takes it for the outcome of the request.
+func TestErrorAfterEarlierWriteIsUnknownOutcome(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault   edgetest.Fault
+		last    errcode.Code
+		want    codes.Code
+		unknown bool
+	}{
+		"overload after a commit":            {edgetest.Times(0, nil), errcode.ResourceExhausted, codes.Unavailable, true},
+		"rejection after a commit":           {edgetest.Times(0, nil), errcode.NotFound, codes.NotFound, false},
+		"rejection after an unknown outcome": {edgetest.LoseResponse(), errcode.NotFound, codes.NotFound, true},
+		"overload without an effect":         {edgetest.Unavailable(), errcode.ResourceExhausted, codes.ResourceExhausted, false},
+	} {
+		failLast := func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+			_, _ = next(ctx, in)
+			return nil, txn.Errorf(c.last, "the second transaction has failed")
+		}
+		e, _ := start(t, edge.Config{Interceptors: []grpc.UnaryServerInterceptor{failLast}})
+		e.Inject(c.fault)
+		_, err := fund(within(t), e.GRPC(), 1)
+		st := status.Convert(err)
+		if _, invited := outcome.RetryDelay(st); st.Code() != c.want || outcome.IsUnknown(st) != c.unknown || c.unknown && invited {
+			t.Errorf("%s: got %v with the details %v, want %v, and an unknown outcome: %t", name, err, st.Details(), c.want, c.unknown)
+		}
+	}
+}
+
+func TestClockNeedsNoCredentials(t *testing.T) {
+	_, r := start(t, edge.Config{})
+	e := edgetest.Start(t, edgetest.Config{Runner: r, Services: rpgedge.Services(), RequireCredentials: true, Edge: edge.Config{
+		Clock: func() time.Time { return time.UnixMilli(4711) },
+	}})
+	for _, conn := range []grpc.ClientConnInterface{e.GRPC(), e.Clients.Connect()} {
+		if got, err := edgev1.NewClockServiceClient(conn).GetTime(within(t), &edgev1.GetTimeRequest{}); got.GetUnixMs() != 4711 {
+			t.Errorf("got %v, %v", got, err)
+		}
+	}
+}
