@@ -1,12 +1,15 @@
 import { type DescMessage, type DescMethodStreaming, type DescMethodUnary, type DescService, equals, type MessageInitShape, type MessageShape } from "@bufbuild/protobuf";
 import { AnySchema } from "@bufbuild/protobuf/wkt";
 import { type CallOptions, type Client, Code, type ContextValues, createClient, type StreamResponse, type Transport, type UnaryResponse } from "@connectrpc/connect";
+import { Clock } from "./clock.js";
 import { concernName, type Filter, filterText, type Row, toRow } from "./concern.js";
 import type { Config } from "./config.js";
 import { authorized, Edges } from "./edges.js";
 import { attemptError, EdgeError, fromTxnError, localError } from "./errors.js";
+import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 import { type InstanceEvent, InstanceEvent_Kind, PushService, type TransactionEvent, TransactionEvent_Kind } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Consistency, ReadService } from "./gen/rkcy/edge/v1/read_pb.js";
+import { newIdempotencyKey } from "./idempotency.js";
 import { LiveList } from "./live-list.js";
 import { send } from "./request.js";
 import { Session } from "./session.js";
@@ -29,6 +32,7 @@ export class EdgeClient implements Transport {
   readonly #edges: Edges;
   readonly #streams: Streams;
   readonly #reads = createClient(ReadService, this);
+  readonly #clock = new Clock(createClient(ClockService, this));
 
   /** Creates a client, which connects on first use. Throws a RangeError if the configuration is invalid. */
   constructor(config: Config) {
@@ -47,6 +51,17 @@ export class EdgeClient implements Transport {
    */
   service<S extends DescService>(service: S): Client<S> {
     return createClient(service, this);
+  }
+
+  /**
+   * Returns a key like those that requests get, for a caller that stores it before the first attempt. The key is dated
+   * by the edge's clock, so this may have to ask an edge.
+   *
+   * If the request's instances share a partition key, such as a realm, passing it places the key's record on their
+   * worker. That affects only speed. A value that is not up to 128 printable ASCII characters without "}" is ignored.
+   */
+  async newIdempotencyKey(partitionKey?: string, options?: CallOptions): Promise<string> {
+    return newIdempotencyKey(await this.#clock.now(options), partitionKey);
   }
 
   /** Reads instances, reflecting the client's own writes. The result has one element per key: undefined if it is absent. */
@@ -153,7 +168,7 @@ export class EdgeClient implements Transport {
     input: MessageInitShape<I>,
     contextValues?: ContextValues,
   ): Promise<UnaryResponse<I, O>> {
-    return send(this.#edges, this.session, { method, signal, timeoutMs, header, input, contextValues });
+    return send(this.#edges, this.session, this.#clock, { method, signal, timeoutMs, header, input, contextValues });
   }
 
   /** Implements Transport. Unlike `watch`, `subscribe` and `liveList`, it does not reopen a broken stream. */

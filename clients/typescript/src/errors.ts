@@ -86,7 +86,7 @@ export function attemptError(thrown: unknown, url: string): EdgeError {
   return localError(code, `no response from an edge at ${url}: ${error.rawMessage}`, thrown);
 }
 
-/** leavesDoubt reports whether the attempt that failed with the error may have taken effect. */
+/** leavesDoubt reports whether the attempt that failed with the error may have taken effect. Go's package outcome agrees. */
 export function leavesDoubt(error: EdgeError): boolean {
   if (error.info["outcome"] === "unknown" || error.info["saga"] === "stuck") {
     return true;
@@ -103,7 +103,7 @@ export function isRecorded(error: EdgeError): boolean {
   const kept = [Code.InvalidArgument, Code.NotFound, Code.AlreadyExists, Code.FailedPrecondition, Code.PermissionDenied];
   // ALREADY_EXISTS with original_txn_id means that an earlier attempt ran a different transaction.
   const diverged = error.code === Code.AlreadyExists && "original_txn_id" in error.info;
-  const reused = error.info["field"] === "idempotency_key"; // the key's record belongs to a different request
+  const reused = error.info["field"] === "idempotency_key"; // the key's record belongs to another request or caller
   return kept.includes(error.code) && "txn_id" in error.info && !diverged && !reused && !leavesDoubt(error);
 }
 

@@ -3,18 +3,21 @@ import { MethodOptions_IdempotencyLevel } from "@bufbuild/protobuf/wkt";
 import { http } from "./gen/google/api/annotations_pb.js";
 
 /**
- * newIdempotencyKey returns a UUIDv7, whose timestamp lets processors recognize a new key without a database lookup.
- *
- * If the request's instances share a partition key, such as a realm, passing it places the key's record on their
- * worker. That affects only speed. A value that is not up to 128 printable ASCII characters without "}" is ignored.
+ * newIdempotencyKey returns a UUIDv7 for the given time, by which processors recognize a new or an expired key. The
+ * suffix declares that the key is random: the platform then rejects it from any caller but the first to use it.
  */
-export function newIdempotencyKey(partitionKey?: string): string {
+export function newIdempotencyKey(unixMs: number, partitionKey?: string): string {
   const bytes = crypto.getRandomValues(new Uint8Array(10));
   const random = Array.from(bytes, (b) => b.toString(16).padStart(2, "0")).join("");
-  const time = Date.now().toString(16).padStart(12, "0");
+  const time = Math.floor(unixMs).toString(16).padStart(12, "0");
   const variant = (8 + (parseInt(random.charAt(3), 16) & 3)).toString(16);
   const tag = partitionKey !== undefined && /^[ -|~]{1,128}$/.test(partitionKey) ? `{${partitionKey}}` : "";
-  return `${tag}${time.slice(0, 8)}-${time.slice(8)}-7${random.slice(0, 3)}-${variant}${random.slice(4, 7)}-${random.slice(8)}`;
+  return `${tag}${time.slice(0, 8)}-${time.slice(8)}-7${random.slice(0, 3)}-${variant}${random.slice(4, 7)}-${random.slice(8)}#random`;
+}
+
+/** isRandomKey reports whether a key has the form that newIdempotencyKey gives it. */
+export function isRandomKey(key: string): boolean {
+  return /^(\{[^}]*\})?[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}#random$/.test(key);
 }
 
 /** isReadOnly reports whether a method is marked NO_SIDE_EFFECTS or has only GET bindings, as the edge defines it. */

@@ -5,7 +5,6 @@ export type { Config } from "./config.js";
 export { EdgeError, fromTxnError, isRecorded, type Reason, UnknownOutcomeError } from "./errors.js";
 export { type TransactionEvent, TransactionEvent_Kind } from "./gen/rkcy/edge/v1/push_pb.js";
 export { Consistency } from "./gen/rkcy/edge/v1/read_pb.js";
-export { newIdempotencyKey } from "./idempotency.js";
 export type { ListSnapshot, LiveList, LiveState } from "./live-list.js";
 export type { Session } from "./session.js";
 export type { FollowOptions } from "./streams.js";

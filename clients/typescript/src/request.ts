@@ -1,8 +1,9 @@
 import { create, type DescMessage, type DescMethodUnary, fromBinary, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
 import { Code, type ContextValues, type UnaryResponse } from "@connectrpc/connect";
+import type { Clock } from "./clock.js";
 import { authorized, type Edges } from "./edges.js";
 import { attemptError, type EdgeError, isRecorded, leavesDoubt, localError, UnknownOutcomeError } from "./errors.js";
-import { honorsKeys, isReadOnly, newIdempotencyKey } from "./idempotency.js";
+import { honorsKeys, isRandomKey, isReadOnly, newIdempotencyKey } from "./idempotency.js";
 import type { Session } from "./session.js";
 
 /** Request holds the arguments of a unary call. */
@@ -22,16 +23,13 @@ export interface Request<I extends DescMessage, O extends DescMessage> {
 export async function send<I extends DescMessage, O extends DescMessage>(
   edges: Edges,
   session: Session,
+  clock: Clock,
   request: Request<I, O>,
 ): Promise<UnaryResponse<I, O>> {
   const { method } = request;
   const input = snapshot(method.input, request.input);
   const header = new Headers(request.header);
   const writes = !isReadOnly(method);
-  const key = honorsKeys(method) ? header.get("idempotency-key") || newIdempotencyKey() : undefined;
-  if (key !== undefined) {
-    header.set("idempotency-key", key);
-  }
   // Even a failed request may have committed some of its transactions.
   const remember = (response: Headers) => writes && session.join(response.get("rkcy-txn-id") ?? "");
 
@@ -39,11 +37,23 @@ export async function send<I extends DescMessage, O extends DescMessage>(
   const deadline = timeoutMs > 0 ? performance.now() + timeoutMs : Infinity;
   const scope = edges.enter(request.signal);
   scope.expireIn(timeoutMs);
+  let key: string | undefined;
   let inDoubt = false; // an attempt so far may have taken effect
   let refreshed = false;
   try {
+    if (honorsKeys(method)) {
+      key = header.get("idempotency-key") || newIdempotencyKey(await clock.now({ signal: request.signal, timeoutMs }));
+      header.set("idempotency-key", key);
+    }
+    // Unless a key is random, each caller has its own record for it. A new token may name another caller, for whom a
+    // request that is in doubt would take effect a second time.
+    const keepsToken = () => inDoubt && !isRandomKey(key ?? "");
+    let token: string | undefined;
     for (let attempt = 1; ; attempt++) {
-      const token = await scope.wait(edges.tokens.get());
+      if (!keepsToken()) {
+        token = await scope.wait(edges.tokens.get());
+      }
+      scope.signal.throwIfAborted();
       const credentials = authorized(header, token);
       const edge = edges.current;
       const left = deadline === Infinity ? 0 : Math.max(1, Math.ceil(deadline - performance.now()));
@@ -65,7 +75,7 @@ export async function send<I extends DescMessage, O extends DescMessage>(
       const repeatable = !writes || key !== undefined;
       let retry = error.retryAfterMs !== undefined || (unavailable && repeatable);
       if (error.code === Code.Unauthenticated) {
-        retry = edges.tokens.reject(token) && !refreshed;
+        retry = edges.tokens.reject(token) && !refreshed && !keepsToken();
         refreshed = true;
       }
       const delay = edges.delay(attempt, error);

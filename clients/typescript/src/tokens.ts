@@ -4,8 +4,8 @@ import { localError } from "./errors.js";
 
 /**
  * TokenProvider returns a bearer token. The client keeps the token until an edge rejects it, and then calls the
- * provider with `refresh` set. All tokens must name the same user, because idempotency keys are per user; the client
- * rejects a JWT whose subject differs from that of its first.
+ * provider with `refresh` set. A client acts for one user, so it rejects a JWT whose subject differs from that of its
+ * first. Whether a retry has the same caller as its first attempt is for the edge to decide; see newIdempotencyKey.
  *
  * The provider returns undefined or null if the user has signed out, which fails the client's calls and subscriptions
  * with Unauthenticated. An exception is a temporary failure, with the code Unavailable: subscriptions keep trying.
@@ -52,7 +52,7 @@ export class Tokens {
     if (!token) {
       throw localError(Code.Unauthenticated, "the user is signed out");
     }
-    // A retry with another user's token would take effect a second time, on behalf of that user.
+    // Someone else may have signed in, in another tab. The pending requests and the rows of live lists are not theirs.
     const subject = subjectOf(token);
     if (subject !== (this.#subject ??= subject)) {
       throw localError(Code.Unauthenticated, "the new token names another user; close this client, and create one for that user");

@@ -10,6 +10,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { encodeEnvelope } from "@connectrpc/connect/protocol";
 import { codeToHttpStatus, endStreamFlag, errorToJson } from "@connectrpc/connect/protocol-connect";
 import { ErrorInfoSchema, RetryInfoSchema } from "../src/gen/google/rpc/error_details_pb.js";
+import { GetTimeResponseSchema } from "../src/gen/rkcy/edge/v1/clock_pb.js";
 import { type Config, EdgeClient, EdgeError } from "../src/index.js";
 import { AccountSchema } from "./gen/test_pb.js";
 
@@ -106,13 +107,23 @@ export class Queue<T> {
   }
 }
 
+/** edgeTime is the clock of the fake edges. Unlike Date.now, no test changes it. */
+export const edgeTime = () => Math.round(performance.timeOrigin + performance.now());
+
 /** Starts two fake edges and a client for them. The test fails if it leaves a request unexamined. */
 export async function setup(t: TestContext, config: Partial<Config> = {}): Promise<{ client: EdgeClient; calls: Queue<Call> }> {
   const calls = new Queue<Call>();
   const servers = [0, 1].map((edge) =>
     createServer((request, response) => {
       response.setHeader("connection", "close"); // a slow test must not race with the expiry of an idle connection
-      buffer(request).then((body) => calls.push(new Call(edge, request.headers, body, response)), () => {});
+      buffer(request).then((body) => {
+        const call = new Call(edge, request.headers, body, response);
+        if (request.url?.endsWith("ClockService/GetTime")) {
+          call.send(GetTimeResponseSchema, { unixMs: BigInt(edgeTime()) });
+        } else {
+          calls.push(call);
+        }
+      }, () => {});
     }).listen(0, "127.0.0.1"),
   );
   await Promise.all(servers.map((server) => once(server, "listening")));

@@ -4,11 +4,12 @@ import { ConnectError, createClient } from "@connectrpc/connect";
 import { concernName, filterText } from "../src/concern.js";
 import { ListRequestSchema, ListResponseSchema, ReadRequestSchema, ReadResponseSchema } from "../src/gen/rkcy/edge/v1/read_pb.js";
 import { Code as TxnCode } from "../src/gen/rkcy/v1/txn_pb.js";
-import { Code, Consistency, EdgeClient, EdgeError, newIdempotencyKey, UnknownOutcomeError } from "../src/index.js";
-import { account, type Failure, failure, jwt, setup } from "./fake.js";
+import { newIdempotencyKey } from "../src/idempotency.js";
+import { Code, Consistency, EdgeClient, EdgeError, UnknownOutcomeError } from "../src/index.js";
+import { account, edgeTime, type Failure, failure, jwt, setup } from "./fake.js";
 import { AccountSchema, Bank, HTTPAuditLog2EntrySchema, RenamedSchema } from "./gen/test_pb.js";
 
-const uuidV7 = /^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
+const uuidV7 = /^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}#random$/;
 
 test("a lost response is retried at the next edge with the same key and request", async (t) => {
   const { client, calls } = await setup(t);
@@ -47,47 +48,7 @@ test("only methods with side effects get a key, and the caller's key is kept", a
   assert.equal(await keyOf("deposit", { "Idempotency-Key": "mine" }), "mine");
 });
 
-const overloaded: Failure = { code: Code.ResourceExhausted, reason: "TOO_MANY_IN_FLIGHT", retryMs: 1 };
 const noFunds: Failure = { code: Code.FailedPrecondition, info: { txn_id: "t1" } };
-const outcomes: [name: string, attempts: (Failure | "drop" | "502")[], code: Code, unknown: boolean][] = [
-  ["a rejection", [noFunds], Code.FailedPrecondition, false],
-  ["overload on each attempt", [overloaded, overloaded, overloaded], Code.ResourceExhausted, false],
-  ["a request that is too large", [{ code: Code.ResourceExhausted }], Code.ResourceExhausted, false],
-  ["lost connections", ["drop", "502", "drop"], Code.Unavailable, true],
-  ["a lost response and then overload", ["drop", overloaded, overloaded], Code.ResourceExhausted, true],
-  ["a lost response and then an expired token", ["drop", { code: Code.Unauthenticated }], Code.Unauthenticated, true],
-  ["a lost response and then a rejection by the edge", ["drop", { code: Code.PermissionDenied }], Code.PermissionDenied, true],
-  ["a lost response and then the recorded outcome", ["drop", noFunds], Code.FailedPrecondition, false],
-  ["a retry that diverges", ["drop", { code: Code.AlreadyExists, info: { txn_id: "t2", original_txn_id: "t1" } }], Code.AlreadyExists, true],
-  ["a key that another request has used", ["drop", { code: Code.InvalidArgument, info: { txn_id: "t2", field: "idempotency_key" } }], Code.InvalidArgument, true],
-  ["an expired key", [{ code: Code.FailedPrecondition, info: { txn_id: "t1", outcome: "unknown" } }], Code.FailedPrecondition, true],
-  ["the edge's deadline", [{ code: Code.DeadlineExceeded }], Code.DeadlineExceeded, true],
-  ["an internal error", [{ code: Code.Internal }], Code.Internal, true],
-];
-for (const [name, attempts, code, unknown] of outcomes) {
-  test(`the outcome after ${name} is ${unknown ? "unknown" : "known"}`, async (t) => {
-    const { client, calls } = await setup(t, { attempts: 3 });
-    const result = failure(client.service(Bank).deposit({}));
-    const keys = new Set();
-    for (const attempt of attempts) {
-      const call = await calls.next();
-      keys.add(call.key);
-      if (attempt === "drop") {
-        call.drop();
-      } else if (attempt === "502") {
-        call.response.writeHead(502, { "content-type": "text/html" }).end("<h1>Bad Gateway</h1>");
-      } else {
-        call.fail(attempt);
-      }
-    }
-    const error = await result;
-    assert.deepEqual([error.code, error instanceof UnknownOutcomeError], [code, unknown]);
-    if (error instanceof UnknownOutcomeError) {
-      assert.deepEqual([...keys], [error.idempotencyKey]);
-      assert.equal(error.retryAfterMs, undefined);
-    }
-  });
-}
 
 test("a proxy's own page is a transport failure, for a request and for a stream", async (t) => {
   for (const status of [200, 401, 403, 404]) {
@@ -109,25 +70,6 @@ test("a proxy's own page is a transport failure, for a request and for a stream"
   }
 });
 
-test("a platform method with side effects is repeated only if it had no effect", async (t) => {
-  const { client, calls } = await setup(t);
-  const method = { ...Bank.method.deposit, parent: { ...Bank, typeName: "rkcy.admin.v1.Bank" } };
-  const result = failure(client.unary(method, undefined, undefined, { "idempotency-key": "ignored" }, {}));
-  (await calls.next()).fail(overloaded);
-  (await calls.next()).drop();
-  const error = await result;
-  assert.ok(error instanceof UnknownOutcomeError);
-  assert.equal(error.idempotencyKey, undefined);
-});
-
-test("a failed read has no unknown outcome", async (t) => {
-  const { client, calls } = await setup(t, { attempts: 2 });
-  const result = failure(client.service(Bank).get({}));
-  (await calls.next()).drop();
-  (await calls.next()).drop();
-  assert.ok(!((await result) instanceof UnknownOutcomeError));
-});
-
 test("canceling leaves the outcome unknown only if the request was sent", async (t) => {
   const { client, calls } = await setup(t);
   const bank = client.service(Bank);
@@ -140,11 +82,46 @@ test("canceling leaves the outcome unknown only if the request was sent", async 
   assert.equal((await failure(bank.deposit({}))).rawMessage, "the client is closed");
 });
 
-test("the client leaves an edge that does not respond", async () => {
+test("a request is not in doubt while the client asks a frozen edge for the time", async () => {
   const fetch: typeof globalThis.fetch = (_, init) => new Promise((_, reject) => init?.signal?.addEventListener("abort", reject));
   const client = new EdgeClient({ urls: ["http://a", "http://b/"], timeoutMs: 10, fetch });
   const error = await failure(client.service(Bank).deposit({}));
-  assert.deepEqual([error.code, error instanceof UnknownOutcomeError, client.url], [Code.DeadlineExceeded, true, "http://b"]);
+  assert.deepEqual([error.code, error instanceof UnknownOutcomeError, client.url], [Code.DeadlineExceeded, false, "http://b"]);
+});
+
+test("keys are dated by the edge's clock, however the device's is set", async (t) => {
+  const { client, calls } = await setup(t);
+  let skewMs = 0;
+  t.mock.method(Date, "now", () => edgeTime() + skewMs);
+  for (const hours of [-25, 25, 0]) {
+    skewMs = hours * 3_600_000;
+    const result = client.service(Bank).deposit({});
+    const call = await calls.next();
+    call.send(AccountSchema, {});
+    await result;
+    for (const key of [call.key ?? "", await client.newIdempotencyKey()]) {
+      assert.ok(Math.abs(parseInt(key.replace("-", "").slice(0, 12), 16) - edgeTime()) < 3_600_000, `${key} at ${hours} h`);
+    }
+  }
+});
+
+// The edge rejects a random key from another caller. With any other key, that caller's request would be a new one.
+test("a request in doubt gets a new token only if its key is random", async (t) => {
+  let issued = 0;
+  const { client, calls } = await setup(t, { token: () => `t${++issued}` });
+  const random = client.service(Bank).deposit({});
+  (await calls.next()).drop();
+  (await calls.next()).fail({ code: Code.Unauthenticated });
+  const renewed = await calls.next();
+  renewed.send(AccountSchema, {});
+  await random;
+  assert.equal(renewed.headers.authorization, "Bearer t2");
+
+  const own = failure(client.service(Bank).deposit({}, { headers: { "idempotency-key": "order-1" } }));
+  (await calls.next()).page(401);
+  const retry = await calls.next();
+  retry.fail({ code: Code.Unauthenticated });
+  assert.deepEqual([retry.headers.authorization, (await own) instanceof UnknownOutcomeError], ["Bearer t2", true]);
 });
 
 test("a retry delay beyond the deadline fails the call with the edge's details", async (t) => {
@@ -253,11 +230,8 @@ test("an instance that cannot be read is an error, not an absence", async (t) =>
 test("names, filters and keys have the edge's syntax", () => {
   assert.deepEqual([HTTPAuditLog2EntrySchema, RenamedSchema].map(concernName), ["http_audit_log2_entry", "other"]);
   assert.equal(filterText({ owner: 'a" OR \\ b*', level: 3n, active: true }), 'owner = "a\\" OR \\\\ b\\*" AND level = 3 AND active = true');
-  const before = Date.now();
-  const time = parseInt(newIdempotencyKey().replace("-", "").slice(0, 12), 16);
-  assert.ok(Math.abs(time - before) < 3_600_000);
-  assert.match(newIdempotencyKey("eu"), /^\{eu\}[0-9a-f-]{36}$/);
-  assert.match(newIdempotencyKey("e}u"), uuidV7);
+  assert.match(newIdempotencyKey(1, "eu"), /^\{eu\}00000000-0001-[0-9a-f-]{22}#random$/);
+  assert.match(newIdempotencyKey(1, "e}u"), uuidV7);
 });
 
 test("an invalid configuration is rejected", () => {

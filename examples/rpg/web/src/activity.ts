@@ -1,4 +1,4 @@
-import { Code, EdgeError, isRecorded, newIdempotencyKey, UnknownOutcomeError } from "@rocketcycle/client";
+import { Code, type EdgeClient, EdgeError, isRecorded, UnknownOutcomeError } from "@rocketcycle/client";
 import type { CallOptions } from "@connectrpc/connect";
 import { button, byId, element } from "./dom.js";
 
@@ -6,19 +6,20 @@ import { button, byId, element } from "./dom.js";
  * act runs a request, shows its progress in the activity list, and reports whether it succeeded. The client retries by
  * itself. If it gives up without learning the outcome, the user can continue with the same idempotency key.
  */
-export function act(title: string, request: (options: CallOptions) => Promise<unknown>): Promise<boolean> {
+export function act(edge: EdgeClient, title: string, request: (options: CallOptions) => Promise<unknown>): Promise<boolean> {
   const entry = element("li", "");
   byId("activity").prepend(entry);
   const show = (state: string, ...note: (Node | string)[]) => {
     entry.className = state;
     entry.replaceChildren(title, element("small", "", ...note));
   };
-  const headers = { "idempotency-key": newIdempotencyKey() };
+  let key: string | undefined;
   let unknown = false;
   const run = async (): Promise<boolean> => {
     show("pending");
     try {
-      await request({ headers });
+      key ??= await edge.newIdempotencyKey();
+      await request({ headers: { "idempotency-key": key } });
       show("done");
       return true;
     } catch (error) {

@@ -1,5 +1,5 @@
 import type { Client } from "@connectrpc/connect";
-import { type EdgeClient, type ListSnapshot, type LiveList, newIdempotencyKey, type Row } from "@rocketcycle/client";
+import { type EdgeClient, type ListSnapshot, type LiveList, type Row } from "@rocketcycle/client";
 import { act } from "./activity.js";
 import { connect } from "./connect.js";
 import { button, byId, element, keyed, onSubmit } from "./dom.js";
@@ -15,7 +15,7 @@ export class Game {
   readonly #rpg: Client<typeof RpgService>;
   readonly #staff: Client<typeof RpgService>;
   /** All attempts to create the user's player share this idempotency key. */
-  readonly #playerKey = newIdempotencyKey();
+  #playerKey: string | undefined;
   #partner: LiveList<typeof CharacterSchema> | undefined;
 
   constructor(user: string) {
@@ -72,7 +72,7 @@ export class Game {
 
   async #recruit(fullname: string): Promise<void> {
     let playerId: string | undefined; // kept, so that a retry sends the same request
-    const done = await act(`Recruit ${fullname}`, async (options) => {
+    const done = await act(this.#edge, `Recruit ${fullname}`, async (options) => {
       playerId ??= await this.#playerId();
       await this.#rpg.createCharacter({ character: { playerId, fullname } }, options);
     });
@@ -84,6 +84,8 @@ export class Game {
   /** Returns the user's player, which it creates on first use. */
   async #playerId(): Promise<string> {
     const { rows } = await this.#edge.list(PlayerSchema, { filter: { owner: this.#user }, pageSize: 1 });
+    const key = await this.#edge.newIdempotencyKey();
+    this.#playerKey ??= key;
     const headers = { "idempotency-key": this.#playerKey };
     return rows[0]?.key ?? (await this.#rpg.createPlayer({ player: { username: this.#user, active: true } }, { headers })).id;
   }
@@ -94,13 +96,13 @@ export class Game {
       currency: { [valueOf(`${amount}-unit`)]: BigInt(byId<HTMLInputElement>(amount).valueAsNumber) },
     });
     const trade = { lhs: side("from", "give"), rhs: side("to", "get") };
-    return act(`Send an offer to ${valueOf("partner")}`, (options) => this.#rpg.createOffer(trade, options));
+    return act(this.#edge, `Send an offer to ${valueOf("partner")}`, (options) => this.#rpg.createOffer(trade, options));
   }
 
   #characterCard({ id, fullname, currency }: Character): HTMLElement {
     const amount = (unit: string, n = 0n) => element("span", "amount", element("b", unit, String(n)), ` ${unit}`);
     const grant = button("Grant", "grant", () =>
-      act(`Grant funds to ${fullname}, as staff`, (options) => this.#staff.fundCharacter({ id, currency: { gold: 100n, faction0: 10n } }, options)),
+      act(this.#edge, `Grant funds to ${fullname}, as staff`, (options) => this.#staff.fundCharacter({ id, currency: { gold: 100n, faction0: 10n } }, options)),
     );
     grant.title = "Add 100 gold and 10 gems. Only staff may do that, so this uses a development token with a staff role.";
     const purse = element("p", "purse", amount("gold", currency?.gold), amount("gems", currency?.faction0));
@@ -116,7 +118,7 @@ export class Game {
       () => between.remove(), // the offer is usable without the names
     );
     const action = (label: string, className: string, method: "acceptOffer" | "cancelOffer") =>
-      button(label, className, () => act(`${label} the offer ${received ? "from" : "to"} ${other}`, (options) => this.#rpg[method]({ id }, options)));
+      button(label, className, () => act(this.#edge, `${label} the offer ${received ? "from" : "to"} ${other}`, (options) => this.#rpg[method]({ id }, options)));
     const actions = received
       ? [action("Accept", "accept primary", "acceptOffer"), action("Decline", "cancel", "cancelOffer")]
       : [action("Withdraw", "cancel", "cancelOffer")];

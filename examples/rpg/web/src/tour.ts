@@ -1,7 +1,7 @@
 // A tour of the TypeScript client for Node.js; docs/guide/typescript.md quotes it. It needs an edge in development mode:
 //
 //   tools/typescript.sh tour http://127.0.0.1:11370
-import { Code, EdgeClient, EdgeError, newIdempotencyKey, TransactionEvent_Kind, UnknownOutcomeError } from "@rocketcycle/client";
+import { Code, EdgeClient, EdgeError, TransactionEvent_Kind, UnknownOutcomeError } from "@rocketcycle/client";
 import { RpgService } from "./gen/rpg/v1/edge_pb.js";
 import { CharacterSchema } from "./gen/rpg/v1/model_pb.js";
 
@@ -45,7 +45,7 @@ mine.subscribe(({ state, rows }) => {
 });
 await mine.until();
 
-const options = { headers: { "Idempotency-Key": newIdempotencyKey() } };
+const options = { headers: { "Idempotency-Key": await edge.newIdempotencyKey() } };
 const request = { character: { playerId: player.id, fullname: "Thora" } };
 const first = await rpg.createCharacter(request, options);
 const again = await rpg.createCharacter(request, options);
