@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -132,6 +133,7 @@ type batch struct {
 	methods []protoreflect.MethodDescriptor // method of each item
 	lines   []int                           // line number of each item
 	done    int                             // number of items that an earlier run completed
+	doubted int                             // an earlier run may have sent the items from done up to this index
 	failed  int
 	first   *status.Status // status of the first failed request
 }
@@ -286,6 +288,9 @@ func (b *batch) skip(from int) error {
 // show writes the result of an item as a line of JSON.
 func (b *batch) show(i int, a *edgev1.Response) error {
 	if a.GetError() != nil {
+		if st := status.FromProto(a.GetError()); i < b.doubted && !httprule.IsReadOnly(b.methods[i]) && !outcome.IsRecorded(st) {
+			a.Outcome = &edgev1.Response_Error{Error: outcome.Unknown(st).Proto()}
+		}
 		b.failed++
 		if b.first == nil {
 			b.first = status.FromProto(a.GetError())

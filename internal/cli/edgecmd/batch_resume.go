@@ -94,6 +94,9 @@ func (b *batch) resumeFrom(f *os.File) error {
 	}
 	// A request without a result may still have taken effect, so resending it needs an idempotency
 	// key.
+	if b.first == nil { // otherwise the earlier run has stopped
+		b.doubted = b.until(b.done)
+	}
 	var failures []error
 	for i := b.done; i < len(b.items); i++ {
 		if b.items[i].GetIdempotencyKey() == "" {

@@ -11,10 +11,13 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 )
 
@@ -73,10 +76,26 @@ func call(ctx context.Context, addr string, m protoreflect.MethodDescriptor, req
 	return answer, nil
 }
 
+// reportDoubt is the interceptor that says so if a request may have taken effect although no edge has responded.
+func reportDoubt(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	var to peer.Peer
+	err := invoke(ctx, method, in, out, conn, append(opts, grpc.Peer(&to))...)
+	if err == nil || to.Addr == nil { // without a peer, nothing was sent
+		return err
+	}
+	st := outcome.OfAttempt(ctx, status.Convert(err), to.Addr.String(), true)
+	if outcome.Info(st) == nil && outcome.LeavesDoubt(st) && !httprule.IsReadOnlyCall(method) {
+		st = outcome.Unknown(st)
+	}
+	return st.Err()
+}
+
 func callError(err error, addr string, opts *options, cfg Config) error {
 	st := status.Convert(err)
 	e := &statusError{status: st, asJSON: opts.json}
 	switch own := len(st.Details()) == 0; { // errors from an edge have details; local gRPC errors do not
+	case outcome.IsUnknown(st):
+		e.hint = "Unless the request had an idempotency key, check whether it took effect before you repeat it."
 	case own && st.Code() == codes.Unavailable:
 		e.hint = fmt.Sprintf("Is the edge running at %s? Set another address with --edge or %s.", addr, cfg.env())
 	case st.Code() == codes.Unauthenticated:
@@ -86,7 +105,7 @@ func callError(err error, addr string, opts *options, cfg Config) error {
 	case st.Code() == codes.Unimplemented && strings.Contains(st.Message(), "is not a method of this edge"):
 		e.hint = fmt.Sprintf("The edge at %s runs another program, or another version of this one. If you have rebuilt the program, restart the edge.", addr)
 	case own && st.Code() == codes.DeadlineExceeded:
-		e.hint = fmt.Sprintf("%s did not respond within %v. The request may have taken effect.", addr, opts.timeout)
+		e.hint = fmt.Sprintf("%s did not respond within %v.", addr, opts.timeout)
 	}
 	return &ExitError{Code: exitCode(st), Err: e}
 }

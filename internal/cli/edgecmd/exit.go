@@ -24,7 +24,7 @@ const (
 	// ExitRefused means that the server rejected the request.
 	ExitRefused = 3
 	// ExitUnavailable means that the server is unreachable, overloaded or did not respond in time.
-	// A retry may succeed.
+	// A retry may succeed, but needs the same idempotency key if the error says that the outcome is unknown.
 	ExitUnavailable = 4
 )
 

@@ -161,7 +161,9 @@ func TestExitCodes(t *testing.T) {
 		default:
 			want = 3
 		}
-		s.answer = func(string, proto.Message) (proto.Message, error) { return nil, status.Error(c, "no") }
+		s.answer = func(string, proto.Message) (proto.Message, error) {
+			return nil, refusal(t, c, "no", &errdetails.ErrorInfo{})
+		}
 		o := s.run(t, rpg(), "read", "player", "id=p")
 		if o.code != want || !strings.HasSuffix(strings.Split(o.err, "\n")[0], ": no") || o.out != "" {
 			t.Errorf("%v: exit %d, want %d; %q %q", c, o.code, want, o.err, o.out)
@@ -308,7 +310,7 @@ func TestUnreachableServerExitsUnavailable(t *testing.T) {
 	}
 	o = s.run(t, rpg(), "read", "player", "id=p", "--timeout", "100ms")
 	close(release)
-	if o.code != 4 || !strings.HasPrefix(o.err, "DEADLINE_EXCEEDED: ") || !strings.Contains(o.err, "The request may have taken effect.") {
+	if o.code != 4 || !strings.HasPrefix(o.err, "DEADLINE_EXCEEDED: ") || !strings.Contains(o.err, "did not respond within 100ms") {
 		t.Errorf("no answer: exit %d %s", o.code, o.err)
 	}
 }

@@ -90,6 +90,7 @@ func dial(addr string, cfg Config) (*grpc.ClientConn, error) {
 		grpc.WithUserAgent(cfg.App + "-edge"),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithDisableServiceConfig(),
+		grpc.WithUnaryInterceptor(reportDoubt),
 	}
 	if shown != nil {
 		for one := range strings.SplitSeq(addr, ",") {

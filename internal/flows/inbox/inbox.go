@@ -193,7 +193,7 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxReq
 	for i, r := range requests {
 		step, err := newStep(in.cfg.Concerns, r)
 		if err != nil {
-			return in.fail(requests, err)
+			return in.reject(requests, err)
 		}
 		steps[i], untyped[i] = step, step.Step
 	}
@@ -209,7 +209,7 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxReq
 	case err != nil && retryable(txn.AsError(err)):
 		return postpone(requests)
 	case err != nil:
-		return in.fail(requests, err)
+		return in.reject(requests, err)
 	}
 	results, err := list.Result(result)
 	if err != nil || len(results.GetResults()) != len(requests) {
@@ -227,6 +227,15 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxReq
 		}
 	}
 	return out
+}
+
+// reject is like fail for the error of one attempt. Unless it comes from the transaction, it says nothing about an
+// attempt in an earlier round.
+func (in *inbox) reject(requests []storage.InboxRequest, err error) []storage.InboxResponse {
+	if e := txn.AsError(err); !requests[0].Begun.IsZero() && e.Details[errdetail.TxnID] == "" {
+		err = txn.Errorf(e.Code, "%s; the command was started earlier, so its outcome is unknown", e.Message)
+	}
+	return in.fail(requests, err)
 }
 
 // fail returns a response with err for every request. The details of an internal error are only

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -28,6 +29,7 @@ import (
 // when any edge first used the request's idempotency key. Once the key may have expired, callOnce
 // gives up with an unknown outcome.
 func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON bool, firstAttempt time.Time, e *edgev1.Envelope) (txnIDs string, err error) {
+	inDoubt := false // an earlier attempt may have taken effect
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		// The last attempt must end before the idempotency key expires. With the default window of
 		// 24 h, each attempt may take up to 1 h, and no attempt starts after 22 h.
@@ -43,7 +45,13 @@ func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON boo
 				With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()
 		}
 		retryable := false
-		if txnIDs, retryable, err = r.Server.Call(ctx, caller, asJSON, e); err == nil || !retryable || ctx.Err() != nil {
+		txnIDs, retryable, err = r.Server.Call(ctx, caller, asJSON, e)
+		st := status.Convert(err)
+		inDoubt = outcome.IsUnknown(st) || inDoubt && !outcome.IsRecorded(st)
+		if err != nil && inDoubt {
+			err = outcome.Unknown(st).Err()
+		}
+		if err == nil || !retryable || ctx.Err() != nil {
 			return txnIDs, err
 		}
 		r.Logger.Warn("retrying a request", "caller", caller.ID(), "method", e.GetMethod(), "pause", pause, "error", err)

@@ -1,0 +1,46 @@
+package edgecmd_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// The errors have no details, like those for a broken connection and for a proxy's 404 page.
+func TestWriteWithoutResponseIsUnknownOutcome(t *testing.T) {
+	s := serve(t, rpg())
+	for _, c := range []codes.Code{codes.Unavailable, codes.Unimplemented, codes.DeadlineExceeded} {
+		s.answer = func(string, proto.Message) (proto.Message, error) { return nil, status.Error(c, "no") }
+		if o := s.run(t, rpg(), "fund", "character", "id=c", "gold=7"); o.code != 4 || !strings.Contains(o.err, "outcome: unknown") {
+			t.Errorf("a write after %v: exit %d %s", c, o.code, o.err)
+		}
+		if o := s.run(t, rpg(), "read", "player", "id=p"); o.code != 4 || strings.Contains(o.err, "effect") {
+			t.Errorf("a read after %v: exit %d %s", c, o.code, o.err)
+		}
+	}
+}
+
+func TestRejectionInResumedBatchIsUnknownOutcome(t *testing.T) {
+	s, _ := batchServer(t)
+	s.answer = func(string, proto.Message) (proto.Message, error) {
+		busy := status.Convert(refusal(t, codes.ResourceExhausted, "busy", &errdetails.ErrorInfo{}))
+		return &edgev1.BatchResponse{Results: []*edgev1.Response{{Outcome: &edgev1.Response_Error{Error: busy.Proto()}}}}, nil
+	}
+	requests := fileOf(t, `{"method":"FundCharacter","idempotency_key":"k"}`)
+	// The empty file is that of an interrupted run.
+	for results, unknown := range map[string]bool{fileOf(t): true, filepath.Join(t.TempDir(), "new"): false} {
+		o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume")
+		text, err := os.ReadFile(results)
+		if err != nil || !strings.Contains(string(text), "busy") || strings.Contains(string(text), `"unknown"`) != unknown {
+			t.Errorf("got %s (%v, %s), want an unknown outcome: %t", text, err, o.err, unknown)
+		}
+	}
+}

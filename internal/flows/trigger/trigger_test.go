@@ -1,0 +1,45 @@
+package trigger
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func TestRejectionAfterUnknownOutcomeIsUncertain(t *testing.T) {
+	rejection := func() *txn.Error { return txn.Errorf(errcode.PermissionDenied, "no") }
+	for want, last := range map[rkcyv1.Disposition]error{
+		rkcyv1.Disposition_DISPOSITION_UNCERTAIN: rejection(),
+		rkcyv1.Disposition_DISPOSITION_ABORTED:   rejection().With(errdetail.TxnID, "t1"), // the recorded outcome
+	} {
+		errs := make(chan error, 2)
+		errs <- txn.Errorf(errcode.Unavailable, "lost").With(errdetail.Outcome, errdetail.OutcomeUnknown)
+		errs <- last
+		fail := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) { return nil, <-errs }
+		server, err := edge.New(edge.Config{Interceptors: []grpc.UnaryServerInterceptor{fail}}, edge.Service{Register: func(r grpc.ServiceRegistrar) {
+			edgev1.RegisterReadServiceServer(r, edgev1.UnimplementedReadServiceServer{})
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(server.Close)
+		r := &Runner{Server: server, State: func() *registry.State { return &registry.State{} }, Now: time.Now, Logger: slog.New(slog.DiscardHandler)}
+		ids, err := r.callOnce(t.Context(), auth.Principal{Kind: auth.KindSource, Name: "s", Role: auth.Submitter}, false, time.Now(),
+			&edgev1.Envelope{Method: edgev1.ReadService_Read_FullMethodName})
+		if got := dispositionOf(err, ids); got != want {
+			t.Errorf("got %v for %v, want %v", got, err, want)
+		}
+	}
+}
