@@ -121,3 +121,12 @@ func (l *statusCollector) mismatchProblems() (problems []string) {
 	}
 	return problems
 }
+
+// obligationProblems returns a problem for each obligation that has not been settled.
+func (l *statusCollector) obligationProblems() (problems []string) {
+	for _, o := range l.state.Obligations {
+		settle := l.service.command("recover --settle " + o.GetId() + " --reason TEXT")
+		problems = append(problems, Problem(o.GetCause(), o.GetRemedy()+"; then run "+settle))
+	}
+	return problems
+}

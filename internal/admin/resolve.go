@@ -426,7 +426,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	if err != nil {
 		return err
 	}
-	for _, op := range state.Operations {
+	for _, op := range state.OperationsOfLog() {
 		if first, ok := strings.CutPrefix(op.GetSubject(), prefix); ok && op.GetAction() == actionDecide {
 			choice = first
 			r.addEvidence("%s decided to %s", op.GetAuthor(), choice)

@@ -102,7 +102,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 			l.storage(out, c, own.GetName())
 		}
 	}
-	out.Problems = slices.Concat(out.Problems, l.stallProblems(), l.mismatchProblems())
+	out.Problems = slices.Concat(out.Problems, l.stallProblems(), l.mismatchProblems(), l.obligationProblems())
 	for _, d := range databases {
 		out.Databases, out.Problems = append(out.Databases, d.status), append(out.Problems, d.problems...)
 	}

@@ -242,8 +242,8 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
 				}
 				erasures, err := checkCatchUp(cmd.Context(), cfg, log, b)
-				if len(erasures) > 0 {
-					result.Warnings = append(result.Warnings, "the restore brings back erased data; run \"erase\" again for the instances of these entries of the audit log: "+strings.Join(erasures, ", "))
+				for _, op := range erasures {
+					result.Warnings = append(result.Warnings, "obligation "+obligationText(erasure.Obligation(op)))
 				}
 				switch {
 				case txn.CodeOf(err) == errcode.FailedPrecondition:
@@ -279,25 +279,26 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 // checkCatchUp returns an error with errcode.FailedPrecondition if a database that is restored from b
 // could not catch up by applying the later changes in the log, for example because the backup belongs to
 // another platform or log. Any other error means that the brokers did not respond. It also returns the
-// IDs of the erasures that the backup may predate.
-func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) (erasures []string, err error) {
+// erasures that the backup predates.
+func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) (erasures []*rkcyv1.Operation, err error) {
 	at := b.Position()
 	if at.Log.Platform != cfg.GetName() || at.Log.Environment != cfg.GetEnvironment() {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; to start a copy of that platform, run \"recover --clone --backup %s\"",
 			at.Log, cfg.GetName(), cfg.GetEnvironment(), b.Dir)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	limited, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
-	state, err := registry.Read(ctx, log, cfg.Names())
+	state, err := registry.Read(limited, log, cfg.Names())
 	if err != nil {
 		return nil, err
 	}
 	reason := fmt.Sprintf("the brokers do not have its log, %s; use a backup from after the last recovery, or correct their address", at.Log.ID)
 	if published := state.Current.GetConfig(); topology.LogOf(published) == at.Log {
-		err := writer.Check(ctx, log, published, at)
+		err := writer.Check(limited, log, published, at)
 		refusal, ok := errors.AsType[*txn.Error](err)
 		if !ok || refusal.Code != errcode.FailedPrecondition {
-			return erasure.Since(state, at.Time), err
+			erasures, unread := erasure.Undone(ctx, state.Operations, b.Dump())
+			return erasures, errors.Join(err, unread)
 		}
 		reason = refusal.Message
 	}

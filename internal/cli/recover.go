@@ -17,14 +17,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // recoverFlags holds the flags of "recover".
 type recoverFlags struct {
-	servers                    serverFlags
-	clone, yes, dryRun, asJSON bool
-	discardPending             bool
-	backup, until, reason      string
+	servers                       serverFlags
+	clone, yes, dryRun, asJSON    bool
+	discardPending, undoErasures  bool
+	backup, until, reason, settle string
 }
 
 func newRecover(app node.Application) *cobra.Command {
@@ -41,6 +42,10 @@ The command shows what will be lost, and asks you to confirm by typing the platf
 then deletes the platform's topics and consumer groups, except for the config topic and the
 offsets of sources, publishes the platform file as version 1, and binds the database to the new
 log. If it is interrupted, run it again.
+
+The audit log and the pauses are kept, and schedules continue from the database's position.
+Sources start paused. What the command must leave to you, such as an erasure to repeat, is an
+obligation: "status" fails until you have met it, and confirmed that with --settle.
 
 With --backup, it first restores the backup to the primary database, which must be empty, and
 publishes the config Concerns that the brokers lack. With --until, it replays the old log into
@@ -59,6 +64,8 @@ commands in its inbox are cancelled, and schedules, sources and change handlers 
 	cmd.Flags().StringVar(&f.until, "until", "", "replay the old log up to this time, in RFC 3339 format, or as far as possible with \"now\"")
 	cmd.Flags().BoolVar(&f.clone, "clone", false, "accept a backup or a copy of the database of another platform or environment")
 	cmd.Flags().BoolVar(&f.discardPending, "discard-pending", false, "drop the delayed transactions and running sagas in the database instead of resuming them")
+	cmd.Flags().BoolVar(&f.undoErasures, "undo-erasures", false, "accept a database or backup from before an erasure, which you must then repeat")
+	cmd.Flags().StringVar(&f.settle, "settle", "", "instead of recovering, record that the obligation with this `ID` has been met; requires --reason")
 	cmd.Flags().BoolVar(&f.yes, "yes", false, "skip the confirmation prompt")
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "show what would be lost, and change nothing")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the result as JSON; requires --yes or --dry-run")
@@ -68,12 +75,16 @@ commands in its inbox are cancelled, and schedules, sources and change handlers 
 
 // run runs the command. It has no time limit, because it reads whole tables.
 func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error) {
+	if cmd.Flags().Changed("settle") {
+		return f.runSettle(cmd, app)
+	}
 	if f.asJSON && !f.yes && !f.dryRun {
 		return usagef("--json cannot prompt for confirmation; confirm with --yes, or pass --dry-run")
 	}
 	c := recovery.Config{
 		ConfigConcerns: configDefinitions(app), Targets: map[string]*pg.Target{}, Clone: f.clone, Replay: cmd.Flags().Changed("until"),
-		DiscardPending: f.discardPending, Migrations: app.Migrations, Progress: progressOf(cmd), Author: author(), Reason: f.reason,
+		DiscardPending: f.discardPending, UndoErasures: f.undoErasures || f.dryRun,
+		Migrations: app.Migrations, Progress: progressOf(cmd), Author: author(), Reason: f.reason,
 	}
 	if c.Replay && f.until != "now" {
 		if c.Until, err = time.Parse(time.RFC3339, f.until); err != nil || c.Until.IsZero() {
@@ -91,6 +102,25 @@ func (f *recoverFlags) run(cmd *cobra.Command, app node.Application) (err error)
 	return f.servers.with(cmd, app, c.Backup != nil, func(cfg platformfile.Config, log kafka.Config) error {
 		c.Platform, c.Log = cfg, log
 		return f.perform(cmd, app, c)
+	})
+}
+
+// runSettle settles an obligation. Unlike a recovery, it works while the platform is running.
+func (f *recoverFlags) runSettle(cmd *cobra.Command, app node.Application) error {
+	for _, name := range []string{"backup", "until", "clone", "discard-pending", "undo-erasures", "dry-run", "json"} {
+		if cmd.Flags().Changed(name) {
+			return usagef("--settle cannot be combined with --%s", name)
+		}
+	}
+	if strings.TrimSpace(f.reason) == "" {
+		return usagef("--settle requires --reason; it is recorded in the audit log")
+	}
+	return f.servers.with(cmd, app, false, func(cfg platformfile.Config, log kafka.Config) error {
+		if err := recovery.Settle(cmd.Context(), log, cfg.Names(), f.settle, author(), f.reason); err != nil {
+			return err
+		}
+		_, err := terminal.Fprintf(cmd.OutOrStdout(), "done: obligation %s is settled\n", f.settle)
+		return err
 	})
 }
 
@@ -180,8 +210,11 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 		lines = append(lines, "stale: storage target "+name+" is not at the position of the primary; after the recovery, "+
 			"run \"backup\", and restore that backup to an empty database with \"db restore --target "+name+"\"")
 	}
-	for _, scope := range plan.Pauses {
-		lines = append(lines, "paused until you resume it: "+registry.ScopeText(scope))
+	for _, op := range plan.Carried.GetPauses() {
+		lines = append(lines, "paused until you resume it: "+registry.ScopeText(op.GetScope()))
+	}
+	for _, o := range plan.Carried.GetObligations() {
+		lines = append(lines, "obligation "+obligationText(o))
 	}
 	for _, line := range lines {
 		if _, err := terminal.Fprintf(w, "%s\n", line); err != nil {
@@ -189,6 +222,10 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 		}
 	}
 	return nil
+}
+
+func obligationText(o *rkcyv1.Obligation) string {
+	return fmt.Sprintf("%s: %s; %s", o.GetId(), o.GetCause(), o.GetRemedy())
 }
 
 // recoverResult is the output of "recover --json".
@@ -219,8 +256,10 @@ type recoverResult struct {
 	Targets []string `json:"targets"`
 	// Stale are the storage targets that must be restored from a backup of the recovered primary.
 	Stale []string `json:"stale"`
-	// Paused are the schedules, sources and change handlers that start paused.
+	// Paused lists what starts paused, including the pauses of the old log.
 	Paused []string `json:"paused"`
+	// Obligations lists what is left to the operator. Each entry begins with the ID for --settle, and a colon.
+	Obligations []string `json:"obligations"`
 	// Republished are the config Concerns that are published from the backup.
 	Republished []string `json:"republished"`
 	// Warnings lists conditions that need the operator's attention, such as a replay that stops early.
@@ -233,7 +272,7 @@ func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 		Platform: plan.Log.Platform, Environment: plan.Log.Environment, Resumed: list(plan.Resumed),
 		Lost: list(plan.Losses.Known), Unknown: list(plan.Losses.Unknown), Transactions: list(plan.Losses.Transactions),
 		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound), Stale: list(plan.Stale), Paused: []string{},
-		Restored: plan.Restores, ReadEpoch: plan.From.ReadEpoch, Republished: list(plan.Republished), Warnings: list(plan.Warnings),
+		Restored: plan.Restores, ReadEpoch: plan.From.ReadEpoch, Republished: list(plan.Republished), Warnings: list(plan.Warnings), Obligations: []string{},
 	}
 	if !plan.From.Time.IsZero() {
 		r.Time = new(plan.From.Time.UTC())
@@ -241,8 +280,11 @@ func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 	if !dryRun {
 		r.Log = plan.Log.ID
 	}
-	for _, scope := range plan.Pauses {
-		r.Paused = append(r.Paused, registry.ScopeText(scope))
+	for _, op := range plan.Carried.GetPauses() {
+		r.Paused = append(r.Paused, registry.ScopeText(op.GetScope()))
+	}
+	for _, o := range plan.Carried.GetObligations() {
+		r.Obligations = append(r.Obligations, obligationText(o))
 	}
 	return r
 }

@@ -123,7 +123,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *co
 // startTriggers starts the schedules and sources, which call the services of the edge.
 func (n *Node) startTriggers(ctx context.Context, router *topology.Router, c *components) {
 	triggers := &trigger.Runner{
-		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, Member: n.id,
+		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, ReadEpoch: n.runner.ReadEpoch, Member: n.id,
 		SessionTimeout: n.cfg.SessionTimeout, Now: n.cfg.Now, Logger: n.cfg.Logger,
 	}
 	n.triggers.Store(triggers)

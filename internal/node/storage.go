@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/inbox"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
+	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -65,6 +66,7 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 		c.Go(func() {
 			erasure.Expire(ctx, n.targets[t.GetName()], n.published, func() bool { return n.member.TargetPaused(t.GetName()) }, n.cfg.Logger.With("target", t.GetName()))
 		})
+		c.Go(func() { recovery.Keep(ctx, n.cfg.log(), n.member.State, t.GetName(), n.targets[t.GetName()]) })
 	}
 	for _, h := range n.cfg.Application.changeHandlers() {
 		if concern := n.cfg.Application.concernOf(h); slices.Contains(n.cfg.concernNames(), concern) {

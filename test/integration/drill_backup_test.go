@@ -439,7 +439,7 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 	if r := d.runRecover("--backup", during, "--until", "now", "--dry-run"); strings.Contains(r.stdout, "resume: ") {
 		t.Errorf("the plan resumes a saga that ends during the replay:\n%s", r.stdout)
 	}
-	d.runRecover("--backup", during, "--yes").want(t, 0, resumes)
+	d.runRecover("--backup", during, "--yes").want(t, 0, resumes) // the pause in the backup has been resumed since
 	p = d.start()
 	d.ledger.check(d.system, p)
 	p.stop()

@@ -31,7 +31,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -392,13 +391,61 @@ func TestDrillErase(t *testing.T) {
 	p.stop()
 }
 
-// A restore names the erasures that it undoes.
+// A restore names the erasures that it undoes, and the status fails until they are settled.
 func TestDrillRestoreAfterErase(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
 	dir := d.backup()
 	id := d.erase("player", "nobody").ID
 	p.stop()
-	d.dsn = devpostgres.Test(t).NewDatabase(t)
+	d.loseDatabase()
 	d.command("db", "restore", dir, "--json").want(t, 0, "brings back erased data", id)
+	p = d.start()
+	d.awaitRed("recover --settle erasure-" + id)
+	p.stop()
+}
+
+// A recovery keeps an erasure that its database has been through. It undoes another only on request, and the status
+// fails until that one has been repeated.
+func TestDrillRecoverAfterErase(t *testing.T) {
+	longDrill(t)
+	d, p := newDrill(t, "")
+	c := p.client()
+	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: personal, Username: personal}}); err != nil {
+		t.Fatal(err)
+	}
+	erasePerson := func(c rpgv1.RpgServiceClient) string {
+		t.Helper()
+		if _, err := audit.Call(t.Context(), c.DeletePlayer, &rpgv1.DeletePlayerRequest{Id: personal}); err != nil {
+			t.Fatal(err)
+		}
+		return d.erase("player", personal).ID
+	}
+	kept := d.erase("player", "nobody").ID
+	dir, until := d.backup(), time.Now().Format(time.RFC3339Nano)
+	undone := erasePerson(c)
+	p.stop()
+	d.loseDatabase()
+
+	d.tryRecover("--backup", dir, "--until", until, "--yes").want(t, exitRefused, undone, "--undo-erasures")
+	d.wantEmpty()
+	r := d.runRecover("--backup", dir, "--until", until, "--undo-erasures", "--yes").want(t, 0, "obligation erasure-"+undone)
+	if strings.Contains(r.stdout, kept) {
+		t.Errorf("the recovery reports an erasure that the backup has been through:\n%s", r.stdout)
+	}
+	p = d.start()
+	d.command("audit", "--json").want(t, 0, kept, undone)
+	d.wantRed("recover --settle erasure-" + undone)
+	d.command("erase", "--check", undone).want(t, exitRefused, "brings back erased data")
+
+	again := erasePerson(p.client())
+	d.command("recover", "--settle", "erasure-"+undone, "--reason", "ticket 4711").want(t, 0)
+	if r := d.command("status"); strings.Contains(r.stdout+r.stderr, "erased data") {
+		t.Errorf("the status reports an obligation that is settled:\n%s%s", r.stdout, r.stderr)
+	}
+	d.command("erase", "--check", again).want(t, exitRefused, "not complete yet")
+	if got := d.tablesWithPersonal(); len(got) > 0 {
+		t.Errorf("the text is in the tables %v", got)
+	}
+	p.stop()
 }

@@ -22,7 +22,9 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 	// The payee returns one gold piece. The saga begins with the debit of the left-hand side.
 	request := trade{lhs: own.payee, rhs: own.payer, gold: 1}.request()
 	keyed := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "half a saga")
-	d.command("pause", "character", strconv.Itoa(int(partitionOf(own.payer))), "--reason", "drill").want(t, 0)
+	paused := strconv.Itoa(int(partitionOf(own.payer)))
+	d.command("pause", "character", paused, "--reason", "drill").want(t, 0)
+	d.backup() // copies the pause to the database
 	ctx, cancel := context.WithCancel(keyed)
 	client, done := p.client(), make(chan error, 1)
 	go func() {
@@ -51,7 +53,8 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 		t.Errorf("the clone has %d pending transactions, want 0 (%v)", n, err)
 	}
 
-	d.runRecover("--yes").want(t, 0, "running sagas: 1")
+	d.runRecover("--yes").want(t, 0, "running sagas: 1", "paused until you resume it: partition "+paused)
+	d.command("resume", "character", paused, "--reason", "drill").want(t, 0)
 	p = d.start()
 	if _, err := p.client().TradeSaga(keyed, request); err != nil {
 		t.Fatalf("the retry of the saga failed: %v", err)

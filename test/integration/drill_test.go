@@ -160,7 +160,7 @@ func (s *system) checkRecovered(l *ledger) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	if ops := state.Operations; len(ops) == 0 || ops[0].GetAction() != "recover" || ops[0].GetOutcome() == "" {
+	if ops := state.OperationsOfLog(); len(ops) == 0 || ops[0].GetAction() != "recover" || ops[0].GetOutcome() == "" {
 		s.t.Errorf("the audit log is %v, want a finished recovery first", ops)
 	}
 	for i := range ledgerPlayers {

@@ -14,8 +14,8 @@ import (
 const (
 	// ActionRun is the operation that runs a schedule now.
 	ActionRun = "run"
-	// maxRuns is the number of runs retained per schedule.
-	maxRuns = 20
+	// MaxRuns is the number of runs retained per schedule.
+	MaxRuns = 20
 	// MissedAfter is the delay after which a run is considered missed. It allows for restarts and
 	// takeovers.
 	MissedAfter = time.Minute
@@ -84,9 +84,9 @@ func (s *State) Late(c *platformv1.Schedule, now time.Time) time.Duration {
 func (s *State) updateSchedule(name string, change func(*rkcyv1.ScheduleState)) {
 	for i, x := range s.schedules {
 		if x.GetName() == name {
-			x = &rkcyv1.ScheduleState{Name: name, SinceMs: x.GetSinceMs(), Runs: slices.Clone(x.GetRuns())}
+			x = proto.CloneOf(x)
 			change(x)
-			x.Runs = newest(x.GetRuns(), maxRuns)
+			x.Runs = newest(x.GetRuns(), MaxRuns)
 			s.schedules = slices.Clone(s.schedules)
 			s.schedules[i] = x
 		}
@@ -98,19 +98,29 @@ func (s *State) updateSchedule(name string, change func(*rkcyv1.ScheduleState)) 
 func (s *State) applySchedules(v *rkcyv1.PlatformVersion) {
 	var all []*rkcyv1.ScheduleState
 	for _, c := range v.GetConfig().GetSchedules() {
-		had := slices.IndexFunc(s.Current.GetConfig().GetSchedules(), func(h *platformv1.Schedule) bool {
-			return h.GetName() == c.GetName() && h.GetCron() == c.GetCron() && h.GetTimeZone() == c.GetTimeZone()
-		})
 		x := &rkcyv1.ScheduleState{Name: c.GetName()}
 		if known := s.Schedule(c.GetName()); known != nil {
-			x.SinceMs, x.Runs = known.GetSinceMs(), known.GetRuns()
+			x = proto.CloneOf(known)
 		}
-		if had < 0 {
-			x.SinceMs = max(x.GetSinceMs(), v.GetTimeMs())
+		if x.GetCalendar() != CalendarText(c) {
+			x.Calendar = CalendarText(c)
+			startSchedule(x, v.GetTimeMs())
 		}
 		all = append(all, x)
 	}
 	s.schedules = all
+}
+
+// RunID returns the ID of the run that a schedule's calendar plans for a time.
+func RunID(planned time.Time) string { return planned.UTC().Format(time.RFC3339) }
+
+// CalendarText returns the value of ScheduleState.calendar for a schedule.
+func CalendarText(c *platformv1.Schedule) string { return c.GetCron() + " " + c.GetTimeZone() }
+
+// startSchedule skips the runs of a schedule up to a time, in Unix ms.
+func startSchedule(x *rkcyv1.ScheduleState, ms int64) {
+	x.SinceMs = max(x.GetSinceMs(), ms)
+	x.StartedMs = x.GetSinceMs()
 }
 
 // addManualRun records a run of a schedule that an operator has requested, unless the schedule already has an
@@ -145,6 +155,9 @@ func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
 			}
 			begun := proto.CloneOf(r)
 			begun.Call = s.call(x.GetName())
+			if r.GetPlannedMs() <= x.GetAttemptedMs() { // its idempotency key may have been in use since then
+				begun.BegunMs = r.GetPlannedMs()
+			}
 			x.SinceMs, x.Runs = r.GetPlannedMs(), append(x.Runs, begun)
 		case open.GetId() != r.GetId(), r.GetEndedMs() == 0 && r.GetAttempt() != open.GetAttempt()+1:
 			return
@@ -154,7 +167,10 @@ func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
 				next.BegunMs = r.GetBegunMs()
 			}
 			if next.EndedMs, next.TxnId, next.Error = r.GetEndedMs(), r.GetTxnId(), r.GetError(); next.GetEndedMs() > 0 {
-				next.Call = nil
+				next.Call, next.ReadEpoch = nil, r.GetReadEpoch()
+			}
+			if next.GetError() != nil && next.GetPlannedMs() <= x.GetAttemptedMs() { // the next run would hide the failure
+				s.Obligations = WithObligations(s.Obligations, RunObligation(next, "failed when it was repeated after a recovery"))
 			}
 			x.Runs[len(x.Runs)-1] = next
 		}

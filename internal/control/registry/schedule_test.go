@@ -86,3 +86,21 @@ func TestScheduleRecords(t *testing.T) {
 	publish("08 12:00", nightly)
 	want("other times", due("all", "08 13:00"), "- 09")
 }
+
+// A run that may predate a recovery counts as begun at its planned time, so that an edge does not repeat it once its
+// idempotency key may have expired. Its failure stays visible after later runs.
+func TestRunFromBeforeRecoveryKeepsItsAge(t *testing.T) {
+	s := stateOf(&rkcyv1.PlatformSnapshot{Schedules: []*rkcyv1.ScheduleState{{Name: "nightly", AttemptedMs: 100}}})
+	for _, c := range []struct{ planned, begun int64 }{{100, 100}, {200, 900}} {
+		r := &rkcyv1.ScheduleRun{Schedule: "nightly", Id: fmt.Sprint(c.planned), PlannedMs: c.planned, Attempt: 1, BegunMs: 900}
+		s.applyRun(r)
+		if got := OpenRun(s.Schedule("nightly")).GetBegunMs(); got != c.begun {
+			t.Errorf("the run at %d has begun at %d, want %d", c.planned, got, c.begun)
+		}
+		r.EndedMs, r.Error = 901, &rkcyv1.Error{}
+		s.applyRun(r)
+		if len(s.Obligations) != 1 {
+			t.Errorf("after the run at %d, the obligations are %v, want one", c.planned, s.Obligations)
+		}
+	}
+}

@@ -43,6 +43,8 @@ type State struct {
 	// verification, and that have not been repaired yet. Like Pauses, they are kept after the operations that
 	// recorded them have expired from the audit log.
 	Mismatches []*rkcyv1.Mismatch
+	// Obligations are the obligations that have not been settled, oldest first. They never expire.
+	Obligations []*rkcyv1.Obligation
 
 	members   map[string]*rkcyv1.Member
 	acks      map[ackKey]*rkcyv1.Acknowledgement
@@ -214,6 +216,8 @@ func (b *stateBuilder) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 		s.decided = max(s.decided, k.RepartitionAbort.GetAnnouncement())
 	case *rkcyv1.PlatformRecord_ReaderStart:
 		s.addStart(k.ReaderStart)
+	case *rkcyv1.PlatformRecord_Obligation:
+		s.Obligations = WithObligations(s.Obligations, k.Obligation)
 	case *rkcyv1.PlatformRecord_Fence:
 		s.Fences = newest(append(s.Fences, k.Fence), maxFences)
 		for _, id := range k.Fence.GetMembers() {
@@ -253,6 +257,10 @@ const (
 	ActionPause  = "pause"
 	ActionResume = "resume"
 	ActionSkip   = "skip"
+	// ActionSettle ends the obligation whose ID is the operation's subject.
+	ActionSettle = "settle"
+	// ActionRecover begins a new log. The operations before it were carried over from the old one.
+	ActionRecover = "recover"
 )
 
 // SkipText returns the subject of an ActionSkip operation for a change handler and a change ID.
@@ -281,7 +289,9 @@ func (s *State) applyOperation(op *rkcyv1.Operation) {
 	case op.GetAction() == ActionResume:
 		s.Pauses = slices.DeleteFunc(s.Pauses, same)
 		s.resumeStarts(op.GetScope())
-		s.updateSchedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) { x.SinceMs = max(x.GetSinceMs(), op.GetTimeMs()) })
+		s.updateSchedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) { startSchedule(x, op.GetTimeMs()) })
+	case op.GetAction() == ActionSettle:
+		s.Obligations = slices.DeleteFunc(slices.Clone(s.Obligations), func(o *rkcyv1.Obligation) bool { return o.GetId() == op.GetSubject() })
 	case op.GetAction() == ActionRun:
 		s.addManualRun(op)
 	}
@@ -314,7 +324,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	s := &State{
 		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(), Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
 		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}, decided: p.GetDecidedAnnouncement(), starts: p.GetReaderStarts(),
-		Mismatches: p.GetMismatches(),
+		Mismatches: p.GetMismatches(), Obligations: p.GetObligations(),
 	}
 	if n := len(s.Versions); n > 0 {
 		s.Current = s.Versions[n-1]
@@ -333,7 +343,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.PlatformSnapshot {
 	p := &rkcyv1.PlatformSnapshot{
 		Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules,
-		DecidedAnnouncement: s.decided, ReaderStarts: s.starts, Mismatches: s.Mismatches,
+		DecidedAnnouncement: s.decided, ReaderStarts: s.starts, Mismatches: s.Mismatches, Obligations: s.Obligations,
 	}
 	for _, m := range s.Members() {
 		// An edge without a session may be frozen rather than dead, and could resume, so keep it until it is
@@ -354,14 +364,19 @@ func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.
 			p.Operations = append(p.Operations, op)
 		}
 	}
-	limit := min(maxSnapshot, topology.MessageBytes(s.Current.GetConfig())*3/4)
+	shrink(p, s.Current.GetConfig())
+	return p
+}
+
+// shrink drops the oldest operations and versions of a snapshot until it fits the message limit.
+func shrink(p *rkcyv1.PlatformSnapshot, config *rkcyv1.PlatformConfig) {
+	limit := min(maxSnapshot, topology.MessageBytes(config)*3/4)
 	for n := len(p.GetOperations()); n > 0 && proto.Size(p) > limit; n = len(p.GetOperations()) {
 		p.Operations = p.Operations[(n+1)/2:]
 	}
 	for n := len(p.GetVersions()); n > 1 && proto.Size(p) > limit; n = len(p.GetVersions()) {
 		p.Versions = p.Versions[n/2:]
 	}
-	return p
 }
 
 // maxSnapshot is the size in bytes above which a snapshot drops its oldest operations and versions. A

@@ -32,6 +32,14 @@ func (r *Runner) Client() (*txnclient.Client, error) {
 	return nil, ErrStarting()
 }
 
+// ReadEpoch returns the highest read epoch seen in a response, or 0 if there has been none.
+func (r *Runner) ReadEpoch() uint64 {
+	if c := r.client.Load(); c != nil {
+		return c.ReadEpoch()
+	}
+	return 0
+}
+
 // InFlight returns the number of transactions that are waiting for a response.
 func (r *Runner) InFlight() int {
 	if c := r.client.Load(); c != nil {

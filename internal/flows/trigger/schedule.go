@@ -94,7 +94,7 @@ func (s *schedules) check(ctx context.Context, c *platformv1.Schedule) {
 			s.next[name] = next
 			return
 		}
-		run.Id, run.PlannedMs, run.Attempt = due.UTC().Format(time.RFC3339), due.UnixMilli(), 1
+		run.Id, run.PlannedMs, run.Attempt = registry.RunID(due), due.UnixMilli(), 1
 	case open.GetMember() == member:
 		s.start(ctx, open)
 		return
@@ -185,7 +185,8 @@ func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 		logger.Error("a schedule failed", "error", err)
 		end.Error = &rkcyv1.Error{Code: gateway.TxnCode(status.Code(err)), Message: status.Convert(err).Message()}
 	}
-	for end.EndedMs = s.runner.Now().UnixMilli(); ; {
+	end.EndedMs, end.ReadEpoch = s.runner.Now().UnixMilli(), s.runner.ReadEpoch()
+	for {
 		if err = s.append(ctx, end); err == nil || ctx.Err() != nil {
 			return
 		}

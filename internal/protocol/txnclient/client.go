@@ -457,6 +457,9 @@ func (c *Client) leave(p submission) {
 	}
 }
 
+// ReadEpoch returns the highest read epoch seen in a response, or 0 if there has been none.
+func (c *Client) ReadEpoch() uint64 { return c.readEpoch.Load() }
+
 // InFlight returns the number of transactions awaiting a response.
 func (c *Client) InFlight() int {
 	c.mu.Lock()

@@ -27,7 +27,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
@@ -170,10 +169,9 @@ func (b *Backup) ConfigFile(concern string) string {
 	return b.path(configFile(concern))
 }
 
-// Pending returns the next visit of each pending transaction in the backup. A pending transaction is a delayed
-// transaction or a saga that had not ended; see docs/design/pending.md.
-func (b *Backup) Pending(ctx context.Context) ([]*rkcyv1.SuspendedVisit, error) {
-	return pg.DumpedPending(ctx, b.path(dumpFile), b.manifest.DumpVersion)
+// Dump returns the dump of the database.
+func (b *Backup) Dump() pg.DumpFile {
+	return pg.DumpFile{Path: b.path(dumpFile), Version: b.manifest.DumpVersion}
 }
 
 // CheckRestore returns an error if Restore would reject the target. If the reason is that the database

@@ -92,9 +92,9 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	published, files, err := cfg.readLog(ctx, before.Log)
+	state, files, err := cfg.readLog(ctx, before.Log)
 	if err == nil && cfg.Wait > 0 {
-		before, err = cfg.await(ctx, published, before)
+		before, err = cfg.await(ctx, state.Current.GetConfig(), before)
 	}
 	switch {
 	case ctx.Err() != nil:
@@ -110,6 +110,11 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 	for name, content := range files {
 		if err := b.write(name, content); err != nil {
 			return err
+		}
+	}
+	if state != nil {
+		if err := cfg.updateCopy(ctx, before.Log, state); err != nil {
+			b.manifest.Warnings = append(b.manifest.Warnings, "the backup may lack the latest pauses and entries of the audit log: "+err.Error())
 		}
 	}
 	cfg.Progress("running pg_dump")
@@ -147,9 +152,18 @@ func (cfg Config) position(ctx context.Context) (storage.Position, error) {
 	return at, err
 }
 
-// readLog returns the published configuration of the given log, and the contents of the platform file
+// updateCopy brings the database's copy of the platform topic up to date, in case no storage process is running.
+func (cfg Config) updateCopy(ctx context.Context, log storage.Log, state *registry.State) error {
+	saved := pg.PlatformCopy{Target: cfg.Target}
+	if outdated, err := saved.Outdated(ctx, log.ID, state.Next); !outdated {
+		return err
+	}
+	return saved.Update(ctx, log.ID, state.Durable())
+}
+
+// readLog returns the state of the given log's platform topic, and the contents of the platform file
 // and the config Concern files, by file name. The database contains neither.
-func (cfg Config) readLog(ctx context.Context, log storage.Log) (*rkcyv1.PlatformConfig, map[string][]byte, error) {
+func (cfg Config) readLog(ctx context.Context, log storage.Log) (*registry.State, map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
 	state, err := registry.Read(ctx, cfg.Log, cfg.Platform.Names())
@@ -182,7 +196,7 @@ func (cfg Config) readLog(ctx context.Context, log storage.Log) (*rkcyv1.Platfor
 		}
 		files[configFile(d.Name)] = []byte("[\n" + strings.Join(lines, ",\n") + "\n]\n")
 	}
-	return published, files, nil
+	return state, files, nil
 }
 
 // finish makes the files durable, and then adds the manifest.

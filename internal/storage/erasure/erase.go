@@ -157,6 +157,9 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 		}
 	}
 	err = p.remove(ctx, r, result)
+	if err == nil && !r.DryRun {
+		err = p.eachTarget(func(_ string, t *pg.Target) error { return pg.Eraser{Target: t}.Record(ctx, op.GetId()) })
+	}
 	if err == nil {
 		result.Report, err = p.report(ctx, time.UnixMilli(op.GetTimeMs()), mention)
 	}
@@ -294,14 +297,4 @@ func (p *platform) eachTarget(fn func(name string, t *pg.Target) error) error {
 		}
 	}
 	return nil
-}
-
-// Since returns the IDs of the erasures in the audit log that did not begin before the given time.
-func Since(state *registry.State, t time.Time) (ids []string) {
-	for _, op := range state.Operations {
-		if op.GetAction() == action && op.GetTimeMs() >= t.UnixMilli() {
-			ids = append(ids, op.GetId())
-		}
-	}
-	return ids
 }

@@ -101,6 +101,9 @@ func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 	case !strings.HasPrefix(op.GetOutcome(), outcomeDone):
 		return Report{}, txn.Errorf(errcode.FailedPrecondition, `erasure %s did not finish; run "erase" again`, id)
 	}
+	if err := p.checkNotUndone(ctx); err != nil {
+		return Report{}, err
+	}
 	r, err := p.report(ctx, at, lastAwaited(p.state.Operations[:i+1]))
 	r.ID = id
 	return r, err

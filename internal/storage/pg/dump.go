@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -64,32 +65,71 @@ func Dump(ctx context.Context, t *Target, file string) (at storage.Position, ver
 	return at, version, runClient(ctx, t.cfg.DSN, path, "--format=custom", "--no-subscriptions", "--snapshot="+snapshot, "--file="+file)
 }
 
-// DumpedPending returns the next visit of each pending transaction (a delayed transaction or an unfinished saga)
-// in a dump file. version is the major version of the pg_dump that wrote the file.
-func DumpedPending(ctx context.Context, file string, version int) (pending []*rkcyv1.SuspendedVisit, err error) {
-	path, _, err := pgbin.Find(ctx, "pg_restore", version)
+// DumpFile is a file from Dump, whose platform tables can be read without a restore.
+type DumpFile struct {
+	Path string
+	// Version is the major version of the pg_dump that wrote the file.
+	Version int
+}
+
+// Pending is like ReadPending.
+func (d DumpFile) Pending(ctx context.Context) (pending []*rkcyv1.SuspendedVisit, err error) {
+	err = d.readLastColumn(ctx, pendingTable, func(value []byte) error {
+		next := &rkcyv1.SuspendedVisit{}
+		pending = append(pending, next)
+		return unmarshalBytea(value, next)
+	})
+	return pending, err
+}
+
+// PlatformCopy is like PlatformCopy.Read.
+func (d DumpFile) PlatformCopy(ctx context.Context) (state *rkcyv1.PlatformSnapshot, err error) {
+	err = d.readLastColumn(ctx, platformTable, func(value []byte) error {
+		state = &rkcyv1.PlatformSnapshot{}
+		return unmarshalBytea(value, state)
+	})
+	return state, err
+}
+
+// MissingErasures is like Eraser.MissingErasures.
+func (d DumpFile) MissingErasures(ctx context.Context, ids []string) ([]string, error) {
+	recorded := map[string]bool{}
+	err := d.readLastColumn(ctx, erasureTable, func(id []byte) error {
+		recorded[string(id)] = true
+		return nil
+	})
+	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return recorded[id] }), err
+}
+
+// readLastColumn calls fn with the last column of each row of a table, in the text format of COPY.
+func (d DumpFile) readLastColumn(ctx context.Context, table string, fn func(value []byte) error) error {
+	path, _, err := pgbin.Find(ctx, "pg_restore", d.Version)
 	if err != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
+		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
 	var script, stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, path, "--data-only", "--table="+pendingTable, "--file=-", "--", file)
+	cmd := exec.CommandContext(ctx, path, "--data-only", "--table="+table, "--file=-", "--", d.Path)
 	cmd.Stdout, cmd.Stderr = &script, &stderr
 	if err := cmd.Run(); err != nil {
-		return nil, fmt.Errorf("%s: %w: %s", path, err, bytes.TrimSpace(stderr.Bytes()))
+		return fmt.Errorf("%s: %w: %s", path, err, bytes.TrimSpace(stderr.Bytes()))
 	}
-	for line := range bytes.Lines(script.Bytes()) {
-		// Each row is in COPY text format: the ID, a tab, and the visit as a hex bytea with the prefix
-		// \\x.
-		if _, digits, isRow := bytes.Cut(bytes.TrimSpace(line), []byte("\t"+`\\x`)); isRow {
-			next := &rkcyv1.SuspendedVisit{}
-			raw, err := hex.AppendDecode(nil, digits)
-			if err := errors.Join(err, proto.Unmarshal(raw, next)); err != nil {
-				return nil, fmt.Errorf("read %s in %s: %w", pendingTable, file, err)
-			}
-			pending = append(pending, next)
+	_, rows, _ := bytes.Cut(script.Bytes(), []byte(" FROM stdin;\n"))
+	for row := range bytes.Lines(rows) {
+		row = bytes.TrimSuffix(row, []byte("\n"))
+		if string(row) == `\.` {
+			break
+		}
+		if err := fn(row[bytes.LastIndexByte(row, '\t')+1:]); err != nil {
+			return fmt.Errorf("read %s in %s: %w", table, d.Path, err)
 		}
 	}
-	return pending, nil
+	return nil
+}
+
+// unmarshalBytea decodes a message from a bytea value in the text format of COPY.
+func unmarshalBytea(value []byte, m proto.Message) error {
+	raw, err := hex.AppendDecode(nil, bytes.TrimPrefix(value, []byte(`\\x`)))
+	return errors.Join(err, proto.Unmarshal(raw, m))
 }
 
 // CheckEmpty returns an error that wraps ErrNotEmpty if the database has a table, view or sequence.

@@ -17,6 +17,10 @@ const (
 	// eraseBatch limits the rows that one statement deletes, and the keys that it searches for.
 	eraseBatch = 1000
 
+	erasureTable   = "rkcy_erasure"
+	insertErasures = `INSERT INTO ` + erasureTable + ` SELECT unnest($1::text[]) ON CONFLICT DO NOTHING`
+	selectMissing  = `SELECT ARRAY(SELECT u FROM unnest($1::text[]) AS u WHERE NOT EXISTS (SELECT FROM ` + erasureTable + ` WHERE id = u))`
+
 	findKeyRows  = `SELECT id FROM ` + idempotencyTable + ` WHERE terms && $1 AND hashes && $2`
 	lockKeyRow   = `SELECT blocks FROM ` + idempotencyTable + ` WHERE id = $1 FOR UPDATE`
 	updateKeyRow = `UPDATE ` + idempotencyTable + ` SET blocks = $2 WHERE id = $1`
@@ -111,4 +115,20 @@ func (e Eraser) DeleteCommands(ctx context.Context, concern string, keys []strin
 		return fmt.Errorf("postgres: delete from %s: %w", inboxTable, Describe(err))
 	}
 	return nil
+}
+
+// Record notes that the database has been through the erasures with the given IDs.
+func (e Eraser) Record(ctx context.Context, ids ...string) error {
+	if _, err := e.Target.pool.Exec(ctx, insertErasures, ids); err != nil {
+		return fmt.Errorf("postgres: write %s: %w", erasureTable, Describe(err))
+	}
+	return nil
+}
+
+// MissingErasures returns those of the IDs that have not been passed to Record.
+func (e Eraser) MissingErasures(ctx context.Context, ids []string) (missing []string, err error) {
+	if err := e.Target.pool.QueryRow(ctx, selectMissing, ids).Scan(&missing); err != nil {
+		return nil, fmt.Errorf("postgres: read %s: %w", erasureTable, Describe(err))
+	}
+	return missing, nil
 }

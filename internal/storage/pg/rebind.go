@@ -48,6 +48,11 @@ WHERE p.log_id = $6 AND p.read_epoch = $7`
 	abandonInbox = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1,
  error = 'the platform was recovered while the command was running, so its outcome is unknown; check the instance before you repeat it'
 WHERE answered IS NULL AND begun IS NOT NULL`
+	// repeatInbox makes the inbox submit the commands again that succeeded around or after the time of the position,
+	// whose transactions the database may lack. One that it has gets its stored outcome, so only commands that
+	// started less than $1 ago are repeated. The margin covers the length of a round, and clock skew.
+	repeatInbox = `UPDATE ` + inboxTable + ` SET answered = NULL, code = NULL, result = NULL, error = NULL
+WHERE code = 'OK' AND begun > now() - $1::interval AND answered > (SELECT time FROM ` + positionTable + `) - interval '1 minute'`
 
 	selectKeyRows = `SELECT terms, CASE WHEN hashed THEN blocks END FROM ` + idempotencyTable
 )
@@ -135,14 +140,14 @@ type Discard struct {
 }
 
 // Rebind binds the database to the beginning of a new log, and keeps its instances. It fails the
-// started commands in the inbox. It returns storage.ErrStale if the database is not at from.
-func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.Log, discard Discard) error {
+// started commands in the inbox, and repeats those whose success may be lost, if the idempotency window
+// allows that. It returns storage.ErrStale if the database is not at from.
+func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.Log, window time.Duration, discard Discard) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error {
 		if err := setPosition(ctx, tx, from, storage.Position{Log: log}); err != nil {
 			return err
 		}
 		work := &pgx.Batch{}
-		work.Queue(resetFrontier)
 		work.Queue(resetAppliedOffsets)
 		work.Queue(resetKeys)
 		work.Queue(resetRejected)
@@ -152,7 +157,10 @@ func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.
 		}
 		if discard.Inbox {
 			work.Queue(cancelInbox, errcode.Name(errcode.Cancelled))
+		} else {
+			work.Queue(repeatInbox, window/2)
 		}
+		work.Queue(resetFrontier) // last, because repeatInbox reads the position's time
 		return tx.SendBatch(ctx, work).Close()
 	})
 	if err != nil {

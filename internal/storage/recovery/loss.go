@@ -25,6 +25,10 @@ const maxListed = 10_000
 // brokerTimeout limits a request for metadata or offsets.
 const brokerTimeout = 30 * time.Second
 
+// inboxLoss describes the commands that pg.Target.Rebind cannot repeat.
+const inboxLoss = "inbox commands that were inserted after a backup are lost, and those that succeeded after the database's position are repeated only if they " +
+	"began less than half of idempotency_window ago; check the others, and insert them again"
+
 // Losses describes what a recovery discards.
 type Losses struct {
 	// Known describes what was found in the old log, one kind of loss per entry.
@@ -96,7 +100,8 @@ func findLosses(
 		}
 	} else {
 		f.unknown("the brokers do not have the log of the database, %v. Transactions that were acknowledged after the database was last written, "+
-			"unhandled changes, dead letters and pauses are lost, and cannot be listed", at.Log)
+			"unhandled changes, unpublished events and dead letters are lost, and cannot be listed; compare the systems that depend on them with the tables", at.Log)
+		f.unknown(`if the database is a backup or was restored, later erasures may be undone, and cannot be listed; repeat them from your own records with "erase"`)
 		f.unknown("the instances of config Concerns are not in the database; check them with \"config show\"")
 	}
 	for _, c := range config.GetConcerns() {
@@ -109,16 +114,12 @@ func findLosses(
 		f.storageTopic(ctx, c, c.GetGeneration(), c.GetPartitions())
 		f.stateTopic(ctx, c)
 		if r, ok := f.rangeOf(ctx, names.DeadLetterTopic(c.GetName()), 1, "dead letters"); ok {
-			f.count(r.end[r.tps[0]]-r.low[r.tps[0]], "dead letters of Concern %s, including those already redriven", c.GetName())
+			f.count(r.end[r.tps[0]]-r.low[r.tps[0]], `dead letters of Concern %s, including those already redriven (save them with "dead-letters show" first)`, c.GetName())
 		}
-	}
-	for _, op := range state.Pauses {
-		f.out.Known = append(f.out.Known, "the pause of "+registry.ScopeText(op.GetScope()))
 	}
 	for _, m := range state.Mismatches {
 		f.count(m.GetCount(), "the log's state of the instances of %s that differ in storage target %s and have not been repaired", m.GetConcern(), m.GetTarget())
 	}
-	f.count(int64(len(state.Operations)), "entries of the audit log")
 	f.out.Transactions = slices.Sorted(maps.Keys(f.ids))
 	return f.out, ctx.Err()
 }
@@ -229,7 +230,8 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 		for _, tp := range r.tps {
 			records += max(0, r.end[tp]-max(r.low[tp], positions[tp].Done()))
 		}
-		f.count(records, "records in %s, each with one or more changes, that change handler %s has not handled", topic, h.GetName())
+		f.count(records, "records in %s, each with one or more changes, that change handler %s has not handled "+
+			"(let it catch up first, or compare the system that it updates with the tables)", topic, h.GetName())
 	}
 }
 

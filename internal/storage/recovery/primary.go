@@ -108,7 +108,7 @@ func (p *Plan) planReplay(ctx context.Context, published *rkcyv1.PlatformVersion
 // plannedPending returns the pending transactions that the primary database will have at From.
 func (p *Plan) plannedPending(ctx context.Context) (pending []*rkcyv1.SuspendedVisit, err error) {
 	if p.Restores {
-		pending, err = p.cfg.Backup.Pending(ctx)
+		pending, err = p.cfg.Backup.Dump().Pending(ctx)
 	} else {
 		pending, err = p.pending(ctx)
 	}

@@ -38,9 +38,6 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// action is the name of a recovery in the audit log.
-const action = "recover"
-
 // unfinished is the value of storage.Position.Diverged during a recovery.
 const unfinished = `a recovery has not finished; run "recover" again`
 
@@ -61,6 +58,8 @@ type Config struct {
 	// DiscardPending drops the database's delayed transactions and running sagas instead of resuming
 	// them. Clone implies it.
 	DiscardPending bool
+	// UndoErasures accepts a database from before an erasure, which the operator must then repeat.
+	UndoErasures bool
 	// Backup, if not nil, is restored to the primary database, unless an earlier attempt has already
 	// restored it.
 	Backup *backup.Backup
@@ -97,8 +96,9 @@ type Plan struct {
 	Rebound []string
 	// Stale names the other targets, which need a backup of the recovered primary.
 	Stale []string
-	// Pauses lists the schedules, sources and change handlers that start paused.
-	Pauses []*rkcyv1.PauseScope
+	// Carried is the state with which the new platform topic begins: the audit log, the pauses, the progress of the
+	// schedules, and the obligations that are left to the operator.
+	Carried *rkcyv1.PlatformSnapshot
 	// Republished names the config Concerns whose instances are published from the backup.
 	Republished []string
 	// Warnings lists conditions that need the operator's attention, such as a replay that stops early.
@@ -147,9 +147,10 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err := p.checkStopped(ctx); err != nil {
 		return nil, err
 	}
-	if err := p.choosePauses(ctx, admin); err != nil {
+	if err := p.planCarried(ctx, state); err != nil {
 		return nil, err
 	}
+	p.planPauses()
 	if err := p.planConfigs(ctx); err != nil {
 		return nil, err
 	}
@@ -161,6 +162,9 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 		return nil, err
 	}
 	p.Losses, err = findLosses(ctx, cfg.Log, admin, cfg.Platform.Names(), state, p.From, pending)
+	if !p.cfg.Clone {
+		p.Losses.Unknown = append(p.Losses.Unknown, inboxLoss)
+	}
 	if p.discards() {
 		p.Losses.discard(pending)
 	} else {
@@ -274,36 +278,6 @@ func checkUnused(ctx context.Context, name string, target *pg.Target, log storag
 	}
 }
 
-// choosePauses sets Pauses. A clone pauses everything that acts without a request, or that tells
-// other systems about changes. Any recovery pauses the sources whose offsets may be lost, because
-// they would skip or repeat records.
-func (p *Plan) choosePauses(ctx context.Context, admin *kafka.Admin) error {
-	names := p.cfg.Platform.Names()
-	groups, err := admin.Groups(ctx, names.SourceGroup(""))
-	if err != nil {
-		return registry.Unavailable(err)
-	}
-	for _, s := range p.config.GetSources() {
-		if p.cfg.Clone || p.old != p.From.Log || !slices.Contains(groups, names.SourceGroup(s.GetName())) {
-			p.Pauses = append(p.Pauses, &rkcyv1.PauseScope{Source: s.GetName(), Partition: -1})
-		}
-	}
-	if !p.cfg.Clone {
-		return nil
-	}
-	for _, s := range p.config.GetSchedules() {
-		p.Pauses = append(p.Pauses, &rkcyv1.PauseScope{Schedule: s.GetName(), Partition: -1})
-	}
-	for _, c := range p.config.GetConcerns() {
-		for _, h := range c.GetChangeHandlers() {
-			if !slices.ContainsFunc(p.Pauses, func(s *rkcyv1.PauseScope) bool { return s.GetTarget() == h.GetName() }) {
-				p.Pauses = append(p.Pauses, &rkcyv1.PauseScope{Target: h.GetName(), Partition: -1})
-			}
-		}
-	}
-	return nil
-}
-
 // Apply performs the recovery. After a failure, prepare and apply it again.
 func (p *Plan) Apply(ctx context.Context) error {
 	if err := p.checkStopped(ctx); err != nil { // a process may have started since Prepare
@@ -331,11 +305,15 @@ func (p *Plan) Apply(ctx context.Context) error {
 		}
 	}
 	for _, name := range slices.Backward(p.Rebound) {
-		if err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached, copies); err != nil {
+		err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached, copies)
+		if err == nil { // if the recovery is interrupted, the next one may no longer find the old platform topic
+			err = pg.PlatformCopy{Target: p.cfg.Targets[name]}.Replace(ctx, p.Log.ID, p.Carried)
+		}
+		if err != nil {
 			return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", name, err)
 		}
 	}
-	op := p.operation(action, fmt.Sprintf("new log from the database of %v at %s", p.From.Log, writer.Moment(p.From)))
+	op := p.operation(registry.ActionRecover, fmt.Sprintf("new log from the database of %v at %s", p.From.Log, writer.Moment(p.From)))
 	err := p.replaceLog(ctx, op)
 	if err == nil {
 		err = p.publishConfigs(ctx)
@@ -358,7 +336,7 @@ func (p *Plan) operation(kind, subject string) *rkcyv1.Operation {
 	return &rkcyv1.Operation{Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: p.cfg.Author, Action: kind, Subject: subject, Reason: p.cfg.Reason}
 }
 
-// replaceLog deletes the old log and creates the new one, with op as its first operation. It publishes
+// replaceLog deletes the old log and creates the new one, with op as its latest operation. It publishes
 // the configuration last, so no process can see the log without its initial state.
 func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	bounds, err := p.cfg.Targets[p.cfg.Platform.Primary().GetName()].KeyBounds(ctx, time.Now())
@@ -390,16 +368,11 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	if err := p.write(ctx, state); err != nil {
 		return err
 	}
-	ops := []*rkcyv1.Operation{op}
-	for _, scope := range p.Pauses {
-		pause := p.operation(registry.ActionPause, registry.ScopeText(scope))
-		pause.Scope, pause.Reason, pause.Outcome = scope, `paused by "recover"`, "done"
-		ops = append(ops, pause)
+	if err := registry.Seed(ctx, p.cfg.Log, p.config, p.Carried); err != nil {
+		return err
 	}
-	for _, o := range ops {
-		if _, err := registry.Announce(ctx, p.cfg.Log, p.cfg.Platform.Names(), o); err != nil {
-			return err
-		}
+	if _, err := registry.Announce(ctx, p.cfg.Log, p.cfg.Platform.Names(), op); err != nil {
+		return err
 	}
 	return registry.Publish(ctx, p.cfg.Log, &rkcyv1.PlatformVersion{
 		Version: 1, Config: p.config, TimeMs: time.Now().UnixMilli(), Author: p.cfg.Author, Reason: p.cfg.Reason,
@@ -488,8 +461,9 @@ func (p *Plan) write(ctx context.Context, records []record.Record) error {
 // they are marked as diverged. The primary comes last, and its database transaction is the commit point of the
 // recovery.
 func (p *Plan) rebind(ctx context.Context, detached storage.Position) error {
+	discard := pg.Discard{Inbox: p.cfg.Clone, Pending: p.discards()}
 	for _, name := range p.Rebound {
-		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, pg.Discard{Inbox: p.cfg.Clone, Pending: p.discards()}); err != nil {
+		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, topology.IdempotencyWindow(p.config), discard); err != nil {
 			return fmt.Errorf("storage target %s: %w", name, err)
 		}
 	}

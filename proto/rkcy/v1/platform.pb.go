@@ -644,6 +644,7 @@ type PlatformRecord struct {
 	//	*PlatformRecord_Run
 	//	*PlatformRecord_RepartitionAbort
 	//	*PlatformRecord_ReaderStart
+	//	*PlatformRecord_Obligation
 	Kind          isPlatformRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -758,6 +759,15 @@ func (x *PlatformRecord) GetReaderStart() *ReaderStart {
 	return nil
 }
 
+func (x *PlatformRecord) GetObligation() *Obligation {
+	if x != nil {
+		if x, ok := x.Kind.(*PlatformRecord_Obligation); ok {
+			return x.Obligation
+		}
+	}
+	return nil
+}
+
 type isPlatformRecord_Kind interface {
 	isPlatformRecord_Kind()
 }
@@ -794,6 +804,10 @@ type PlatformRecord_ReaderStart struct {
 	ReaderStart *ReaderStart `protobuf:"bytes,8,opt,name=reader_start,json=readerStart,proto3,oneof"`
 }
 
+type PlatformRecord_Obligation struct {
+	Obligation *Obligation `protobuf:"bytes,9,opt,name=obligation,proto3,oneof"`
+}
+
 func (*PlatformRecord_Member) isPlatformRecord_Kind() {}
 
 func (*PlatformRecord_Acknowledgement) isPlatformRecord_Kind() {}
@@ -810,6 +824,73 @@ func (*PlatformRecord_RepartitionAbort) isPlatformRecord_Kind() {}
 
 func (*PlatformRecord_ReaderStart) isPlatformRecord_Kind() {}
 
+func (*PlatformRecord_Obligation) isPlatformRecord_Kind() {}
+
+// Obligation is work that a recovery or a restore has left to an operator. The status reports it
+// until it is settled.
+type Obligation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Derived from the subject, so that recording the same obligation again changes nothing.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// What was lost.
+	Cause string `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
+	// What an operator should do.
+	Remedy        string `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Obligation) Reset() {
+	*x = Obligation{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Obligation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Obligation) ProtoMessage() {}
+
+func (x *Obligation) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Obligation.ProtoReflect.Descriptor instead.
+func (*Obligation) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Obligation) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Obligation) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *Obligation) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
 // RepartitionAbort aborts every repartitioning that was announced at or before an offset of the
 // platform topic and has not published its version yet.
 type RepartitionAbort struct {
@@ -821,7 +902,7 @@ type RepartitionAbort struct {
 
 func (x *RepartitionAbort) Reset() {
 	*x = RepartitionAbort{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -833,7 +914,7 @@ func (x *RepartitionAbort) String() string {
 func (*RepartitionAbort) ProtoMessage() {}
 
 func (x *RepartitionAbort) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -846,7 +927,7 @@ func (x *RepartitionAbort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepartitionAbort.ProtoReflect.Descriptor instead.
 func (*RepartitionAbort) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RepartitionAbort) GetAnnouncement() int64 {
@@ -878,7 +959,7 @@ type ReaderStart struct {
 
 func (x *ReaderStart) Reset() {
 	*x = ReaderStart{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +971,7 @@ func (x *ReaderStart) String() string {
 func (*ReaderStart) ProtoMessage() {}
 
 func (x *ReaderStart) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +984,7 @@ func (x *ReaderStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReaderStart.ProtoReflect.Descriptor instead.
 func (*ReaderStart) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReaderStart) GetReader() *PauseScope {
@@ -969,14 +1050,17 @@ type ScheduleRun struct {
 	// Set if the run failed.
 	Error *Error `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
 	// The schedule's definition at the time the run began. Unset once the run has ended.
-	Call          *v1.Schedule `protobuf:"bytes,10,opt,name=call,proto3" json:"call,omitempty"`
+	Call *v1.Schedule `protobuf:"bytes,10,opt,name=call,proto3" json:"call,omitempty"`
+	// For a run that has ended, a read epoch that none of its transactions is later than. It is 0 if
+	// the run has nothing to lose in this log.
+	ReadEpoch     uint64 `protobuf:"varint,11,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +1072,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,7 +1085,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ScheduleRun) GetSchedule() string {
@@ -1074,6 +1158,13 @@ func (x *ScheduleRun) GetCall() *v1.Schedule {
 	return nil
 }
 
+func (x *ScheduleRun) GetReadEpoch() uint64 {
+	if x != nil {
+		return x.ReadEpoch
+	}
+	return 0
+}
+
 // ScheduleState is the progress of a schedule.
 type ScheduleState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1081,14 +1172,21 @@ type ScheduleState struct {
 	// All planned times up to this one have been run or skipped, in Unix ms.
 	SinceMs int64 `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	// The most recent runs, oldest first. All but the last have ended.
-	Runs          []*ScheduleRun `protobuf:"bytes,3,rep,name=runs,proto3" json:"runs,omitempty"`
+	Runs []*ScheduleRun `protobuf:"bytes,3,rep,name=runs,proto3" json:"runs,omitempty"`
+	// The cron expression and the time zone to which since_ms refers.
+	Calendar string `protobuf:"bytes,4,opt,name=calendar,proto3" json:"calendar,omitempty"`
+	// When the schedule was last published with a new calendar, or resumed, in Unix ms. A recovery does
+	// not move since_ms back beyond this time.
+	StartedMs int64 `protobuf:"varint,5,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
+	// Runs planned up to this time, in Unix ms, may have been attempted before a recovery.
+	AttemptedMs   int64 `protobuf:"varint,6,opt,name=attempted_ms,json=attemptedMs,proto3" json:"attempted_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScheduleState) Reset() {
 	*x = ScheduleState{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1100,7 +1198,7 @@ func (x *ScheduleState) String() string {
 func (*ScheduleState) ProtoMessage() {}
 
 func (x *ScheduleState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1113,7 +1211,7 @@ func (x *ScheduleState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleState.ProtoReflect.Descriptor instead.
 func (*ScheduleState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ScheduleState) GetName() string {
@@ -1135,6 +1233,27 @@ func (x *ScheduleState) GetRuns() []*ScheduleRun {
 		return x.Runs
 	}
 	return nil
+}
+
+func (x *ScheduleState) GetCalendar() string {
+	if x != nil {
+		return x.Calendar
+	}
+	return ""
+}
+
+func (x *ScheduleState) GetStartedMs() int64 {
+	if x != nil {
+		return x.StartedMs
+	}
+	return 0
+}
+
+func (x *ScheduleState) GetAttemptedMs() int64 {
+	if x != nil {
+		return x.AttemptedMs
+	}
+	return 0
 }
 
 // Member announces a process of the platform.
@@ -1167,7 +1286,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1298,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1311,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Member) GetId() string {
@@ -1296,7 +1415,7 @@ type Stall struct {
 
 func (x *Stall) Reset() {
 	*x = Stall{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1427,7 @@ func (x *Stall) String() string {
 func (*Stall) ProtoMessage() {}
 
 func (x *Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1440,7 @@ func (x *Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stall.ProtoReflect.Descriptor instead.
 func (*Stall) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Stall) GetConcern() string {
@@ -1395,7 +1514,7 @@ type Acknowledgement struct {
 
 func (x *Acknowledgement) Reset() {
 	*x = Acknowledgement{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1526,7 @@ func (x *Acknowledgement) String() string {
 func (*Acknowledgement) ProtoMessage() {}
 
 func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1539,7 @@ func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledgement.ProtoReflect.Descriptor instead.
 func (*Acknowledgement) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Acknowledgement) GetMember() string {
@@ -1477,7 +1596,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1608,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1502,7 +1621,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Operation) GetId() string {
@@ -1591,7 +1710,7 @@ type Mismatch struct {
 
 func (x *Mismatch) Reset() {
 	*x = Mismatch{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +1722,7 @@ func (x *Mismatch) String() string {
 func (*Mismatch) ProtoMessage() {}
 
 func (x *Mismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +1735,7 @@ func (x *Mismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mismatch.ProtoReflect.Descriptor instead.
 func (*Mismatch) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Mismatch) GetConcern() string {
@@ -1658,7 +1777,7 @@ type InstanceName struct {
 
 func (x *InstanceName) Reset() {
 	*x = InstanceName{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1789,7 @@ func (x *InstanceName) String() string {
 func (*InstanceName) ProtoMessage() {}
 
 func (x *InstanceName) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1802,7 @@ func (x *InstanceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceName.ProtoReflect.Descriptor instead.
 func (*InstanceName) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *InstanceName) GetConcern() string {
@@ -1717,7 +1836,7 @@ type PauseScope struct {
 
 func (x *PauseScope) Reset() {
 	*x = PauseScope{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1848,7 @@ func (x *PauseScope) String() string {
 func (*PauseScope) ProtoMessage() {}
 
 func (x *PauseScope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1861,7 @@ func (x *PauseScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseScope.ProtoReflect.Descriptor instead.
 func (*PauseScope) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PauseScope) GetConcern() string {
@@ -1798,7 +1917,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1929,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1942,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Fence) GetVersion() uint64 {
@@ -1880,13 +1999,14 @@ type PlatformSnapshot struct {
 	DecidedAnnouncement int64          `protobuf:"varint,9,opt,name=decided_announcement,json=decidedAnnouncement,proto3" json:"decided_announcement,omitempty"`
 	ReaderStarts        []*ReaderStart `protobuf:"bytes,10,rep,name=reader_starts,json=readerStarts,proto3" json:"reader_starts,omitempty"`
 	Mismatches          []*Mismatch    `protobuf:"bytes,11,rep,name=mismatches,proto3" json:"mismatches,omitempty"`
+	Obligations         []*Obligation  `protobuf:"bytes,12,rep,name=obligations,proto3" json:"obligations,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
 
 func (x *PlatformSnapshot) Reset() {
 	*x = PlatformSnapshot{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +2018,7 @@ func (x *PlatformSnapshot) String() string {
 func (*PlatformSnapshot) ProtoMessage() {}
 
 func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2031,7 @@ func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformSnapshot.ProtoReflect.Descriptor instead.
 func (*PlatformSnapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlatformSnapshot) GetOffset() int64 {
@@ -1991,6 +2111,13 @@ func (x *PlatformSnapshot) GetMismatches() []*Mismatch {
 	return nil
 }
 
+func (x *PlatformSnapshot) GetObligations() []*Obligation {
+	if x != nil {
+		return x.Obligations
+	}
+	return nil
+}
+
 var File_rkcy_v1_platform_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_platform_proto_rawDesc = "" +
@@ -2064,7 +2191,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
 	"read_epoch\x18\x05 \x01(\x04R\treadEpoch\x12!\n" +
-	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\xcd\x03\n" +
+	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\x84\x04\n" +
 	"\x0ePlatformRecord\x12)\n" +
 	"\x06member\x18\x01 \x01(\v2\x0f.rkcy.v1.MemberH\x00R\x06member\x12D\n" +
 	"\x0facknowledgement\x18\x02 \x01(\v2\x18.rkcy.v1.AcknowledgementH\x00R\x0facknowledgement\x122\n" +
@@ -2073,8 +2200,16 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\bsnapshot\x18\x05 \x01(\v2\x19.rkcy.v1.PlatformSnapshotH\x00R\bsnapshot\x12(\n" +
 	"\x03run\x18\x06 \x01(\v2\x14.rkcy.v1.ScheduleRunH\x00R\x03run\x12H\n" +
 	"\x11repartition_abort\x18\a \x01(\v2\x19.rkcy.v1.RepartitionAbortH\x00R\x10repartitionAbort\x129\n" +
-	"\freader_start\x18\b \x01(\v2\x14.rkcy.v1.ReaderStartH\x00R\vreaderStartB\x06\n" +
-	"\x04kind\"6\n" +
+	"\freader_start\x18\b \x01(\v2\x14.rkcy.v1.ReaderStartH\x00R\vreaderStart\x125\n" +
+	"\n" +
+	"obligation\x18\t \x01(\v2\x13.rkcy.v1.ObligationH\x00R\n" +
+	"obligationB\x06\n" +
+	"\x04kind\"J\n" +
+	"\n" +
+	"Obligation\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05cause\x18\x02 \x01(\tR\x05cause\x12\x16\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\"6\n" +
 	"\x10RepartitionAbort\x12\"\n" +
 	"\fannouncement\x18\x01 \x01(\x03R\fannouncement\"\xda\x01\n" +
 	"\vReaderStart\x12+\n" +
@@ -2085,7 +2220,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"partitions\x18\x04 \x03(\x05R\n" +
 	"partitions\x12-\n" +
 	"\x12resumed_partitions\x18\x05 \x03(\x05R\x11resumedPartitions\x12#\n" +
-	"\rfirst_offsets\x18\x06 \x03(\x03R\ffirstOffsets\"\xad\x02\n" +
+	"\rfirst_offsets\x18\x06 \x03(\x03R\ffirstOffsets\"\xcc\x02\n" +
 	"\vScheduleRun\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -2098,11 +2233,17 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06txn_id\x18\b \x01(\tR\x05txnId\x12$\n" +
 	"\x05error\x18\t \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\x12.\n" +
 	"\x04call\x18\n" +
-	" \x01(\v2\x1a.rkcy.platform.v1.ScheduleR\x04call\"h\n" +
+	" \x01(\v2\x1a.rkcy.platform.v1.ScheduleR\x04call\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\v \x01(\x04R\treadEpoch\"\xc6\x01\n" +
 	"\rScheduleState\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12(\n" +
-	"\x04runs\x18\x03 \x03(\v2\x14.rkcy.v1.ScheduleRunR\x04runs\"\xa0\x02\n" +
+	"\x04runs\x18\x03 \x03(\v2\x14.rkcy.v1.ScheduleRunR\x04runs\x12\x1a\n" +
+	"\bcalendar\x18\x04 \x01(\tR\bcalendar\x12\x1d\n" +
+	"\n" +
+	"started_ms\x18\x05 \x01(\x03R\tstartedMs\x12!\n" +
+	"\fattempted_ms\x18\x06 \x01(\x03R\vattemptedMs\"\xa0\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x12\n" +
@@ -2167,7 +2308,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05edges\x18\x04 \x03(\x06R\x05edges\x12\x18\n" +
-	"\amembers\x18\x05 \x03(\tR\amembers\"\xb0\x04\n" +
+	"\amembers\x18\x05 \x03(\tR\amembers\"\xe7\x04\n" +
 	"\x10PlatformSnapshot\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x124\n" +
 	"\bversions\x18\x02 \x03(\v2\x18.rkcy.v1.PlatformVersionR\bversions\x12)\n" +
@@ -2184,7 +2325,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	" \x03(\v2\x14.rkcy.v1.ReaderStartR\freaderStarts\x121\n" +
 	"\n" +
 	"mismatches\x18\v \x03(\v2\x11.rkcy.v1.MismatchR\n" +
-	"mismatchesB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	"mismatches\x125\n" +
+	"\vobligations\x18\f \x03(\v2\x13.rkcy.v1.ObligationR\vobligationsB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
 	file_rkcy_v1_platform_proto_rawDescOnce sync.Once
@@ -2198,7 +2340,7 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*PlatformVersion)(nil),     // 0: rkcy.v1.PlatformVersion
 	(*PlatformConfig)(nil),      // 1: rkcy.v1.PlatformConfig
@@ -2206,66 +2348,69 @@ var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*ChangeHandlerConfig)(nil), // 3: rkcy.v1.ChangeHandlerConfig
 	(*RetiredGeneration)(nil),   // 4: rkcy.v1.RetiredGeneration
 	(*PlatformRecord)(nil),      // 5: rkcy.v1.PlatformRecord
-	(*RepartitionAbort)(nil),    // 6: rkcy.v1.RepartitionAbort
-	(*ReaderStart)(nil),         // 7: rkcy.v1.ReaderStart
-	(*ScheduleRun)(nil),         // 8: rkcy.v1.ScheduleRun
-	(*ScheduleState)(nil),       // 9: rkcy.v1.ScheduleState
-	(*Member)(nil),              // 10: rkcy.v1.Member
-	(*Stall)(nil),               // 11: rkcy.v1.Stall
-	(*Acknowledgement)(nil),     // 12: rkcy.v1.Acknowledgement
-	(*Operation)(nil),           // 13: rkcy.v1.Operation
-	(*Mismatch)(nil),            // 14: rkcy.v1.Mismatch
-	(*InstanceName)(nil),        // 15: rkcy.v1.InstanceName
-	(*PauseScope)(nil),          // 16: rkcy.v1.PauseScope
-	(*Fence)(nil),               // 17: rkcy.v1.Fence
-	(*PlatformSnapshot)(nil),    // 18: rkcy.v1.PlatformSnapshot
-	nil,                         // 19: rkcy.v1.PlatformVersion.TopicIdsEntry
-	(*v1.Schedule)(nil),         // 20: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),           // 21: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),      // 22: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),       // 23: rkcy.platform.v1.EventTopic
-	(*Error)(nil),               // 24: rkcy.v1.Error
+	(*Obligation)(nil),          // 6: rkcy.v1.Obligation
+	(*RepartitionAbort)(nil),    // 7: rkcy.v1.RepartitionAbort
+	(*ReaderStart)(nil),         // 8: rkcy.v1.ReaderStart
+	(*ScheduleRun)(nil),         // 9: rkcy.v1.ScheduleRun
+	(*ScheduleState)(nil),       // 10: rkcy.v1.ScheduleState
+	(*Member)(nil),              // 11: rkcy.v1.Member
+	(*Stall)(nil),               // 12: rkcy.v1.Stall
+	(*Acknowledgement)(nil),     // 13: rkcy.v1.Acknowledgement
+	(*Operation)(nil),           // 14: rkcy.v1.Operation
+	(*Mismatch)(nil),            // 15: rkcy.v1.Mismatch
+	(*InstanceName)(nil),        // 16: rkcy.v1.InstanceName
+	(*PauseScope)(nil),          // 17: rkcy.v1.PauseScope
+	(*Fence)(nil),               // 18: rkcy.v1.Fence
+	(*PlatformSnapshot)(nil),    // 19: rkcy.v1.PlatformSnapshot
+	nil,                         // 20: rkcy.v1.PlatformVersion.TopicIdsEntry
+	(*v1.Schedule)(nil),         // 21: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),           // 22: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),      // 23: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),       // 24: rkcy.platform.v1.EventTopic
+	(*Error)(nil),               // 25: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	1,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
-	19, // 1: rkcy.v1.PlatformVersion.topic_ids:type_name -> rkcy.v1.PlatformVersion.TopicIdsEntry
+	20, // 1: rkcy.v1.PlatformVersion.topic_ids:type_name -> rkcy.v1.PlatformVersion.TopicIdsEntry
 	2,  // 2: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
-	20, // 3: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
-	21, // 4: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
-	22, // 5: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
-	23, // 6: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
+	21, // 3: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
+	22, // 4: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
+	23, // 5: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
+	24, // 6: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
 	4,  // 7: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
 	3,  // 8: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
-	10, // 9: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
-	12, // 10: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
-	13, // 11: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
-	17, // 12: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
-	18, // 13: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
-	8,  // 14: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
-	6,  // 15: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
-	7,  // 16: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
-	16, // 17: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
-	24, // 18: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
-	20, // 19: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
-	8,  // 20: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
-	11, // 21: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
-	16, // 22: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
-	14, // 23: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
-	15, // 24: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
-	0,  // 25: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
-	10, // 26: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
-	12, // 27: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
-	13, // 28: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
-	13, // 29: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
-	17, // 30: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
-	9,  // 31: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
-	7,  // 32: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
-	14, // 33: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
-	34, // [34:34] is the sub-list for method output_type
-	34, // [34:34] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	11, // 9: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
+	13, // 10: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
+	14, // 11: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
+	18, // 12: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
+	19, // 13: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
+	9,  // 14: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
+	7,  // 15: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
+	8,  // 16: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
+	6,  // 17: rkcy.v1.PlatformRecord.obligation:type_name -> rkcy.v1.Obligation
+	17, // 18: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
+	25, // 19: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
+	21, // 20: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
+	9,  // 21: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
+	12, // 22: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
+	17, // 23: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
+	15, // 24: rkcy.v1.Operation.mismatches:type_name -> rkcy.v1.Mismatch
+	16, // 25: rkcy.v1.Operation.repaired:type_name -> rkcy.v1.InstanceName
+	0,  // 26: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
+	11, // 27: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
+	13, // 28: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
+	14, // 29: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
+	14, // 30: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
+	18, // 31: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
+	10, // 32: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
+	8,  // 33: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
+	15, // 34: rkcy.v1.PlatformSnapshot.mismatches:type_name -> rkcy.v1.Mismatch
+	6,  // 35: rkcy.v1.PlatformSnapshot.obligations:type_name -> rkcy.v1.Obligation
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_platform_proto_init() }
@@ -2283,6 +2428,7 @@ func file_rkcy_v1_platform_proto_init() {
 		(*PlatformRecord_Run)(nil),
 		(*PlatformRecord_RepartitionAbort)(nil),
 		(*PlatformRecord_ReaderStart)(nil),
+		(*PlatformRecord_Obligation)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2290,7 +2436,7 @@ func file_rkcy_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_platform_proto_rawDesc), len(file_rkcy_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
