@@ -314,7 +314,7 @@ func (t *table) queuePut(work *pgx.Batch, rows []row) error {
 		return err
 	}
 	for i, c := range t.children {
-		if err := c.queue(work, rows, i); err != nil {
+		if err := c.queue(work, rows, i, t.merged.Load()); err != nil {
 			return err
 		}
 	}
@@ -390,8 +390,8 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 		}
 	}
 	switch {
-	case len(rows) > 0 && rows[0].change.op == opUpsert && t.numbered.Load():
-		t.queueNumbered(work, args)
+	case len(rows) > 0 && rows[0].change.op == opUpsert && t.merged.Load():
+		work.Queue(t.mergeRows, args...)
 	case len(rows) == 0 || rows[0].change.op == opUpsert:
 		work.Queue(t.upsertRows, args...)
 	case rows[0].change.op == opInsert:

@@ -30,8 +30,11 @@ var arrays = map[string]array{
 
 // arrayOf returns the array builder for a column. Its make field is nil if the type is unsupported.
 func arrayOf(c storage.Column) array {
-	if c.Text {
+	switch {
+	case c.Text:
 		return arrays[pgtype.Text]
+	case c.Name == storage.TimeColumn: // platformValues builds it
+		return array{sql: "timestamptz[]"}
 	}
 	return arrays[c.Type]
 }

@@ -130,8 +130,8 @@ type wantedTable struct {
 	readOnly bool
 }
 
-// wanted returns the tables of a mapping.
-func wanted(m storage.Mapping) []wantedTable {
+// written returns the columns that a write passes for a mapping's own table, including those of the platform.
+func written(m storage.Mapping) []storage.Column {
 	columns := slices.Clone(m.Columns)
 	if !m.Existing {
 		columns = append(columns,
@@ -141,10 +141,12 @@ func wanted(m storage.Mapping) []wantedTable {
 			columns = append(columns, storage.Column{Name: storage.RelatedColumn, Type: pgtype.Bytea})
 		}
 	}
-	var key []string
-	for _, c := range m.KeyColumns() {
-		key = append(key, c.Name)
-	}
+	return columns
+}
+
+// wanted returns the tables of a mapping.
+func wanted(m storage.Mapping) []wantedTable {
+	columns, key := written(m), columnNames(m.KeyColumns())
 	slices.Sort(key)
 	if m.InsertOnly {
 		columns, key = slices.DeleteFunc(columns, func(c storage.Column) bool { return c.Key }), nil

@@ -37,7 +37,7 @@ func (t *Target) writeOrder(ctx context.Context, db querier, reload bool) ([]str
 	if err != nil {
 		return nil, err
 	}
-	if err := findNumbered(ctx, db, t.tables); err != nil {
+	if err := findMerged(ctx, db, t.tables); err != nil {
 		return nil, err
 	}
 	parents, referrers := map[string][]string{}, map[string][]foreignKey{}

@@ -22,13 +22,15 @@ type table struct {
 
 	// selected is the select list for reading a row.
 	selected, selectRows, insertRows, upsertRows, deleteRows string
+	// mergeRows replaces upsertRows if merged is true.
+	mergeRows string
 	// selectKeys returns the key columns of the given rows. copyRows inserts rows with COPY.
 	selectKeys, copyRows string
 
 	// foreignKeys holds the result of referrers. Target.writeOrder sets it.
 	foreignKeys atomic.Pointer[[]foreignKey]
-	// numbered is true if the table has an identity or serial column that is not mapped. Target.writeOrder sets it.
-	numbered atomic.Bool
+	// merged is true if the table and its child tables are updated with MERGE; see findMerged. Target.writeOrder sets it.
+	merged atomic.Bool
 }
 
 func newTable(m storage.Mapping) *table {
@@ -37,33 +39,19 @@ func newTable(m storage.Mapping) *table {
 		t.children = append(t.children, newChildTable(c))
 	}
 	var selected, names, params, values, set, key, selectedKey []string
-	for i, c := range m.Columns {
+	for i, c := range written(m) {
 		name := quote(c.Name)
 		if c.Key {
 			key, selectedKey = append(key, name), append(selectedKey, readAs(c, name))
 		} else if !c.ReadOnly {
 			set = append(set, name+" = EXCLUDED."+name)
 		}
-		selected = append(selected, readAs(c, name))
+		if c.Name != storage.TimeColumn {
+			selected = append(selected, readAs(c, name))
+		}
 		names = append(names, name)
 		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
 		values = append(values, writeAs(c, "u."+name))
-	}
-	var platform [][2]string
-	if !m.Existing {
-		selected = append(selected, quote(storage.VersionColumn))
-		platform = [][2]string{{storage.VersionColumn, "bigint[]"}, {storage.TimeColumn, "timestamptz[]"}}
-		if m.Related {
-			selected = append(selected, quote(storage.RelatedColumn))
-			platform = append(platform, [2]string{storage.RelatedColumn, "bytea[]"})
-		}
-	}
-	for _, c := range platform {
-		name := quote(c[0])
-		set = append(set, name+" = EXCLUDED."+name)
-		names = append(names, name)
-		params = append(params, fmt.Sprintf("$%d::%s", len(params)+1, c[1]))
-		values = append(values, "u."+name)
 	}
 	list, table := strings.Join(names, ", "), nameOf(m)
 	overriding, onConflict := "", "NOTHING"
@@ -83,6 +71,7 @@ func newTable(m storage.Mapping) *table {
 	t.selectRows = fmt.Sprintf("SELECT %s FROM %s WHERE %s", t.selected, table, where)
 	t.insertRows = fmt.Sprintf("INSERT INTO %s (%s) %sSELECT %s FROM unnest(%s) AS u(%s)", table, list, overriding, strings.Join(values, ", "), strings.Join(params, ", "), list)
 	t.upsertRows = fmt.Sprintf("%s ON CONFLICT (%s) DO %s", t.insertRows, strings.Join(key, ", "), onConflict)
+	t.mergeRows = mergeStatement(table, written(m), columnNames(m.KeyColumns()), overriding, false)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s", table, where)
 	// Pass the keys through a subquery, which hides them from the planner. It would otherwise spend time
 	// estimating the selectivity of every key.

@@ -17,7 +17,7 @@ type childTable struct {
 	child       storage.ChildTable
 	key, rowKey int // column indexes; rowKey is -1 if an instance has at most one row
 
-	selectRows, upsertRows, copyRows, deleteRows string
+	selectRows, upsertRows, mergeRows, copyRows, deleteRows string
 	// deleteOthers deletes the given instances' rows, except for the listed ones.
 	deleteOthers string
 }
@@ -62,6 +62,7 @@ func newChildTable(c storage.ChildTable) *childTable {
 	t.selectRows = fmt.Sprintf("SELECT %s FROM %s WHERE %s = ANY($1::text[]) ORDER BY %s", strings.Join(selected, ", "), name, key, order)
 	t.upsertRows = fmt.Sprintf("INSERT INTO %s AS c (%s) SELECT %s FROM unnest(%s) AS u(%s) ON CONFLICT (%s) DO %s",
 		name, list, strings.Join(values, ", "), strings.Join(params, ", "), list, primary, onConflict)
+	t.mergeRows = mergeStatement(name, c.Columns, []string{c.Columns[t.key].Name, c.RowKey}, "", true)
 	t.copyRows = copyStatement(name, list)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s = ANY($1::text[])", name, key)
 	t.deleteOthers = fmt.Sprintf("DELETE FROM %s AS c WHERE c.%s = ANY($1::text[]) AND NOT EXISTS (SELECT FROM unnest(%s) AS u(%s) WHERE %s)",
@@ -80,8 +81,12 @@ func exactly(c storage.Column, name string) string {
 }
 
 // queue adds the statements that bring the child rows of instances up to date. number is the
-// table's index in the mapping's Children.
-func (t *childTable) queue(work *pgx.Batch, instances []row, number int) error {
+// table's index in the mapping's Children. merge selects MERGE instead of an upsert.
+func (t *childTable) queue(work *pgx.Batch, instances []row, number int, merge bool) error {
+	write := t.upsertRows
+	if merge {
+		write = t.mergeRows
+	}
 	keys := make(pgxtype.FlatArray[string], len(instances))
 	var rows []row
 	for i, in := range instances {
@@ -115,7 +120,7 @@ func (t *childTable) queue(work *pgx.Batch, instances []row, number int) error {
 				return err
 			}
 		}
-		work.Queue(t.upsertRows, args...)
+		work.Queue(write, args...)
 		rows = rows[n:]
 	}
 	return nil

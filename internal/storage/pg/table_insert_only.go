@@ -19,7 +19,7 @@ func (t *table) makeInsertOnly() {
 	}
 	t.insertRows = fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM unnest(%s) AS u(%s)",
 		nameOf(t.mapping), strings.Join(names, ", "), strings.Join(values, ", "), strings.Join(params, ", "), strings.Join(aliases, ", "))
-	t.upsertRows = t.insertRows
+	t.upsertRows, t.mergeRows = t.insertRows, t.insertRows
 	const none = "SELECT FROM unnest($1::text[]) WHERE false"
 	t.selectRows, t.selectKeys, t.deleteRows = none, none, none
 }

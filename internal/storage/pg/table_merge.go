@@ -1,0 +1,81 @@
+package pg
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// selectLayouts returns the Concern and the name of each of the given tables, its number of columns, and whether it
+// has a row trigger that runs before an INSERT. In tgtype, 7 is BEFORE INSERT ... FOR EACH ROW.
+const selectLayouts = `SELECT t.concern, t.name,
+(SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(t.name) AND attnum > 0 AND NOT attisdropped),
+EXISTS (SELECT FROM pg_trigger g JOIN pg_proc f ON f.oid = g.tgfoid WHERE g.tgtype & 7 = 7 AND f.proname NOT LIKE 'rkcy\_%'
+    AND (g.tgrelid = to_regclass(t.name) OR g.tgrelid IN (SELECT relid FROM pg_partition_tree(to_regclass(t.name)))))
+FROM unnest($1::text[], $2::text[]) AS t(concern, name)`
+
+// findMerged sets table.merged for the tables in which INSERT ... ON CONFLICT is not a faithful update.
+//
+// That statement builds a whole new row before it looks for the old one. So it evaluates the defaults of the columns
+// that the platform does not write, draws from their sequences, fires BEFORE INSERT triggers, and checks domains and
+// constraints against a row that will never exist. MERGE does none of that, but needs a join, which is slower.
+func findMerged(ctx context.Context, db querier, tables map[string]*table) error {
+	var concerns, names []string
+	mapped, merged := map[string]int{}, map[string]bool{}
+	for concern, t := range tables {
+		merged[concern], _ = t.mapping.Shared()
+		for _, w := range wanted(t.mapping) {
+			concerns, names, mapped[w.table] = append(concerns, concern), append(names, w.table), len(w.columns)
+		}
+	}
+	rows, err := db.Query(ctx, selectLayouts, concerns, names)
+	if err != nil {
+		return err
+	}
+	var concern, name string
+	var columns int
+	var triggered bool
+	_, err = pgx.ForEachRow(rows, []any{&concern, &name, &columns, &triggered}, func() error {
+		merged[concern] = merged[concern] || triggered || columns > mapped[name]
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for concern, t := range tables {
+		t.merged.Store(merged[concern])
+	}
+	return nil
+}
+
+// mergeStatement returns a MERGE that writes rows to a table. Like an upsert, it takes one array per column. If onlyChanged
+// is true, it leaves the rows alone that already have the values.
+func mergeStatement(table string, columns []storage.Column, key []string, overriding string, onlyChanged bool) string {
+	var names, params, values, same, set, have, want []string
+	for i, c := range columns {
+		name := quote(c.Name)
+		value := writeAs(c, "u."+name)
+		names, values = append(names, name), append(values, value)
+		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
+		switch {
+		case slices.Contains(key, c.Name):
+			same = append(same, "p."+name+" = "+value)
+		case !c.ReadOnly:
+			set, have, want = append(set, name+" = "+value), append(have, exactly(c, "p."+name)), append(want, exactly(c, value))
+		}
+	}
+	matched := "THEN DO NOTHING"
+	if len(set) > 0 {
+		matched = "THEN UPDATE SET " + strings.Join(set, ", ")
+	}
+	if len(set) > 0 && onlyChanged {
+		matched = fmt.Sprintf("AND ROW(%s) IS DISTINCT FROM ROW(%s) %s", strings.Join(have, ", "), strings.Join(want, ", "), matched)
+	}
+	return fmt.Sprintf("MERGE INTO %s AS p USING unnest(%s) AS u(%[3]s) ON %s WHEN MATCHED %s WHEN NOT MATCHED THEN INSERT (%[3]s) %[6]sVALUES (%s)",
+		table, strings.Join(params, ", "), strings.Join(names, ", "), strings.Join(same, " AND "), matched, overriding, strings.Join(values, ", "))
+}
