@@ -75,3 +75,15 @@ func TestHotInstancesWhileDatabaseIsUnavailable(t *testing.T) {
 		t.Errorf("%d changes and %d instances are left", p.instances.Unflushed(), p.instances.Len())
 	}
 }
+
+// If the database is stalled by the rows of some instances, deleting them must be possible although writes are shed.
+func TestUnflushedInstanceCanBeDeletedAtTheLimit(t *testing.T) {
+	k := newRelationRig(t, false)
+	k.run(0, create("parent", "stored", "anna", ""))
+	k.persist()
+	k.run(0, create("parent", "unflushed", "bert", ""))
+	k.engines["parent"].env.cfg.UnflushedBytes = 1
+	k.run(errcode.ResourceExhausted, remove("parent", "stored"))
+	k.run(errcode.ResourceExhausted, rename("parent", "unflushed", "carl"))
+	k.run(0, remove("parent", "unflushed"))
+}

@@ -128,6 +128,10 @@ var ErrStale = errors.New("storage: the position of the target has changed")
 // no mapping.
 var ErrPermanent = errors.New("storage: permanent failure")
 
+// ErrTooManyRejected means that an update would leave more rejected rows than the target keeps. It wraps ErrPermanent,
+// but an update to a later position succeeds if its changes delete or correct enough of the instances.
+var ErrTooManyRejected = fmt.Errorf("%w: too many rejected rows", ErrPermanent)
+
 // Target is a database that stores instances. Implementations must be safe for concurrent use.
 type Target interface {
 	// Apply writes the changes and the new position in one database transaction. It returns ErrStale

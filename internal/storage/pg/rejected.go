@@ -59,7 +59,12 @@ func (r rejection) storableReason() string {
 	if e, ok := errors.AsType[*pgconn.PgError](r.reason); ok && e.Code == uniqueViolation && r.op == opInsert {
 		reason += "; the instance is new, and does not overwrite a row that has an equal key or unique value: delete either that row or the instance"
 	}
-	return strings.ReplaceAll(strings.ToValidUTF8(reason, "\uFFFD"), "\x00", "\uFFFD")
+	return storableText(reason)
+}
+
+// storableText replaces what a text column cannot hold.
+func storableText(s string) string {
+	return strings.ReplaceAll(strings.ToValidUTF8(s, "\uFFFD"), "\x00", "\uFFFD")
 }
 
 // sift writes changes in an open transaction, except for those whose rows the database rejects. It
@@ -93,7 +98,7 @@ func (t *Target) sift(ctx context.Context, db querier, changes []batchChange) ([
 	}
 	total := len(known) - len(again) + len(rejected)
 	if total > max(maxRejected, len(known)) {
-		return nil, tooManyRejected(rejected[0].reason)
+		return nil, tooManyRejected(t.tables, rejected)
 	}
 	for i := range rejected {
 		rejected[i].known = isKnown(rejected[i].batchChange)

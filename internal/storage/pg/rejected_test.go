@@ -152,7 +152,8 @@ func TestTooManyRejectedRowsFailTheUpdate(t *testing.T) {
 	execute(t, target.cfg.DSN, fmt.Sprintf(`INSERT INTO %s (concern, generation, partition, key, change, reason)
 SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) AS n`, rejectedTable, maxRejected))
 	err := target.Apply(t.Context(), update(0, storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", "rude")))
-	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) || !strings.Contains(err.Error(), "decent") {
+	if !errors.Is(err, storage.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) || !strings.Contains(err.Error(), "decent") ||
+		!errors.Is(err, storage.ErrTooManyRejected) || !strings.Contains(err.Error(), "change table first") {
 		t.Errorf("one row beyond the limit gave %v", err)
 	}
 	wantRows(t, target, "", "")

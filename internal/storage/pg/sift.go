@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
 const (
@@ -141,7 +143,7 @@ func (s *sieve) clearReplaced(ctx context.Context, changes []batchChange) error 
 	slices.Reverse(clears)
 	for _, step := range [][]batchChange{clears, updates, clears} {
 		s.failed = nil // a change that fails is tried again later
-		if err := s.bisect(ctx, step); err != nil && !errors.Is(err, errRejected) {
+		if err := s.bisect(ctx, step); err != nil && !errors.Is(err, storage.ErrTooManyRejected) {
 			return err
 		}
 	}
@@ -172,7 +174,7 @@ func (s *sieve) bisect(ctx context.Context, changes []batchChange) error {
 		}
 		return s.bisect(ctx, changes[len(changes)/2:])
 	case len(s.failed) >= maxRejected:
-		return tooManyRejected(err)
+		return tooManyRejected(s.target.tables, s.failed)
 	}
 	s.failed = append(s.failed, rejection{batchChange: changes[0], reason: err})
 	return nil
@@ -264,6 +266,18 @@ func sameViolation(a, b error) bool {
 	return x != nil && y != nil && x.Code == y.Code && x.Message == y.Message && x.Detail == y.Detail
 }
 
-func tooManyRejected(example error) error {
-	return fmt.Errorf("more than %d rows are rejected, so the cause is probably in the table itself: %w", maxRejected, example)
+// tooManyRejected returns the error for an update that exceeds maxRejected. It names the table that rejects most of the
+// given changes, which must not be empty.
+func tooManyRejected(tables map[string]*table, rejected []rejection) error {
+	counts, example := map[string]int{}, rejected[0]
+	for _, r := range rejected {
+		counts[r.partition.Concern]++
+		if counts[r.partition.Concern] > counts[example.partition.Concern] {
+			example = r
+		}
+	}
+	concern := example.partition.Concern
+	return fmt.Errorf("postgres: %w: more than %d rows are rejected, so no table is written until you change table %s, "+
+		"or delete or correct the instances that it rejects, such as %s %q: %s",
+		storage.ErrTooManyRejected, maxRejected, nameOf(tables[concern].mapping), concern, example.change.GetKey(), example.storableReason())
 }

@@ -16,7 +16,8 @@
 // marks the database as diverged, which stops the platform.
 //
 // A record that cannot be decoded, or an update that the target rejects as a whole, blocks the writer
-// and is reported in Status. No change is ever skipped.
+// and is reported in Status. No change is ever skipped. If the cause is too many rejected rows, each retry
+// extends the update to the latest cut, so that deleting or correcting the instances ends the stall.
 //
 // A Replay runs sessions without a consumer group, to bring a restored database to a point in time
 // while the platform is stopped.

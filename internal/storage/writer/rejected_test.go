@@ -7,12 +7,14 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,19 +36,8 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 		"postgres": func(r *rig) (storagetest.Target, func()) {
 			dsn := devpostgres.Test(r).NewDatabase(r)
 			target := database(r, dsn)
-			exec := func(sql string) {
-				r.Helper()
-				conn, err := pgx.Connect(r.Context(), dsn)
-				if err != nil {
-					r.Fatal(err)
-				}
-				_, err = conn.Exec(r.Context(), sql)
-				if err = errors.Join(err, conn.Close(r.Context())); err != nil {
-					r.Fatal(err)
-				}
-			}
-			exec(`ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude')`)
-			return target, func() { exec("ALTER TABLE first DROP CONSTRAINT decent") }
+			r.exec(dsn, `ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude')`)
+			return target, func() { r.exec(dsn, "ALTER TABLE first DROP CONSTRAINT decent") }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -96,5 +87,68 @@ func TestRejectedRowIsSetAside(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// Too many rejected rows stop the database. Deleting or correcting them resumes it, although those changes belong to a
+// later cut than the update that fails.
+func TestStallEndsWhenInstancesAreDeletedOrCorrected(t *testing.T) {
+	r := newRig(t, 2)
+	dsn := devpostgres.Test(r).NewDatabase(r)
+	target := database(r, dsn)
+	r.exec(dsn, `ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude');
+INSERT INTO rkcy_rejected (concern, generation, partition, key, change, reason) SELECT 'other', 1, 0, n::text, '', '' FROM generate_series(1, 999) AS n`)
+	rude := func(key string) *rkcyv1.Change {
+		return storagetest.Put(r.kind.Thing(key, map[string]any{"user": "rude"}), 1)
+	}
+	r.put(rude("a"), rude("b"), rude("c"), r.thing("innocent", 1))
+	w, _ := r.start(target, func(c *writer.Config) { c.BatchMax = 2 })
+	r.awaitStopped(w, "change table first")
+	r.random(100)
+	r.put(storagetest.Delete("a"))
+	r.awaitStopped(w, `such as first "b"`)
+	if at := r.position(target); at.ReadEpoch > 1 {
+		t.Errorf("the stalled database is at read epoch %d", at.ReadEpoch)
+	}
+	r.put(r.thing("b", 2), r.thing("c", 2))
+	r.awaitOffsets()
+	r.awaitHealthy(w)
+	r.check(target)
+}
+
+// A replay passes a period during which the database was stalled.
+func TestReplayPassesStall(t *testing.T) {
+	r := newRig(t, 1)
+	var bad []*rkcyv1.Change
+	for i := range uint64(20_000) { // a full update
+		bad = append(bad, r.thing("bad", i+1))
+	}
+	r.put(bad...)
+	r.put(storagetest.Delete("bad"), r.thing("good", 1))
+	target := boundMemory(r)
+	target.Before = func(u storage.Update) error {
+		for _, b := range u.Batches {
+			for _, c := range b.Changes {
+				if c.GetKey() == "bad" && c.GetAfter().GetVersion() > 0 {
+					return storage.ErrTooManyRejected
+				}
+			}
+		}
+		return nil
+	}
+	r.replay(target, time.Time{}, r.readEpoch)
+	r.check(target)
+}
+
+// exec runs an SQL script.
+func (r *rig) exec(dsn, sql string) {
+	r.Helper()
+	conn, err := pgx.Connect(r.Context(), dsn)
+	if err != nil {
+		r.Fatal(err)
+	}
+	_, err = conn.Exec(r.Context(), sql)
+	if err = errors.Join(err, conn.Close(r.Context())); err != nil {
+		r.Fatal(err)
 	}
 }

@@ -172,6 +172,8 @@ type replayer struct {
 	reader *kafka.Reader
 	// at is the target's position.
 	at storage.Position
+	// reach is the session.reach of the next session.
+	reach int64
 	// recreated lists the topics that were deleted and created again, which count as deleted.
 	recreated []string
 }
@@ -295,11 +297,12 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 		return err
 	}
 	r.w.session, s.unreadable = s, r.recreatedPartitions()
+	s.reach = r.reach
 	defer r.w.endSession()
 	searches := 0 // since the last update
 	for ctx.Err() == nil {
 		tear := s.collector.Tear()
-		if len(s.reports) == 0 && (tear != nil || s.cut == nil && s.frontier.ReadEpoch() == s.position.ReadEpoch) {
+		if len(s.reports) == 0 && (tear != nil || s.frontier.Next() < s.reach || s.cut == nil && s.frontier.ReadEpoch() == s.position.ReadEpoch) {
 			if s.frontier.Next() >= end {
 				return tearError(tear)
 			}
@@ -313,7 +316,12 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 		missing := s.collector.Missing()
 		switch blocked := slices.IndexFunc(missing, func(p storage.Partition) bool { return s.unreadable[p] != nil }); {
 		case s.update != nil:
-			if err := r.apply(ctx, s); err != nil {
+			err := r.apply(ctx, s)
+			if errors.Is(err, storage.ErrTooManyRejected) && r.reach < end { // see session.stalled
+				r.reach = end
+				return errRestart
+			}
+			if err != nil {
 				return err
 			}
 			searches = 0

@@ -71,6 +71,11 @@ type session struct {
 	// horizon is the offset in the epoch topic up to which reports are added to the current cut. The
 	// cut ends earlier if it fills a batch.
 	horizon int64
+	// reach is the offset in the epoch topic that the first cut must reach, however large it becomes.
+	reach int64
+	// stalled is true if the target has refused s.update with storage.ErrTooManyRejected. Later changes may delete or
+	// correct those instances, so the next attempt uses a new session whose first cut reaches the end of the log.
+	stalled bool
 	// update is the finished cut that has yet to be applied, or nil.
 	update *storage.Update
 	// nextCut is the time until which changes accumulate, unless they fill a batch.
@@ -140,6 +145,8 @@ func (s *session) prepare(ctx context.Context) error {
 	var err error
 	if tear := s.collector.Tear(); tear != nil {
 		err = s.advancePast(tear)
+	} else if s.frontier.Next() < s.reach {
+		err = s.advanceToReach()
 	} else if s.cut == nil || len(s.collector.Missing()) == 0 && !s.isDue() {
 		err = s.advance()
 	}
@@ -178,6 +185,19 @@ func (s *session) advance() error {
 		}
 	}
 	if s.frontier.ReadEpoch() == s.position.ReadEpoch || s.cut != nil && s.frontier.Next() == next {
+		return nil
+	}
+	return s.beginCut()
+}
+
+// advanceToReach adds queued epoch reports to the frontier, and starts a cut once it is at s.reach.
+func (s *session) advanceToReach() error {
+	for len(s.reports) > 0 && s.frontier.Next() < s.reach {
+		if err := s.addReport(); err != nil {
+			return err
+		}
+	}
+	if s.frontier.Next() < s.reach || s.frontier.ReadEpoch() == s.position.ReadEpoch {
 		return nil
 	}
 	return s.beginCut()

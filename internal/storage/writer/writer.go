@@ -246,9 +246,13 @@ func (e targetError) Unwrap() error { return e.error }
 
 // work advances the session by one step, and starts one if there is none.
 func (w *Writer) work(ctx context.Context) error {
-	if w.session == nil {
+	if last := w.session; last == nil || last.stalled {
+		w.endSession()
 		if err := w.startSession(ctx); err != nil {
 			return err
+		}
+		if last != nil {
+			w.session.reach = w.endOfReports
 		}
 	}
 	s := w.session
@@ -269,6 +273,7 @@ func (w *Writer) work(ctx context.Context) error {
 		return nil
 	}
 	if err := w.apply(ctx, s.update); err != nil {
+		s.stalled = errors.Is(err, storage.ErrTooManyRejected)
 		return targetError{err}
 	}
 	w.recovered()
@@ -399,7 +404,7 @@ func (w *Writer) handle(ctx context.Context, err error) {
 		if errors.Is(err, frontier.ErrDiverged) {
 			w.markDiverged(ctx, err)
 		}
-		if !ofTarget { // if the target rejected the update, keep the session so that the same update is retried
+		if !ofTarget { // if the target rejected the update, keep the session, which knows how to retry it
 			w.endSession()
 		}
 		w.endOutage()
