@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -87,6 +88,11 @@ func TestCheckout(t *testing.T) {
 	}
 	if got := left(p); got != stock-2 {
 		t.Errorf("%d are left", got)
+	}
+	// So does an address that the SQL index on orders cannot hold.
+	_, err = shop.Checkout(within(t), &shopv1.CheckoutRequest{CartId: cart, Email: strings.Repeat("a", 2800) + "@example.com", Card: "visa"})
+	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "field email") || left(p) != stock-2 {
+		t.Errorf("a long address: %v, and %d are left", err, left(p))
 	}
 	if order, err = shop.Checkout(within(t), &shopv1.CheckoutRequest{CartId: cart, Email: "anna@example.com", Card: "visa"}); err != nil || order.GetTotal() != 3*price {
 		t.Errorf("with another card: %v, %v", order, err)

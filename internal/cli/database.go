@@ -54,6 +54,9 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	if err := pg.InstallGuards(ctx, t.Target); err != nil {
 		return err
 	}
+	if err := pg.CheckIndexes(ctx, t.Target); err != nil {
+		return err
+	}
 	t.printf("up to date")
 	return nil
 }

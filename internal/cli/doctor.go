@@ -422,6 +422,9 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	switch {
 	case err == nil:
 		d.checkGuards(ctx, check, db)
+		if err := pg.CheckIndexes(ctx, db); err != nil {
+			d.add(check, checkFailed, "drop the index, or change the .proto file as described", "%v", err)
+		}
 		if !d.checkPosition(ctx, check, db) {
 			return
 		}

@@ -5,8 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // ChildTable describes how a part of each instance is stored as rows of another table. The table
@@ -19,8 +25,8 @@ type ChildTable struct {
 	// instance.
 	Columns []Column
 	// RowKey names the column that distinguishes the rows of one instance. Its type must be
-	// integer, bigint or text. Together with the key column, it forms the primary key. If RowKey is
-	// empty, an instance has at most one row.
+	// integer, bigint or text, of at most 512 bytes. Together with the key column, it forms the primary
+	// key. If RowKey is empty, an instance has at most one row.
 	RowKey string
 	// Encode returns the rows of an instance in any order, with values as in Mapping.Encode. It
 	// must be safe for concurrent use.
@@ -104,6 +110,26 @@ func (m Mapping) Rows(key string, instance proto.Message) (rows Rows, err error)
 		rows.Children = append(rows.Children, children)
 	}
 	return rows, nil
+}
+
+// Check returns an error with errcode.InvalidArgument if the table cannot hold the rows of an instance: Encode fails, or
+// a row key is missing, repeated or too long.
+func (c ChildTable) Check(key string, instance proto.Message) error {
+	rows, err := c.rows(key, instance)
+	if err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "table %s: %w", c.Table, err)
+	}
+	at := c.RowKeyIndex()
+	if at < 0 {
+		return nil
+	}
+	for _, row := range rows {
+		if text, _ := row[at].(string); len(text) > txnlimit.MaxKeyBytes {
+			return txn.Errorf(errcode.InvalidArgument, "table %s: the row key %s has %d bytes; at most %d are allowed",
+				c.Table, c.RowKey, len(text), txnlimit.MaxKeyBytes).With(errdetail.LimitBytes, strconv.Itoa(txnlimit.MaxKeyBytes))
+		}
+	}
+	return nil
 }
 
 func (c ChildTable) rows(key string, instance proto.Message) ([][]any, error) {

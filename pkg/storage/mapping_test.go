@@ -3,11 +3,15 @@ package storage_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func TestValidateListsEveryProblem(t *testing.T) {
@@ -56,5 +60,32 @@ func TestRowsRejectsInvalidChildRows(t *testing.T) {
 	}
 	if _, err := k.ChildMapping("thing", "thing").Rows("b", k.Thing("a", nil)); err == nil || !strings.Contains(err.Error(), `has the key "a"`) {
 		t.Errorf("got %v", err)
+	}
+}
+
+// A command cannot store an instance whose child rows would be rejected after the commit.
+func TestDefinitionChecksChildRows(t *testing.T) {
+	k := storagetest.NewKind()
+	for _, c := range []struct {
+		names []string
+		want  string
+	}{
+		{[]string{"", strings.Repeat("n", 512)}, ""},
+		{[]string{strings.Repeat("n", 513)}, "the row key name has 513 bytes; at most 512"},
+		{[]string{"n", "n"}, "row keys must be unique"},
+	} {
+		m := k.ChildMapping("thing", "thing")
+		m.Children[1].Encode = func(proto.Message) (rows [][]any, err error) {
+			for _, name := range c.names {
+				rows = append(rows, []any{[]byte{}, name, "a"})
+			}
+			return rows, nil
+		}
+		d := concern.Definition{KeyOf: func(proto.Message) string { return "a" }}.WithMapping(m)
+		switch err := d.Fit(time.Time{}, k.Thing("a", nil)); {
+		case c.want == "" && err == nil:
+		case c.want == "" || txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), c.want):
+			t.Errorf("got %v, want %q", err, c.want)
+		}
 	}
 }

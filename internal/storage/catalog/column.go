@@ -39,6 +39,7 @@ func (r *reviewer) omitted(c Column) {
 	case c.Generated == "v" && !c.NotNull: // computed only when it is read
 	case c.Generated != "":
 		if !c.NotNull && infallible(c.Default) && slices.Contains([]string{pgtype.Text, pgtype.Boolean, pgtype.JSONB, "tsvector"}, c.Type) {
+			r.documentSize(c.Name, "the size limit of generated column "+c.Name, c.Default)
 			return
 		}
 		// Evaluating the expression detects an overflow.

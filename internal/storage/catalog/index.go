@@ -10,30 +10,21 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-var (
-	// unbounded matches the types whose values can exceed the size limit of a btree entry.
-	unbounded = regexp.MustCompile(`^(?:text|bytea|jsonb|public\.citext|character varying|character(?: varying)?\((?:[7-9]\d\d|\d{4,})\)|.*\[\])$`)
-	// randomUUID matches the defaults that generate a new UUID.
-	randomUUID = regexp.MustCompile(`^(?:gen_random_uuid|uuid_generate_v4|uuidv4|uuidv7)\(\)$`)
-)
+// randomUUID matches the defaults that generate a new UUID.
+var randomUUID = regexp.MustCompile(`^(?:gen_random_uuid|uuid_generate_v4|uuidv4|uuidv7)\(\)$`)
 
 func (r *reviewer) indexes() {
 	for _, x := range r.Table.Indexes {
+		reserved := false
 		switch {
 		case x.Exclusion:
 			r.add(Acceptable, x.Name, "drop the constraint", "constraint %s cannot be checked before the commit: it is an EXCLUDE or WITHOUT OVERLAPS constraint", x.Name)
 		case x.Unique && !r.cannotConflict(x):
-			r.unique(x)
+			reserved = r.unique(x)
 		case x.Custom || !infallible(x.Expressions) || !infallible(x.Where):
 			r.add(Acceptable, x.Name, "drop the index", "index %s evaluates %s, which may fail after the commit", x.Name, strings.TrimSpace(x.Expressions+" "+x.Where))
-		case x.Method == "btree":
-			key := r.keyColumns()
-			if i := slices.IndexFunc(x.Columns, func(name string) bool {
-				return r.maps(name) && !slices.Contains(key, name) && unbounded.MatchString(r.Table.Column(name).Type)
-			}); i >= 0 {
-				r.add(Advisory, x.Name, "limit its length in the handlers", "index %s rejects a row if %s exceeds about 2,700 bytes after compression", x.Name, x.Columns[i])
-			}
 		}
+		r.entrySize(x, reserved)
 	}
 }
 
@@ -53,7 +44,8 @@ func (r *reviewer) cannotConflict(x Index) bool {
 	})
 }
 
-func (r *reviewer) unique(x Index) {
+// unique adds the rules for a unique index, and reports whether the platform can enforce it.
+func (r *reviewer) unique(x Index) bool {
 	where := x.Where
 	if i := slices.IndexFunc(r.Table.Parts, func(p Part) bool { return p.Name == x.Partition }); i > 0 && r.Table.Parts[i].Bound != "" {
 		if where = r.Table.Parts[i].Bound; x.Where != "" {
@@ -62,7 +54,7 @@ func (r *reviewer) unique(x Index) {
 	}
 	if why := r.incomparable(x, where); why != "" {
 		r.add(Acceptable, x.Name, "drop the index", "unique index %s cannot be checked before the commit: %s", x.Name, why)
-		return
+		return false
 	}
 	r.enforce(x.Name, "unique index "+x.Name, &rkcyv1.ConcernOptions{Unique: []*rkcyv1.Unique{
 		{Column: x.Columns, Where: where, NullsNotDistinct: x.NullsNotDistinct && r.Table.anyNullable(x.Columns)},
@@ -70,6 +62,7 @@ func (r *reviewer) unique(x Index) {
 	if !infallible(x.Where) { // evaluating the predicate detects an overflow
 		r.check(x.Name, "the predicate of index "+x.Name, "(num_nulls("+where+") <= 1)", "drop the index")
 	}
+	return true
 }
 
 // incomparable returns the reason why the platform cannot tell which rows conflict in a unique index

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -50,8 +51,8 @@ type Rule struct {
 	Problem string
 	// Remedy describes how to remove the problem. It is empty if the rule is Enforceable.
 	Remedy string
-	// Option holds the single option that enforces an Enforceable rule: check, unique, reference or
-	// referenced_by. A unique option has no name.
+	// Option holds the single option that enforces an Enforceable rule: check, unique, reference,
+	// referenced_by or size_limit. A unique option has no name.
 	Option *rkcyv1.ConcernOptions
 }
 
@@ -115,6 +116,13 @@ func (r Rule) missing(types map[string]string, declared *rkcyv1.ConcernOptions) 
 			return ReferenceOption(want)
 		}
 	}
+	for _, want := range r.Option.GetSizeLimit() {
+		if !slices.ContainsFunc(declared.GetSizeLimit(), func(l *rkcyv1.SizeLimit) bool {
+			return subset(want.GetColumn(), l.GetColumn()) && cmp.Or(l.GetMaxBytes(), pgtype.MaxEntryBytes) <= want.GetMaxBytes()
+		}) {
+			return SizeLimitOption(want)
+		}
+	}
 	if !subset(r.Option.GetReferencedBy(), declared.GetReferencedBy()) {
 		return "referenced_by: " + strconv.Quote(r.Name)
 	}
@@ -144,6 +152,15 @@ func UniqueOption(u *rkcyv1.Unique) string {
 // ReferenceOption returns a reference option as it appears in a .proto file.
 func ReferenceOption(r *rkcyv1.Reference) string {
 	return fmt.Sprintf("reference: {column: %s, concern: %q}", List(r.GetColumn()), r.GetConcern())
+}
+
+// SizeLimitOption returns a size_limit option as it appears in a .proto file.
+func SizeLimitOption(l *rkcyv1.SizeLimit) string {
+	text := fmt.Sprintf("name: %q, column: %s", l.GetName(), List(l.GetColumn()))
+	if l.GetMaxBytes() != pgtype.MaxEntryBytes {
+		text += fmt.Sprint(", max_bytes: ", l.GetMaxBytes())
+	}
+	return "size_limit: {" + text + "}"
 }
 
 // List returns a list of strings as it appears in a .proto file.

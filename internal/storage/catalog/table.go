@@ -95,6 +95,8 @@ type Index struct {
 	Method    string `json:"method"`
 	// Columns lists the key columns in index order. An expression is listed as "".
 	Columns []string `json:"columns"`
+	// Included lists the columns of the INCLUDE clause.
+	Included []string `json:"included"`
 	// Expressions holds the expressions among Columns, separated by commas.
 	Expressions      string `json:"expressions"`
 	Where            string `json:"where"`

@@ -53,6 +53,8 @@ SELECT CASE WHEN c.oid IS NOT NULL THEN json_build_object(
   'indexes', (SELECT json_agg(json_build_object(
       'name', x.relname, 'partition', (SELECT relname FROM pg_class WHERE oid = i.indrelid AND oid <> c.oid),
       'method', (SELECT amname FROM pg_am WHERE oid = x.relam), 'columns', k.columns, 'inexact', k.inexact,
+      'included', ARRAY(SELECT a.attname FROM generate_series(i.indnkeyatts, i.indnatts - 1) AS p
+        JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[p] ORDER BY p),
       'expressions', pg_get_expr(i.indexprs, i.indrelid), 'where', pg_get_expr(i.indpred, i.indrelid),
       'unique', i.indisunique, 'primary', i.indisprimary, 'exclusion', i.indisexclusion, 'immediate', i.indimmediate,
       'valid', i.indisvalid, 'nulls_not_distinct', i.indnullsnotdistinct,

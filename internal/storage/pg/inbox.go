@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -63,7 +64,12 @@ func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.
 		var results, codes, errors []string
 		numbers = numbers[:0]
 		for _, a := range run(ctx, requests) {
-			numbers, results, codes, errors = append(numbers, a.Number), append(results, string(a.Result)), append(codes, a.Code), append(errors, a.Error)
+			// One response that the table rejects would keep all others from being recorded.
+			if err := pgtype.CheckJSON(string(a.Result)); len(a.Result) > 0 && err != nil {
+				a.Result, a.Error = nil, "the result cannot be stored: "+err.Error()
+			}
+			numbers, results = append(numbers, a.Number), append(results, string(a.Result))
+			codes, errors = append(codes, a.Code), append(errors, storableText(a.Error))
 			if a.Code != "" {
 				answered++
 			}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -48,9 +49,23 @@ func (t *table) queueVisible(work *pgx.Batch) {
 // the application's migrations create, only fatal rules count: its constraints and triggers are the
 // application's own, and a violation becomes a rejected row.
 func checkRules(ctx context.Context, t *Target) error {
+	return checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool { return m.Existing || rule.Severity == catalog.Fatal })
+}
+
+// CheckIndexes returns an error that wraps ErrUnsafeSchema if a table has an SQL index that can reject a long value,
+// and its Concern does not limit that value. CheckSchema does so only for existing tables, because a process must still
+// start after the migrations of a newer program have added an index.
+func CheckIndexes(ctx context.Context, t *Target) error {
+	return checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
+		return m.Concern != "" && len(rule.Option.GetSizeLimit()) > 0
+	})
+}
+
+// checkSelectedRules checks the rules for which selected returns true. For a child table, it passes the zero Mapping.
+func checkSelectedRules(ctx context.Context, t *Target, selected func(storage.Mapping, catalog.Rule) bool) error {
 	var names []string
 	var uses []catalog.Use
-	declared := map[int]*rkcyv1.ConcernOptions{} // for existing tables, by index in uses
+	mappings, declared := map[int]storage.Mapping{}, map[int]*rkcyv1.ConcernOptions{} // by index in uses
 	for _, m := range t.cfg.Mappings {
 		desc := m.New().ProtoReflect().Descriptor()
 		_, readOnly := m.Shared()
@@ -60,9 +75,12 @@ func checkRules(ctx context.Context, t *Target) error {
 				u.Labels[c.GetName()] = c.GetLabels()
 			}
 		}
-		if m.Existing {
-			declared[len(uses)], _ = proto.GetExtension(desc.Options(), rkcyv1.E_Concern).(*rkcyv1.ConcernOptions)
+		options := &rkcyv1.ConcernOptions{}
+		if own, _ := proto.GetExtension(desc.Options(), rkcyv1.E_Concern).(*rkcyv1.ConcernOptions); own != nil {
+			options = proto.CloneOf(own)
 		}
+		options.SizeLimit = pgtype.SizeLimits(desc)
+		mappings[len(uses)], declared[len(uses)] = m, options
 		names, uses = append(names, nameOf(m)), append(uses, u)
 		for _, c := range m.Children {
 			child := catalog.Use{Message: u.Message, Columns: slices.Clone(c.Columns)}
@@ -83,9 +101,8 @@ func checkRules(ctx context.Context, t *Target) error {
 	}
 	var errs []error
 	for i, u := range uses {
-		options, existing := declared[i]
 		for _, rule := range catalog.Rules(u, uses) {
-			if err := rule.Check(u, options); err != nil && (existing || rule.Severity == catalog.Fatal) {
+			if err := rule.Check(u, declared[i]); err != nil && selected(mappings[i], rule) {
 				errs = append(errs, fmt.Errorf("table %s: %w", names[i], err))
 			}
 		}

@@ -38,47 +38,65 @@ func optionsOf(desc protoreflect.MessageDescriptor) *rkcyv1.ConcernOptions {
 
 func columnsOf(desc protoreflect.MessageDescriptor) rowColumns {
 	out := rowColumns{map[string]string{}, map[string]func(protoreflect.Message) (any, error){}}
-	for i := range desc.Fields().Len() {
-		fd := desc.Fields().Get(i)
-		field, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
-		d, err := describe(fd)
-		if field.GetTransient() || err != nil { // CheckDescribed reports the error
-			continue
-		}
-		described := Described(fd)
-		if described == nil {
-			described = []*rkcyv1.Column{{Name: string(fd.Name()), Type: Type(fd)}}
-		}
-		for n, c := range described {
-			out.types[c.GetName()] = c.GetType()
-			out.values[c.GetName()] = func(r protoreflect.Message) (any, error) { return columnOf(r, fd, d, n) }
-		}
+	for _, c := range storedColumns(desc) {
+		out.types[c.GetName()], out.values[c.GetName()] = c.GetType(), c.value
 	}
 	return out
 }
 
-// columnOf returns the value of a field's nth column, or nil for NULL.
-func columnOf(r protoreflect.Message, fd protoreflect.FieldDescriptor, d *described, n int) (any, error) {
+// storedColumn is a column with the field that it stores.
+type storedColumn struct {
+	*rkcyv1.Column
+	fd      protoreflect.FieldDescriptor
+	options *rkcyv1.FieldOptions
+	// described is nil if the field has no column option. part is the column's position among those of the field.
+	described *described
+	part      int
+}
+
+// storedColumns returns the columns of a message, in order.
+func storedColumns(desc protoreflect.MessageDescriptor) (all []storedColumn) {
+	for i := range desc.Fields().Len() {
+		fd := desc.Fields().Get(i)
+		options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+		d, err := describe(fd)
+		if options.GetTransient() || err != nil { // CheckDescribed reports the error
+			continue
+		}
+		columns := Described(fd)
+		if columns == nil {
+			columns = []*rkcyv1.Column{{Name: string(fd.Name()), Type: Type(fd)}}
+		}
+		for n, c := range columns {
+			all = append(all, storedColumn{c, fd, options, d, n})
+		}
+	}
+	return all
+}
+
+// value returns the value of the column, or nil for NULL.
+func (c storedColumn) value(r protoreflect.Message) (any, error) {
 	switch {
-	case Nullable(fd) && !r.Has(fd):
+	case Nullable(c.fd) && !r.Has(c.fd):
 		return nil, nil //nolint:nilnil // nil stands for NULL
-	case d != nil && d.forms != nil:
-		texts, err := d.encode(r.Get(fd))
+	case c.described != nil && c.described.forms != nil:
+		texts, err := c.described.encode(r.Get(c.fd))
 		if err != nil {
 			return nil, err
 		}
-		return texts[n], nil
-	case Type(fd) == JSONB:
+		return texts[c.part], nil
+	case Type(c.fd) == JSONB:
 		return "", nil // checks can only test jsonb columns for NULL
 	}
-	return encodeScalar(fd, r.Get(fd))
+	return encodeScalar(c.fd, r.Get(c.fd))
 }
 
-// CheckConstraints validates the check, unique and reference options of a message.
+// CheckConstraints validates the check, unique, reference and size_limit options of a message.
 func CheckConstraints(desc protoreflect.MessageDescriptor) error {
 	options := optionsOf(desc)
 	_, err := checksOf(desc)
-	errs := []error{err}
+	_, sizeErr := sizeLimitsOf(desc)
+	errs := []error{err, sizeErr}
 	for _, u := range options.GetUnique() {
 		_, err := joined(desc, u.GetColumn(), u)
 		errs = append(errs, err)

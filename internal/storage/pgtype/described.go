@@ -191,8 +191,8 @@ func (d *described) setTime(r protoreflect.Message, t time.Time) {
 
 // Fit returns a function that normalizes an instance in place, so that it equals the instance that
 // would be read back from its row. The function also applies column defaults, using effective (the
-// transaction's time) for "now", and evaluates CHECK constraints. Its errors are of type
-// *txn.Error, with errcode.InvalidArgument and a detail that names the field or constraint.
+// transaction's time) for "now", evaluates CHECK constraints, and enforces SizeLimits and the limit on nesting.
+// Its errors are of type *txn.Error, with errcode.InvalidArgument and a detail that names the field or constraint.
 //
 // Fit panics if the message's options are invalid; see CheckDescribed and CheckConstraints.
 func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
@@ -207,17 +207,27 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 			all = append(all, d)
 		}
 	}
-	checks, err := checksOf(of.ProtoReflect().Descriptor())
-	if err != nil {
-		panic(fmt.Sprintf("column: %s: %v", of.ProtoReflect().Descriptor().FullName(), err))
+	desc := of.ProtoReflect().Descriptor()
+	checks, checkErr := checksOf(desc)
+	limits, limitErr := sizeLimitsOf(desc)
+	if err := errors.Join(checkErr, limitErr); err != nil {
+		panic(fmt.Sprintf("column: %s: %v", desc.FullName(), err))
 	}
-	references := checkReferences(of.ProtoReflect().Descriptor())
+	references, nesting := checkReferences(desc), nestingFields(desc)
 	return func(effective time.Time, m proto.Message) error {
 		r := m.ProtoReflect()
 		for _, d := range all {
 			if column, err := d.fit(r, effective); err != nil {
 				return txn.Errorf(errcode.InvalidArgument, "column %s of type %s: %w", column.GetName(), column.GetType(), err).
 					With(errdetail.Field, string(d.fd.Name()))
+			}
+		}
+		if err := checkNesting(r, nesting); err != nil {
+			return err
+		}
+		for _, l := range limits {
+			if err := l.holds(r); err != nil {
+				return err
 			}
 		}
 		for _, c := range checks {

@@ -161,8 +161,11 @@ func numericForm(precision, scale int) Form {
 		if parts[4] != "" {
 			var err error
 			if exponent, err = strconv.Atoi(parts[4]); err != nil || exponent > maxWhole || exponent < -maxFraction {
-				return "", errors.New("the exponent is too large")
+				return "", fmt.Errorf("the exponent is not between -%d and %d", maxFraction, maxWhole)
 			}
+		}
+		if strings.Trim(parts[2]+parts[3], "0") == "" { // do not build a long zero only to trim it
+			exponent = min(exponent, len(parts[3]))
 		}
 		whole, fraction := shift(parts[2], parts[3], exponent)
 		if precision > 0 {
@@ -172,7 +175,7 @@ func numericForm(precision, scale int) Form {
 			}
 		}
 		if len(whole) > maxWhole || len(fraction) > maxFraction {
-			return "", errors.New("the number has too many digits")
+			return "", fmt.Errorf("the number has too many digits; at most %d are allowed before the decimal point, and %d after it", maxWhole, maxFraction)
 		}
 		out := whole
 		if out == "" {

@@ -2,15 +2,20 @@ package pgtype
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf16"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 )
 
-// jsonForm validates s and returns it unchanged, because the json type stores its input verbatim.
+// jsonForm validates s and returns it unchanged, because the json type stores its input verbatim. It rejects what
+// jsonb cannot hold, because JSON operators and the trigger of a shared table would fail on such a value.
 func jsonForm(s string) (string, error) {
 	if err := checkText(s); err != nil {
 		return "", err
@@ -19,17 +24,47 @@ func jsonForm(s string) (string, error) {
 		return "", errors.New("the value is not JSON")
 	}
 	if deepest, _ := scan([]byte(s)); deepest > maxDepth {
-		return "", errors.New("the JSON is nested too deeply")
+		return "", fmt.Errorf("the JSON is nested too deeply; at most %d levels are allowed", maxDepth)
 	}
-	return s, nil
+	return s, cmp.Or(checkEscapes(s), checkNumbers(s))
+}
+
+// CheckJSON returns an error if a jsonb column cannot hold s.
+func CheckJSON(s string) error {
+	_, err := jsonForm(s)
+	return err
+}
+
+// errExpands is the error for a value that grows too much when its numbers are written without exponents.
+var errExpands = fmt.Errorf("the numbers have more than %d digits in all", txnlimit.MaxRecordBytes)
+
+// checkNumbers returns an error if jsonb cannot hold the numbers in s, which must be valid JSON.
+func checkNumbers(s string) error {
+	digits, inString := 0, false
+	for i := 0; i < len(s); i++ {
+		switch c := s[i]; {
+		case inString && c == '\\':
+			i++
+		case c == '"':
+			inString = !inString
+		case !inString && c >= '0' && c <= '9':
+			n := len(s) - i - len(strings.TrimLeft(s[i:], "0123456789.eE+-"))
+			number, err := jsonNumber(s[i : i+n])
+			if err != nil {
+				return err
+			}
+			i, digits = i+n-1, digits+len(number)
+			if digits > txnlimit.MaxRecordBytes {
+				return errExpands
+			}
+		}
+	}
+	return nil
 }
 
 // jsonbForm formats JSON as the jsonb type does. Numbers keep all their digits.
 func jsonbForm(s string) (string, error) {
 	if _, err := jsonForm(s); err != nil {
-		return "", err
-	}
-	if err := checkEscapes(s); err != nil {
 		return "", err
 	}
 	decoder := json.NewDecoder(strings.NewReader(s))
@@ -131,6 +166,7 @@ func arrayForm(item Form) Form {
 		if err != nil {
 			return "", err
 		}
+		size := 0
 		for i, v := range items {
 			if v == nil {
 				continue
@@ -139,7 +175,10 @@ func arrayForm(item Form) Form {
 			if err != nil {
 				return "", err
 			}
-			items[i] = &written
+			items[i], size = &written, size+len(written)
+			if size > txnlimit.MaxRecordBytes {
+				return "", errExpands
+			}
 		}
 		return FormatArray(items), nil
 	}

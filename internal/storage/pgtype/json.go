@@ -21,7 +21,7 @@ const (
 )
 
 // encodeJSON returns the JSON text of a message, list or map field. It falls back to the wire
-// format if the value has no storable JSON form. If the field is doubtful (see doubtfulType), it
+// format if the value has no storable JSON form. If the field is doubtful (see doubtfulField), it
 // also falls back if the text does not decode to the same value.
 func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plannedField, doubtful bool) ([]byte, error) {
 	if !r.Has(fd) { // an empty list or map
@@ -90,10 +90,14 @@ func takenName(fd protoreflect.FieldDescriptor) bool {
 	return other != nil && other.Number() != fd.Number()
 }
 
-// doubtfulType reports whether messages of type m may fail to round-trip through protojson. This is
-// the case if m or a nested type has a name collision (see takenName), has extensions, or is an
-// Any, which may contain collisions or unknown fields. seen holds the types already visited.
-func doubtfulType(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]bool) bool {
+// doubtfulField reports whether a field may fail to round-trip through protojson. This is the case if it or a nested
+// field has a name collision (see takenName), or is a NullValue, whose numbers all become null. It is also the case for
+// a message with extensions, and for an Any, which may contain anything. seen holds the types already visited.
+func doubtfulField(fd protoreflect.FieldDescriptor, seen map[protoreflect.FullName]bool) bool {
+	if takenName(fd) || fd.Enum() != nil && fd.Enum().FullName() == "google.protobuf.NullValue" {
+		return true
+	}
+	m := fd.Message()
 	if m == nil || seen[m.FullName()] {
 		return false
 	}
@@ -102,7 +106,7 @@ func doubtfulType(m protoreflect.MessageDescriptor, seen map[protoreflect.FullNa
 		return true
 	}
 	for i := range m.Fields().Len() {
-		if fd := m.Fields().Get(i); takenName(fd) || doubtfulType(fd.Message(), seen) {
+		if doubtfulField(m.Fields().Get(i), seen) {
 			return true
 		}
 	}

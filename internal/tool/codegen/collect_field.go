@@ -29,6 +29,9 @@ func (c *collector) fields(concern *concernModel) {
 			}
 			continue
 		}
+		if oneString(f) && f.ResolvedFeatures.GetUtf8Validation() == descriptorpb.FeatureSet_NONE {
+			c.errorf(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or change the field's type to bytes")
+		}
 		col := columnModel{field: f, key: options.GetKey(), index: options.GetIndex() && !options.GetKey()}
 		if len(options.GetColumn()) == 0 {
 			c.column(f)
@@ -94,8 +97,5 @@ func (c *collector) column(f *protogen.Field) {
 		c.errorf(f.Desc, "every PostgreSQL table has a system column %s; rename the field, or mark it transient", name)
 	case !validIdentifier.MatchString(name):
 		c.errorf(f.Desc, "the name of a column must match %s; rename the field, or mark it transient", validIdentifier)
-	}
-	if oneString(f) && f.ResolvedFeatures.GetUtf8Validation() == descriptorpb.FeatureSet_NONE {
-		c.errorf(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or change the field's type to bytes")
 	}
 }

@@ -146,11 +146,12 @@ func (c *concernModel) goNames() map[string]string {
 	}
 }
 
-// fitted reports whether the Concern has check or column options. If it does, the generated code
+// fitted reports whether the Concern has check or column options, or limited values. If it does, the generated code
 // uses pgtype.Fit to check before each commit that the instance can be stored in its table.
 func (c *concernModel) fitted() bool {
 	options := concernOptions(c.message)
-	return len(options.GetCheck())+len(options.GetReference()) > 0 || slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described != nil })
+	return len(options.GetCheck())+len(options.GetReference()) > 0 || pgtype.Limited(c.message.Desc) ||
+		slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described != nil })
 }
 
 func concernOptions(m *protogen.Message) *rkcyv1.ConcernOptions {

@@ -43,6 +43,9 @@ func (m Message) write(b *strings.Builder) {
 	for _, r := range m.Options.GetReference() {
 		options = append(options, catalog.ReferenceOption(r))
 	}
+	for _, l := range m.Options.GetSizeLimit() {
+		options = append(options, catalog.SizeLimitOption(l))
+	}
 	if names := m.Options.GetReferencedBy(); len(names) > 0 {
 		options = append(options, "referenced_by: "+catalog.List(names))
 	}

@@ -46,8 +46,8 @@ func (c *Codec) Decode(row []any) (proto.Message, error) { return c.codec.Decode
 
 // Fit returns a function that normalizes an instance in place, so that it equals the instance that
 // would be read back from its row. The function also applies column defaults, using effective (the
-// transaction's time) for "now", and evaluates CHECK constraints. Its errors are of type
-// *txn.Error, with errcode.InvalidArgument and a detail that names the field or constraint.
+// transaction's time) for "now", evaluates CHECK constraints, and limits the size of indexed values and the nesting of
+// messages. Its errors are of type *txn.Error, with errcode.InvalidArgument and a detail that names the field or constraint.
 //
 // Fit panics if the message's options are invalid, which the generator checks.
 func Fit(of proto.Message) func(effective time.Time, m proto.Message) error { return pgtype.Fit(of) }

@@ -118,9 +118,8 @@ type ConcernOptions struct {
 	// the table has such a feature that is not listed here.
 	Accept []string `protobuf:"bytes,15,rep,name=accept,proto3" json:"accept,omitempty"`
 	// Frequent list queries, each of which gets an index. Name the fields that the filter compares
-	// with =, followed by the sort order, as in "player_id, currency.gold desc". The text in an index
-	// entry is limited to 2,700 bytes; the database rejects a row that exceeds the limit, and the
-	// platform records it as a rejected row.
+	// with =, followed by the sort order, as in "player_id, currency.gold desc". These fields and the
+	// key may together take about 2,600 bytes; a command that exceeds that fails with INVALID_ARGUMENT.
 	List []string `protobuf:"bytes,9,rep,name=list,proto3" json:"list,omitempty"`
 	// Secondary indexes, which functions can read within their transaction.
 	Index []*Index `protobuf:"bytes,10,rep,name=index,proto3" json:"index,omitempty"`
@@ -134,7 +133,9 @@ type ConcernOptions struct {
 	// partition that carries the row to the database. Set by rkcy import.
 	InsertOnly bool `protobuf:"varint,12,opt,name=insert_only,json=insertOnly,proto3" json:"insert_only,omitempty"`
 	// The instances that end users may see and change. By default, they have access to none.
-	Visibility    *Visibility `protobuf:"bytes,16,opt,name=visibility,proto3" json:"visibility,omitempty"`
+	Visibility *Visibility `protobuf:"bytes,16,opt,name=visibility,proto3" json:"visibility,omitempty"`
+	// Limits on the size of columns, for the SQL indexes that no other option declares. Set by rkcy import.
+	SizeLimit     []*SizeLimit `protobuf:"bytes,17,rep,name=size_limit,json=sizeLimit,proto3" json:"size_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -270,6 +271,13 @@ func (x *ConcernOptions) GetInsertOnly() bool {
 func (x *ConcernOptions) GetVisibility() *Visibility {
 	if x != nil {
 		return x.Visibility
+	}
+	return nil
+}
+
+func (x *ConcernOptions) GetSizeLimit() []*SizeLimit {
+	if x != nil {
+		return x.SizeLimit
 	}
 	return nil
 }
@@ -519,6 +527,70 @@ func (x *Check) GetExpression() string {
 	return ""
 }
 
+// SizeLimit limits the combined size of some columns, so that an SQL index on them accepts every row. A command that
+// exceeds it fails with INVALID_ARGUMENT. Compression is ignored, and each column counts 8 bytes more than its value.
+type SizeLimit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the SQL index or generated column that needs the limit.
+	Name   string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Column []string `protobuf:"bytes,2,rep,name=column,proto3" json:"column,omitempty"`
+	// Defaults to 2,688, which is what a btree entry can hold.
+	MaxBytes      uint32 `protobuf:"varint,3,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SizeLimit) Reset() {
+	*x = SizeLimit{}
+	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SizeLimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SizeLimit) ProtoMessage() {}
+
+func (x *SizeLimit) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SizeLimit.ProtoReflect.Descriptor instead.
+func (*SizeLimit) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SizeLimit) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SizeLimit) GetColumn() []string {
+	if x != nil {
+		return x.Column
+	}
+	return nil
+}
+
+func (x *SizeLimit) GetMaxBytes() uint32 {
+	if x != nil {
+		return x.MaxBytes
+	}
+	return 0
+}
+
 // Column describes a column that differs from the default mapping.
 type Column struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -548,7 +620,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	mi := &file_rkcy_v1_options_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +632,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	mi := &file_rkcy_v1_options_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -573,7 +645,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Column) GetName() string {
@@ -644,7 +716,7 @@ type Unique struct {
 
 func (x *Unique) Reset() {
 	*x = Unique{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[5]
+	mi := &file_rkcy_v1_options_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +728,7 @@ func (x *Unique) String() string {
 func (*Unique) ProtoMessage() {}
 
 func (x *Unique) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[5]
+	mi := &file_rkcy_v1_options_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +741,7 @@ func (x *Unique) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unique.ProtoReflect.Descriptor instead.
 func (*Unique) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Unique) GetName() string {
@@ -712,7 +784,7 @@ type Reference struct {
 
 func (x *Reference) Reset() {
 	*x = Reference{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[6]
+	mi := &file_rkcy_v1_options_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +796,7 @@ func (x *Reference) String() string {
 func (*Reference) ProtoMessage() {}
 
 func (x *Reference) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[6]
+	mi := &file_rkcy_v1_options_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +809,7 @@ func (x *Reference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reference.ProtoReflect.Descriptor instead.
 func (*Reference) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Reference) GetColumn() []string {
@@ -794,7 +866,7 @@ type FieldOptions struct {
 
 func (x *FieldOptions) Reset() {
 	*x = FieldOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[7]
+	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +878,7 @@ func (x *FieldOptions) String() string {
 func (*FieldOptions) ProtoMessage() {}
 
 func (x *FieldOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[7]
+	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +891,7 @@ func (x *FieldOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldOptions.ProtoReflect.Descriptor instead.
 func (*FieldOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FieldOptions) GetKey() bool {
@@ -900,7 +972,7 @@ type CommandsOptions struct {
 
 func (x *CommandsOptions) Reset() {
 	*x = CommandsOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[8]
+	mi := &file_rkcy_v1_options_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -912,7 +984,7 @@ func (x *CommandsOptions) String() string {
 func (*CommandsOptions) ProtoMessage() {}
 
 func (x *CommandsOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[8]
+	mi := &file_rkcy_v1_options_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -925,7 +997,7 @@ func (x *CommandsOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandsOptions.ProtoReflect.Descriptor instead.
 func (*CommandsOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CommandsOptions) GetConcern() string {
@@ -962,7 +1034,7 @@ type CommandOptions struct {
 
 func (x *CommandOptions) Reset() {
 	*x = CommandOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[9]
+	mi := &file_rkcy_v1_options_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1046,7 @@ func (x *CommandOptions) String() string {
 func (*CommandOptions) ProtoMessage() {}
 
 func (x *CommandOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[9]
+	mi := &file_rkcy_v1_options_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1059,7 @@ func (x *CommandOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandOptions.ProtoReflect.Descriptor instead.
 func (*CommandOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CommandOptions) GetReadOnly() bool {
@@ -1034,7 +1106,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[10]
+	mi := &file_rkcy_v1_options_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1118,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[10]
+	mi := &file_rkcy_v1_options_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1131,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *External) GetWithin() string {
@@ -1103,7 +1175,7 @@ type FunctionOptions struct {
 
 func (x *FunctionOptions) Reset() {
 	*x = FunctionOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[11]
+	mi := &file_rkcy_v1_options_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1115,7 +1187,7 @@ func (x *FunctionOptions) String() string {
 func (*FunctionOptions) ProtoMessage() {}
 
 func (x *FunctionOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[11]
+	mi := &file_rkcy_v1_options_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1128,7 +1200,7 @@ func (x *FunctionOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FunctionOptions.ProtoReflect.Descriptor instead.
 func (*FunctionOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FunctionOptions) GetSaga() bool {
@@ -1177,7 +1249,7 @@ type EventOptions struct {
 
 func (x *EventOptions) Reset() {
 	*x = EventOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[12]
+	mi := &file_rkcy_v1_options_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1189,7 +1261,7 @@ func (x *EventOptions) String() string {
 func (*EventOptions) ProtoMessage() {}
 
 func (x *EventOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[12]
+	mi := &file_rkcy_v1_options_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1202,7 +1274,7 @@ func (x *EventOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventOptions.ProtoReflect.Descriptor instead.
 func (*EventOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *EventOptions) GetTopic() string {
@@ -1320,7 +1392,7 @@ var File_rkcy_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xf9\x03\n" +
+	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xac\x04\n" +
 	"\x0eConcernOptions\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
@@ -1340,7 +1412,9 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"insertOnly\x123\n" +
 	"\n" +
 	"visibility\x18\x10 \x01(\v2\x13.rkcy.v1.VisibilityR\n" +
-	"visibility\"\xa0\x01\n" +
+	"visibility\x121\n" +
+	"\n" +
+	"size_limit\x18\x11 \x03(\v2\x12.rkcy.v1.SizeLimitR\tsizeLimit\"\xa0\x01\n" +
 	"\n" +
 	"Visibility\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\bR\x06public\x12\x14\n" +
@@ -1359,7 +1433,11 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
 	"expression\x18\x02 \x01(\tR\n" +
-	"expression\"\xb7\x01\n" +
+	"expression\"T\n" +
+	"\tSizeLimit\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06column\x18\x02 \x03(\tR\x06column\x12\x1b\n" +
+	"\tmax_bytes\x18\x03 \x01(\rR\bmaxBytes\"\xb7\x01\n" +
 	"\x06Column\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x16\n" +
@@ -1437,55 +1515,57 @@ func file_rkcy_v1_options_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_rkcy_v1_options_proto_goTypes = []any{
 	(Crud)(0),                           // 0: rkcy.v1.Crud
 	(*ConcernOptions)(nil),              // 1: rkcy.v1.ConcernOptions
 	(*Visibility)(nil),                  // 2: rkcy.v1.Visibility
 	(*Index)(nil),                       // 3: rkcy.v1.Index
 	(*Check)(nil),                       // 4: rkcy.v1.Check
-	(*Column)(nil),                      // 5: rkcy.v1.Column
-	(*Unique)(nil),                      // 6: rkcy.v1.Unique
-	(*Reference)(nil),                   // 7: rkcy.v1.Reference
-	(*FieldOptions)(nil),                // 8: rkcy.v1.FieldOptions
-	(*CommandsOptions)(nil),             // 9: rkcy.v1.CommandsOptions
-	(*CommandOptions)(nil),              // 10: rkcy.v1.CommandOptions
-	(*External)(nil),                    // 11: rkcy.v1.External
-	(*FunctionOptions)(nil),             // 12: rkcy.v1.FunctionOptions
-	(*EventOptions)(nil),                // 13: rkcy.v1.EventOptions
-	(*descriptorpb.MessageOptions)(nil), // 14: google.protobuf.MessageOptions
-	(*descriptorpb.FieldOptions)(nil),   // 15: google.protobuf.FieldOptions
-	(*descriptorpb.ServiceOptions)(nil), // 16: google.protobuf.ServiceOptions
-	(*descriptorpb.MethodOptions)(nil),  // 17: google.protobuf.MethodOptions
+	(*SizeLimit)(nil),                   // 5: rkcy.v1.SizeLimit
+	(*Column)(nil),                      // 6: rkcy.v1.Column
+	(*Unique)(nil),                      // 7: rkcy.v1.Unique
+	(*Reference)(nil),                   // 8: rkcy.v1.Reference
+	(*FieldOptions)(nil),                // 9: rkcy.v1.FieldOptions
+	(*CommandsOptions)(nil),             // 10: rkcy.v1.CommandsOptions
+	(*CommandOptions)(nil),              // 11: rkcy.v1.CommandOptions
+	(*External)(nil),                    // 12: rkcy.v1.External
+	(*FunctionOptions)(nil),             // 13: rkcy.v1.FunctionOptions
+	(*EventOptions)(nil),                // 14: rkcy.v1.EventOptions
+	(*descriptorpb.MessageOptions)(nil), // 15: google.protobuf.MessageOptions
+	(*descriptorpb.FieldOptions)(nil),   // 16: google.protobuf.FieldOptions
+	(*descriptorpb.ServiceOptions)(nil), // 17: google.protobuf.ServiceOptions
+	(*descriptorpb.MethodOptions)(nil),  // 18: google.protobuf.MethodOptions
 }
 var file_rkcy_v1_options_proto_depIdxs = []int32{
 	4,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
-	6,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
-	7,  // 2: rkcy.v1.ConcernOptions.reference:type_name -> rkcy.v1.Reference
+	7,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
+	8,  // 2: rkcy.v1.ConcernOptions.reference:type_name -> rkcy.v1.Reference
 	3,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
 	2,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
-	5,  // 5: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
-	11, // 6: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
-	14, // 7: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
-	14, // 8: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
-	15, // 9: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
-	16, // 10: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
-	17, // 11: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
-	17, // 12: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
-	17, // 13: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
-	17, // 14: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
-	1,  // 15: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
-	13, // 16: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
-	8,  // 17: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
-	9,  // 18: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
-	10, // 19: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
-	12, // 20: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
-	0,  // 21: rkcy.v1.crud:type_name -> rkcy.v1.Crud
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	15, // [15:22] is the sub-list for extension type_name
-	7,  // [7:15] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	5,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
+	6,  // 6: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
+	12, // 7: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
+	15, // 8: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
+	15, // 9: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
+	16, // 10: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
+	17, // 11: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
+	18, // 12: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
+	18, // 13: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
+	18, // 14: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
+	18, // 15: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
+	1,  // 16: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
+	14, // 17: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
+	9,  // 18: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
+	10, // 19: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
+	11, // 20: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
+	13, // 21: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
+	0,  // 22: rkcy.v1.crud:type_name -> rkcy.v1.Crud
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	16, // [16:23] is the sub-list for extension type_name
+	8,  // [8:16] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_options_proto_init() }
@@ -1499,7 +1579,7 @@ func file_rkcy_v1_options_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_options_proto_rawDesc), len(file_rkcy_v1_options_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 8,
 			NumServices:   0,
 		},

@@ -92,9 +92,6 @@ func scalar(r *rand.Rand, fd protoreflect.FieldDescriptor, nul bool) protoreflec
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(n%2 == 0)
 	case protoreflect.EnumKind: // includes undeclared numbers
-		if fd.Enum().FullName() == "google.protobuf.NullValue" {
-			return protoreflect.ValueOfEnum(0) // JSON encodes every NullValue as null
-		}
 		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(int32(n)))
 	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind:
 		return protoreflect.ValueOfInt32(int32(n))

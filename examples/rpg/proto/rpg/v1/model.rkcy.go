@@ -158,6 +158,7 @@ func NewPlayer(h PlayerHandler) concern.Definition {
 				Value: func(m proto.Message) string { return concern.Normalize(m.(*Player).GetUsername()) },
 			},
 		},
+		Fit: column.Fit(new(Player)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Player) error
@@ -398,6 +399,7 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 				Fields:    []protowire.Number{1, 3, 4, 2},
 			},
 		},
+		Fit: column.Fit(new(Character)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Character) error
@@ -531,6 +533,7 @@ func NewOffer(h OfferHandler) concern.Definition {
 		Indexes: []concern.Index{
 			{Name: "offer_by_recipient", Value: index_offer_by_recipient.Value, Order: index_offer_by_recipient.Order, Layout: index_offer_by_recipient.Layout()},
 		},
+		Fit: column.Fit(new(Offer)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Offer) error

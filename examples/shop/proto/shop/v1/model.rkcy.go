@@ -140,6 +140,7 @@ func NewProduct(h ProductHandler) concern.Definition {
 				},
 			},
 		},
+		Fit: column.Fit(new(Product)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Product) error
@@ -290,6 +291,7 @@ func NewCart(h CartHandler) concern.Definition {
 				},
 			},
 		},
+		Fit: column.Fit(new(Cart)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Cart) error
@@ -522,6 +524,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 				},
 			},
 		},
+		Fit: column.Fit(new(Order)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Order) error

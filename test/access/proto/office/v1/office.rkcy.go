@@ -105,6 +105,7 @@ func NewNote(h NoteHandler) concern.Definition {
 		Indexes: []concern.Index{
 			{Name: "note_by_text", Value: index_note_by_text.Value, Order: index_note_by_text.Order, Layout: index_note_by_text.Layout()},
 		},
+		Fit: column.Fit(new(Note)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Note) error
@@ -290,6 +291,7 @@ func NewProfile(h ProfileHandler) concern.Definition {
 		Level: func(caller txn.Caller, m proto.Message) concern.Level {
 			return h.Visibility(caller, m.(*Profile))
 		},
+		Fit: column.Fit(new(Profile)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Profile) error
@@ -411,6 +413,7 @@ func NewBoard(h BoardHandler) concern.Definition {
 		New:     func() proto.Message { return new(Board) },
 		KeyOf:   func(m proto.Message) string { return m.(*Board).GetId() },
 		Mapping: BoardMapping(),
+		Fit:     column.Fit(new(Board)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Board) error

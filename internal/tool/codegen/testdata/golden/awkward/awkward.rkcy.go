@@ -84,6 +84,7 @@ func NewPlace(h PlaceHandler) concern.Definition {
 		New:     func() proto.Message { return new(Place) },
 		KeyOf:   func(m proto.Message) string { return m.(*Place).GetId() },
 		Mapping: PlaceMapping(),
+		Fit:     column.Fit(new(Place)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Place) error

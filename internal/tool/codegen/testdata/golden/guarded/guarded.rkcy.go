@@ -201,6 +201,7 @@ func NewHero(h HeroHandler) concern.Definition {
 		Indexes: []concern.Index{
 			{Name: "hero_by_name", Value: index_hero_by_name.Value, Order: index_hero_by_name.Order, Layout: index_hero_by_name.Layout()},
 		},
+		Fit: column.Fit(new(Hero)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Hero) error
@@ -324,6 +325,7 @@ func NewDiary(h DiaryHandler) concern.Definition {
 		New:     func() proto.Message { return new(Diary) },
 		KeyOf:   func(m proto.Message) string { return m.(*Diary).GetId() },
 		Mapping: DiaryMapping(),
+		Fit:     column.Fit(new(Diary)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Diary) error
@@ -443,6 +445,7 @@ func NewLedger(h LedgerHandler) concern.Definition {
 		New:     func() proto.Message { return new(Ledger) },
 		KeyOf:   func(m proto.Message) string { return m.(*Ledger).GetId() },
 		Mapping: LedgerMapping(),
+		Fit:     column.Fit(new(Ledger)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Ledger) error

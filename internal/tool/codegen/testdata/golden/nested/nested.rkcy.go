@@ -84,6 +84,7 @@ func NewTree(h TreeHandler) concern.Definition {
 		New:     func() proto.Message { return new(Tree) },
 		KeyOf:   func(m proto.Message) string { return m.(*Tree).GetId() },
 		Mapping: TreeMapping(),
+		Fit:     column.Fit(new(Tree)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Tree) error

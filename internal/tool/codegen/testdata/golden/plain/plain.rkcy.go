@@ -162,6 +162,7 @@ func NewWallet(h WalletHandler) concern.Definition {
 				},
 			},
 		},
+		Fit: column.Fit(new(Wallet)),
 	}
 	if v, ok := handler.Optional[interface {
 		ValidateCreate(concern.Context, *Wallet) error
