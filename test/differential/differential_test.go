@@ -3,6 +3,8 @@
 //
 // The platform may be stricter in two documented ways: it rejects keys that are empty or not in PostgreSQL's
 // output format, and it rejects deletions from a table that foreign keys refer to.
+//
+// TestExtremeValues does the same for values: it sends extreme ones to every field of the examples and golden models.
 package differential
 
 import (
@@ -38,7 +40,7 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("differential.seed", 1, "the first seed; each seed yields one schema")
+	firstSeed = flag.Uint64("differential.seed", 1, "the first seed; each seed yields one schema, and one combination of extreme values")
 	seeds     = flag.Uint64("differential.seeds", 0, "the number of seeds (default 12 with -short, and otherwise 120)")
 )
 
@@ -53,13 +55,19 @@ const (
 
 func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
 
-func TestRandomSchemas(t *testing.T) {
-	n := *seeds
-	if n == 0 {
-		if n = 4 * seedsPerPlatform; testing.Short() {
-			n = 12
-		}
+// seedCount returns the number of seeds to run.
+func seedCount() uint64 {
+	switch {
+	case *seeds > 0:
+		return *seeds
+	case testing.Short():
+		return 12
 	}
+	return 4 * seedsPerPlatform
+}
+
+func TestRandomSchemas(t *testing.T) {
+	n := seedCount()
 	imported, accepted := 0, 0
 	for first, end := *firstSeed, *firstSeed+n; first < end; first += seedsPerPlatform {
 		t.Run(fmt.Sprint("from seed ", first), func(t *testing.T) {
