@@ -4,8 +4,9 @@ import { localError } from "./errors.js";
 
 /**
  * TokenProvider returns a bearer token. The client keeps the token until an edge rejects it, and then calls the
- * provider with `refresh` set. A client acts for one user, so it rejects a JWT whose subject differs from that of its
- * first. Whether a retry has the same caller as its first attempt is for the edge to decide; see newIdempotencyKey.
+ * provider with `refresh` set. A client acts for one user, so it rejects a JWT whose issuer or subject differs from
+ * that of its first. Whether a retry has the same caller as its first attempt is for the edge to decide; see
+ * newIdempotencyKey.
  *
  * The provider returns undefined or null if the user has signed out, which fails the client's calls and subscriptions
  * with Unauthenticated. An exception is a temporary failure, with the code Unavailable: subscriptions keep trying.
@@ -18,8 +19,8 @@ export class Tokens {
   #token: string | undefined;
   #pending: Promise<string> | undefined;
   #refresh = false;
-  /** The subject of the first JWT. */
-  #subject: string | undefined;
+  /** The user of the first JWT. */
+  #user: string | undefined;
 
   constructor(source: string | TokenProvider | undefined) {
     this.#source = source;
@@ -53,19 +54,19 @@ export class Tokens {
       throw localError(Code.Unauthenticated, "the user is signed out");
     }
     // Someone else may have signed in, in another tab. The pending requests and the rows of live lists are not theirs.
-    const subject = subjectOf(token);
-    if (subject !== (this.#subject ??= subject)) {
+    const user = userOf(token);
+    if (user !== (this.#user ??= user)) {
       throw localError(Code.Unauthenticated, "the new token names another user; close this client, and create one for that user");
     }
     return (this.#token = token);
   }
 }
 
-/** subjectOf returns the claim "sub" of a JWT, without verifying it. It returns undefined for any other token. */
-function subjectOf(token: string): string | undefined {
+/** userOf returns the issuer and subject of a JWT, without verifying it. It returns undefined for any other token. */
+function userOf(token: string): string | undefined {
   try {
-    const { sub } = JSON.parse(new TextDecoder().decode(base64Decode(token.split(".")[1] ?? ""))) as { sub?: unknown };
-    return typeof sub === "string" ? sub : undefined;
+    const { iss, sub } = JSON.parse(new TextDecoder().decode(base64Decode(token.split(".")[1] ?? ""))) as Record<string, unknown>;
+    return typeof sub === "string" ? JSON.stringify([iss, sub]) : undefined;
   } catch {
     return undefined;
   }

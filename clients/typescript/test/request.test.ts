@@ -176,6 +176,14 @@ test("a request is not repeated with the token of another user", async (t) => {
   assert.match((await failure(client.service(Bank).get({}))).message, /another user/);
 });
 
+test("the same subject at another issuer is another user", async (t) => {
+  const tokens = [jwt({ iss: "https://a.example", sub: "1001" }), jwt({ iss: "https://b.example", sub: "1001" })];
+  const { client, calls } = await setup(t, { token: () => tokens.shift() });
+  const result = failure(client.service(Bank).get({}));
+  (await calls.next()).fail({ code: Code.Unauthenticated });
+  assert.match((await result).message, /another user/);
+});
+
 test("nothing is sent if the token provider fails or hangs", async (t) => {
   const cause = new ConnectError("the identity provider is down", Code.Unavailable);
   const failing = await setup(t, { token: () => Promise.reject(cause) });
