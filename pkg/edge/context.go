@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/grpc/peer"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 )
 
@@ -30,8 +29,3 @@ func ClientAddr(ctx context.Context) (netip.Addr, bool) {
 func WithBranch(ctx context.Context, name string) context.Context {
 	return txnctx.WithBranch(ctx, name)
 }
-
-// Synchronous returns a context in which "Prefer: respond-async" is ignored. Use it in a handler
-// that runs several writing transactions. Otherwise an asynchronous request could end as soon as
-// the first one is submitted.
-func Synchronous(ctx context.Context) context.Context { return gateway.Synchronous(ctx) }

@@ -29,7 +29,8 @@ const (
 	// PreferKey is a request header. With "respond-async", the server responds as soon as the
 	// transaction is in the log, with its ID instead of its result (202 over HTTP). With "wait=N",
 	// the server waits at most N seconds. With both, it returns the result if one is available
-	// within N seconds, and the ID otherwise.
+	// within N seconds, and the ID otherwise. A hand-written method ignores "respond-async" unless it
+	// opts in with txn.TypedStep.Final.
 	PreferKey = gateway.PreferKey // "prefer"
 	// LocationKey is a response header with the path at which to fetch the result of an
 	// asynchronous transaction.

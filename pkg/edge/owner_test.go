@@ -184,7 +184,7 @@ func (s *owned) ReadPlayer(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*r
 
 // UpdatePlayer implements rpgv1.RpgServiceServer.
 func (s *owned) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequest) (*rpgv1.Player, error) {
-	return txn.Do(ctx, s.runner, rpgv1.PlayerUpdate(in.GetPlayer(), txn.AllFields))
+	return txn.Do(ctx, s.runner, rpgv1.PlayerUpdate(in.GetPlayer(), txn.AllFields).Final())
 }
 
 // Trade implements rpgv1.RpgServiceServer. It involves two instances.

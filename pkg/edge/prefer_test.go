@@ -2,7 +2,6 @@ package edge_test
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"strings"
 	"testing"
@@ -83,23 +82,6 @@ func TestPreferOverHTTP(t *testing.T) {
 	}
 }
 
-// twice is a service whose method runs two writing transactions.
-type twice struct {
-	*owned
-	synchronous bool
-	second      error
-}
-
-func (s *twice) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequest) (*rpgv1.Player, error) {
-	if s.synchronous {
-		ctx = edge.Synchronous(ctx)
-	}
-	_, first := s.owned.UpdatePlayer(ctx, in)
-	p, err := s.owned.UpdatePlayer(ctx, in)
-	s.second = err
-	return p, errors.Join(first, err)
-}
-
 // readsFirst is a service whose method reads before it writes.
 type readsFirst struct{ *owned }
 
@@ -120,25 +102,5 @@ func TestPreferAfterARead(t *testing.T) {
 	left := strings.TrimPrefix(a.Header.Get("Location"), "/v1/txns/")
 	if a.Code != http.StatusAccepted || len(a.Header.Values("Rkcy-Txn-Id")) != 2 || strings.Count(a.Body, left) != 2 {
 		t.Errorf("%d %v %s", a.Code, a.Header, a.Body)
-	}
-}
-
-// After a transaction becomes asynchronous, the handler cannot start another, even if it ignores
-// the error. With edge.Synchronous, both transactions run.
-func TestPreferAndSeveralTransactions(t *testing.T) {
-	for _, synchronous := range []bool{false, true} {
-		o := newOwner(t)
-		h := &twice{owned: &owned{runner: gateway.Runner{Runner: o}}, synchronous: synchronous}
-		service := o.service(t)
-		service.Register = registers(h)
-		s := startServices(t, edge.Config{}, service)
-		a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "Prefer", "respond-async")
-		code, ran := http.StatusAccepted, 1
-		if synchronous {
-			code, ran = http.StatusOK, 2
-		}
-		if a.Code != code || o.count() != ran || (h.second == nil) != synchronous {
-			t.Errorf("%d %s, %d transactions, then %v", a.Code, a.Body, o.count(), h.second)
-		}
 	}
 }

@@ -85,8 +85,8 @@ type Result struct {
 //
 // The transaction runs even if the processors or the database are down for a long time, and
 // TypedStep.At can delay it by months. The time that remains until the deadline of ctx becomes
-// the timeout of each attempt. Preconditions of the client's request, such as If-Match, do not
-// apply to the transaction.
+// the timeout of each attempt. It cannot check a precondition of the client's request, such as
+// If-Match, so it fails unless an earlier write of the request has done that.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit.

@@ -53,6 +53,8 @@ type Step struct {
 	NotBefore time.Time
 	// AsCaller restricts a command to the rights of the transaction's caller; see TypedStep.AsCaller.
 	AsCaller bool
+	// Final marks the last transaction of an edge's method; see TypedStep.Final.
+	Final bool
 }
 
 // ReadOnly reports whether the step can have no effect.
@@ -143,6 +145,17 @@ func (s TypedStep[R]) Require(p *Precondition) TypedStep[R] {
 // It has no effect for other callers, or on the step's compensation.
 func (s TypedStep[R]) AsCaller() TypedStep[R] {
 	s.Step.AsCaller = true
+	return s
+}
+
+// Final returns a copy of s that is marked as the last thing that a method of an edge does, so that its client may
+// decide not to wait for it. Generated methods mark their transaction. The mark has no effect within a function.
+//
+// If the request has "Prefer: respond-async", [Do] then returns an error as soon as the transaction is in the log. The
+// method must return that error, which the edge turns into the response 202. If s is the method's only write, it also
+// runs under the client's deadline.
+func (s TypedStep[R]) Final() TypedStep[R] {
+	s.Step.Final = true
 	return s
 }
 

@@ -186,10 +186,10 @@ func (s service) run(ctx context.Context, in *wrapperspb.BytesValue) (*wrappersp
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	if len(steps) == 1 { // a single command needs no function
-		m, err := txn.Do(ctx, s.runner, steps[0].typed())
+		m, err := txn.Do(ctx, s.runner, steps[0].typed().Final())
 		return toJSON([][]string{m.GetPaths()}), err
 	}
-	list, err := txn.Do(ctx, s.runner, listOf(steps))
+	list, err := txn.Do(ctx, s.runner, listOf(steps).Final())
 	if err != nil {
 		return nil, err
 	}
@@ -219,7 +219,7 @@ func (s service) transfer(ctx context.Context, in *wrapperspb.BytesValue) (*wrap
 	if err := json.Unmarshal(in.GetValue(), &t); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	return txn.Do(ctx, s.runner, t.invoke())
+	return txn.Do(ctx, s.runner, t.invoke().Final())
 }
 
 // describe registers the service's descriptor, as generated code would.

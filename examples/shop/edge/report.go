@@ -25,5 +25,5 @@ func (Shop) MakeReport(ctx context.Context, runner txn.Runner, in *shopv1.MakeRe
 	if err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, runner, shopv1.ReportCreate(report))
+	return txn.Do(ctx, runner, shopv1.ReportCreate(report).Final())
 }

@@ -31,6 +31,8 @@ type calls struct {
 	proxies     proxies
 	telemetry   telemetry
 	access      *accessLog
+	// cutOff is closed when the server cancels the requests that are still running.
+	cutOff chan struct{}
 }
 
 // intercept builds the two interceptor chains of a method, outermost first: one for gRPC clients and one for

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // method is a method of a registered service, with the options from its .proto file.
@@ -37,6 +38,7 @@ type method struct {
 	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
 	internal      bool      // clients may not call it
 	readOnly      bool      // it has no side effects
+	manyWrites    bool      // it is hand-written, and may run several transactions that write
 	lasting       bool      // the method is a watch: a stream with no deadline
 	rules         []*httprule.Rule
 	paths         []*regexp.Regexp // path pattern of each rule
@@ -129,6 +131,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
+	m.manyWrites = !m.readOnly && !m.appliesRules && !isGenerated(d)
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	for _, r := range m.rules {
 		m.paths = append(m.paths, r.Pattern())
@@ -137,6 +140,13 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		return m, errors.New(m.name[1:] + " is marked lasting but is not a server-streaming method")
 	}
 	return m, nil
+}
+
+// isGenerated reports whether the generator implements a method, which then runs a single transaction.
+func isGenerated(d protoreflect.MethodDescriptor) bool {
+	options := d.Options()
+	return proto.HasExtension(options, rkcyv1.E_Function) || proto.HasExtension(options, rkcyv1.E_Crud) ||
+		proto.HasExtension(options, rkcyv1.E_Forward)
 }
 
 func messageType(d protoreflect.MessageDescriptor) protoreflect.MessageType {

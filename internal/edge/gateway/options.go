@@ -40,11 +40,6 @@ func (r Runner) Unwrap() txn.Runner { return r.Runner }
 // Run implements txn.Runner.
 func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
-	if o != nil {
-		if err := o.require(&step); err != nil {
-			return nil, err
-		}
-	}
 	result, err := r.run(ctx, o, step)
 	if o != nil && !step.ReadOnly() && !txnctx.Explaining(ctx) {
 		o.effects.add(err)
@@ -65,11 +60,44 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	return result, nil
 }
 
-func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (*txn.Result, error) {
+// run applies the options of a request, if there is one, to a transaction and runs it.
+func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (result *txn.Result, err error) {
+	if o == nil {
+		return r.Runner.Run(ctx, step)
+	}
+	ctx, cancel := o.contextFor(ctx, step)
+	defer cancel()
+	done, err := o.require(&step)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { done(err) }()
 	if async, ok := r.Runner.(asyncRunner); ok && o.isAsync(ctx, step) {
 		return o.runAsync(ctx, async, step)
 	}
 	return r.Runner.Run(ctx, step)
+}
+
+// RunFor serves txn.Submit, whose transaction counts as a write of its request like any other.
+func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
+	async, ok := r.Runner.(asyncRunner)
+	if !ok {
+		return nil, txn.ID{}, txn.Errorf(errcode.Unimplemented, "this runner does not support Submit; use Run")
+	}
+	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
+	if o == nil {
+		return async.RunFor(ctx, step, wait)
+	}
+	if err := o.requireNothing(); err != nil {
+		return nil, txn.ID{}, err
+	}
+	ctx, cancel := o.contextFor(ctx, step)
+	defer cancel()
+	result, id, err := async.RunFor(ctx, step, wait)
+	if !step.ReadOnly() && !txnctx.Explaining(ctx) {
+		o.effects.add(err)
+	}
+	return result, id, err
 }
 
 // requestOptions holds a request's conditional and Prefer headers, and the state needed to respond
@@ -80,12 +108,19 @@ type requestOptions struct {
 	hasWait              bool
 	wait                 time.Duration
 	effects              effects
+	// method is the context of a hand-written method that may write, and otherwise nil.
+	method *methodContext
 
-	mu                sync.Mutex
-	preconditionAdded bool   // the precondition was added to a transaction that may write
-	version           uint64 // version of the instance that the last transaction addressed; 0 if unknown
-	read              bool   // the last transaction was read-only
-	asyncID           txn.ID // transaction that continues asynchronously, if any
+	// conditional is locked while a transaction runs under the conditional headers. It guards the next two fields.
+	conditional sync.Mutex
+	satisfied   bool  // a transaction that writes has met the condition
+	unsatisfied error // the error of a transaction that writes and has failed the condition
+
+	mu       sync.Mutex
+	detached bool   // the method has begun to write, so its context no longer ends with the client's
+	version  uint64 // version of the instance that the last transaction addressed; 0 if unknown
+	read     bool   // the last transaction was read-only
+	asyncID  txn.ID // transaction that continues asynchronously, if any
 }
 
 type requestOptionsKey struct{}
@@ -106,6 +141,12 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, o.wait)
 		defer cancel()
+	}
+	if m.manyWrites {
+		var release func()
+		o.method, release = c.newMethodContext(ctx)
+		defer release()
+		ctx = o.method
 	}
 	ctx = txnctx.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)

@@ -57,28 +57,15 @@ type asyncRunner interface {
 	RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error)
 }
 
-// Synchronous returns a context in which "Prefer: respond-async" is ignored.
-func Synchronous(ctx context.Context) context.Context {
-	return context.WithValue(ctx, synchronousInContext{}, true)
-}
-
-type synchronousInContext struct{}
-
-// isAsync reports whether a step should run asynchronously.
+// isAsync reports whether a step should run asynchronously. The request ends with such a step, so its method must have
+// marked it as final.
 func (o *requestOptions) isAsync(ctx context.Context, step txn.Step) bool {
-	sync, _ := ctx.Value(synchronousInContext{}).(bool)
-	return o != nil && o.async && !sync && !step.ReadOnly() && !txnctx.Explaining(ctx)
+	return o.async && step.Final && !step.ReadOnly() && !txnctx.Explaining(ctx)
 }
 
-// runAsync submits a transaction and waits for at most o.wait. If the transaction is still running
-// then, this call and all later calls for the request return errAccepted.
+// runAsync submits a transaction and waits for at most o.wait. If the transaction is still running then, it returns
+// errAccepted.
 func (o *requestOptions) runAsync(ctx context.Context, r asyncRunner, step txn.Step) (*txn.Result, error) {
-	o.mu.Lock()
-	left := o.asyncID
-	o.mu.Unlock()
-	if left != (txn.ID{}) {
-		return nil, errAccepted(left)
-	}
 	result, id, err := r.RunFor(ctx, step, o.wait)
 	if result != nil || err != nil {
 		return result, err

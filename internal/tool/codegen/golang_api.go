@@ -230,7 +230,7 @@ func (p *apiPrinter) edgeMethod(r *rpcModel) {
 
 // do prints the statement that runs a step and returns its result.
 func (p *apiPrinter) do(step ...any) {
-	p.P(slices.Concat([]any{"return ", txnPackage.Ident("Do"), "(", p.local("ctx"), ", ", p.local("s"), ".runner, "}, step, []any{")"})...)
+	p.P(slices.Concat([]any{"return ", txnPackage.Ident("Do"), "(", p.local("ctx"), ", ", p.local("s"), ".runner, "}, step, []any{".Final())"})...)
 }
 
 // directBody prints the body of an edge method that runs a single command.

@@ -117,14 +117,14 @@ type rpgServiceEdge struct {
 }
 
 func (s *rpgServiceEdge) CreatePlayer(ctx context.Context, in *CreatePlayerRequest) (*Player, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Player](txn.Function{Name: "rpg.v1.RpgService.CreatePlayer"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*Player](txn.Function{Name: "rpg.v1.RpgService.CreatePlayer"}, in).Final())
 }
 
 func (s *rpgServiceEdge) ReadPlayer(ctx context.Context, in *ReadPlayerRequest) (*PlayerView, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, PlayerShow(in.GetId(), service.Payload(new(emptypb.Empty), in)).AsCaller())
+	return txn.Do(ctx, s.runner, PlayerShow(in.GetId(), service.Payload(new(emptypb.Empty), in)).AsCaller().Final())
 }
 
 func (s *rpgServiceEdge) UpdatePlayer(ctx context.Context, in *UpdatePlayerRequest) (*Player, error) {
@@ -135,64 +135,64 @@ func (s *rpgServiceEdge) UpdatePlayer(ctx context.Context, in *UpdatePlayerReque
 	if err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, PlayerUpdate(in.GetPlayer(), paths...).AsCaller())
+	return txn.Do(ctx, s.runner, PlayerUpdate(in.GetPlayer(), paths...).AsCaller().Final())
 }
 
 func (s *rpgServiceEdge) DeletePlayer(ctx context.Context, in *DeletePlayerRequest) (*Player, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, PlayerDelete(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, PlayerDelete(in.GetId()).AsCaller().Final())
 }
 
 func (s *rpgServiceEdge) CreateCharacter(ctx context.Context, in *CreateCharacterRequest) (*Character, error) {
-	return txn.Do(ctx, s.runner, RpgServiceCreateCharacter(in))
+	return txn.Do(ctx, s.runner, RpgServiceCreateCharacter(in).Final())
 }
 
 func (s *rpgServiceEdge) ReadCharacter(ctx context.Context, in *ReadCharacterRequest) (*Character, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, CharacterRead(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, CharacterRead(in.GetId()).AsCaller().Final())
 }
 
 func (s *rpgServiceEdge) UpdateCharacter(ctx context.Context, in *UpdateCharacterRequest) (*Character, error) {
-	return txn.Do(ctx, s.runner, RpgServiceUpdateCharacter(in))
+	return txn.Do(ctx, s.runner, RpgServiceUpdateCharacter(in).Final())
 }
 
 func (s *rpgServiceEdge) DeleteCharacter(ctx context.Context, in *DeleteCharacterRequest) (*Character, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, CharacterDelete(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, CharacterDelete(in.GetId()).AsCaller().Final())
 }
 
 func (s *rpgServiceEdge) FundCharacter(ctx context.Context, in *FundCharacterRequest) (*Character, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, CharacterFund(in.GetId(), service.Payload(new(Funds), in)).AsCaller())
+	return txn.Do(ctx, s.runner, CharacterFund(in.GetId(), service.Payload(new(Funds), in)).AsCaller().Final())
 }
 
 func (s *rpgServiceEdge) Trade(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
-	return txn.Do(ctx, s.runner, RpgServiceTrade(in))
+	return txn.Do(ctx, s.runner, RpgServiceTrade(in).Final())
 }
 
 func (s *rpgServiceEdge) TradeSaga(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
-	return txn.Do(ctx, s.runner, RpgServiceTradeSaga(in))
+	return txn.Do(ctx, s.runner, RpgServiceTradeSaga(in).Final())
 }
 
 func (s *rpgServiceEdge) CreateOffer(ctx context.Context, in *TradeRequest) (*Offer, error) {
-	return txn.Do(ctx, s.runner, RpgServiceCreateOffer(in))
+	return txn.Do(ctx, s.runner, RpgServiceCreateOffer(in).Final())
 }
 
 func (s *rpgServiceEdge) AcceptOffer(ctx context.Context, in *AcceptOfferRequest) (*Character, error) {
-	return txn.Do(ctx, s.runner, RpgServiceAcceptOffer(in))
+	return txn.Do(ctx, s.runner, RpgServiceAcceptOffer(in).Final())
 }
 
 func (s *rpgServiceEdge) CancelOffer(ctx context.Context, in *CancelOfferRequest) (*Offer, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, OfferDelete(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, OfferDelete(in.GetId()).AsCaller().Final())
 }

@@ -87,26 +87,26 @@ type shopServiceEdge struct {
 }
 
 func (s *shopServiceEdge) CreateProduct(ctx context.Context, in *CreateProductRequest) (*Product, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Product](txn.Function{Name: "shop.v1.ShopService.CreateProduct"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*Product](txn.Function{Name: "shop.v1.ShopService.CreateProduct"}, in).Final())
 }
 
 func (s *shopServiceEdge) Restock(ctx context.Context, in *RestockRequest) (*Product, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, ProductRestock(in.GetId(), service.Payload(new(Item), in)).AsCaller())
+	return txn.Do(ctx, s.runner, ProductRestock(in.GetId(), service.Payload(new(Item), in)).AsCaller().Final())
 }
 
 func (s *shopServiceEdge) CreateCart(ctx context.Context, in *CreateCartRequest) (*Cart, error) {
-	return txn.Do(ctx, s.runner, ShopServiceCreateCart(in))
+	return txn.Do(ctx, s.runner, ShopServiceCreateCart(in).Final())
 }
 
 func (s *shopServiceEdge) PutItem(ctx context.Context, in *PutItemRequest) (*Cart, error) {
-	return txn.Do(ctx, s.runner, ShopServicePutItem(in))
+	return txn.Do(ctx, s.runner, ShopServicePutItem(in).Final())
 }
 
 func (s *shopServiceEdge) Checkout(ctx context.Context, in *CheckoutRequest) (*Order, error) {
-	return txn.Do(ctx, s.runner, ShopServiceCheckout(in))
+	return txn.Do(ctx, s.runner, ShopServiceCheckout(in).Final())
 }
 
 func (s *shopServiceEdge) NotifyPayment(ctx context.Context, in *NotifyPaymentRequest) (*NotifyPaymentResponse, error) {
@@ -117,7 +117,7 @@ func (s *shopServiceEdge) ReadOrder(ctx context.Context, in *ReadOrderRequest) (
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, OrderRead(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, OrderRead(in.GetId()).AsCaller().Final())
 }
 
 func (s *shopServiceEdge) MakeReport(ctx context.Context, in *MakeReportRequest) (*Report, error) {

@@ -113,27 +113,27 @@ type tpccEdge struct {
 }
 
 func (s *tpccEdge) NewOrder(ctx context.Context, in *NewOrderRequest) (*NewOrderResponse, error) {
-	return txn.Do(ctx, s.runner, TpccNewOrder(in))
+	return txn.Do(ctx, s.runner, TpccNewOrder(in).Final())
 }
 
 func (s *tpccEdge) Payment(ctx context.Context, in *PaymentRequest) (*PaymentResponse, error) {
-	return txn.Do(ctx, s.runner, TpccPayment(in))
+	return txn.Do(ctx, s.runner, TpccPayment(in).Final())
 }
 
 func (s *tpccEdge) Delivery(ctx context.Context, in *DeliveryRequest) (*DeliveryResponse, error) {
-	return txn.Do(ctx, s.runner, TpccDelivery(in))
+	return txn.Do(ctx, s.runner, TpccDelivery(in).Final())
 }
 
 func (s *tpccEdge) OrderStatus(ctx context.Context, in *CustomerSelector) (*OrderStatusResponse, error) {
-	return txn.Do(ctx, s.runner, TpccOrderStatus(in))
+	return txn.Do(ctx, s.runner, TpccOrderStatus(in).Final())
 }
 
 func (s *tpccEdge) StockLevel(ctx context.Context, in *StockLevelRequest) (*StockLevelResponse, error) {
-	return txn.Do(ctx, s.runner, TpccStockLevel(in))
+	return txn.Do(ctx, s.runner, TpccStockLevel(in).Final())
 }
 
 func (s *tpccEdge) Populate(ctx context.Context, in *Rows) (*Nothing, error) {
-	return txn.Do(ctx, s.runner, TpccPopulate(in))
+	return txn.Do(ctx, s.runner, TpccPopulate(in).Final())
 }
 
 func (s *tpccEdge) Measure(ctx context.Context, in *Nothing) (*Scale, error) {

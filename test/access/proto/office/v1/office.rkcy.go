@@ -252,7 +252,7 @@ type ProfileHandler interface {
 	Visibility(caller txn.Caller, p *Profile) concern.Level
 	// Returns the salary.
 	//
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	Salary(ctx concern.Context, p *Profile, in *Text) (*Text, error)
 	// Fails with an error that quotes the salary.
 	Raise(ctx concern.Context, p *Profile, in *Text) (*Profile, error)
@@ -686,14 +686,14 @@ type officeEdge struct {
 }
 
 func (s *officeEdge) CreateNote(ctx context.Context, in *Note) (*Note, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Note](txn.Function{Name: "office.v1.Office.CreateNote"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*Note](txn.Function{Name: "office.v1.Office.CreateNote"}, in).Final())
 }
 
 func (s *officeEdge) ReadNote(ctx context.Context, in *Ref) (*Note, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, NoteRead(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, NoteRead(in.GetId()).AsCaller().Final())
 }
 
 func (s *officeEdge) UpdateNote(ctx context.Context, in *UpdateNoteRequest) (*Note, error) {
@@ -704,37 +704,37 @@ func (s *officeEdge) UpdateNote(ctx context.Context, in *UpdateNoteRequest) (*No
 	if err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, NoteUpdate(in.GetNote(), paths...).AsCaller())
+	return txn.Do(ctx, s.runner, NoteUpdate(in.GetNote(), paths...).AsCaller().Final())
 }
 
 func (s *officeEdge) DeleteNote(ctx context.Context, in *Ref) (*Note, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, NoteDelete(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, NoteDelete(in.GetId()).AsCaller().Final())
 }
 
 func (s *officeEdge) ReadSalary(ctx context.Context, in *Ref) (*Text, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, ProfileSalary(in.GetId(), service.Payload(new(Text), in)).AsCaller())
+	return txn.Do(ctx, s.runner, ProfileSalary(in.GetId(), service.Payload(new(Text), in)).AsCaller().Final())
 }
 
 func (s *officeEdge) ShowProfile(ctx context.Context, in *Ref) (*Profile, error) {
-	return txn.Do(ctx, s.runner, OfficeShowProfile(in))
+	return txn.Do(ctx, s.runner, OfficeShowProfile(in).Final())
 }
 
 func (s *officeEdge) Gather(ctx context.Context, in *Ref) (*Dossier, error) {
-	return txn.Do(ctx, s.runner, OfficeGather(in))
+	return txn.Do(ctx, s.runner, OfficeGather(in).Final())
 }
 
 func (s *officeEdge) Negotiate(ctx context.Context, in *Ref) (*Profile, error) {
-	return txn.Do(ctx, s.runner, OfficeNegotiate(in))
+	return txn.Do(ctx, s.runner, OfficeNegotiate(in).Final())
 }
 
 func (s *officeEdge) Remind(ctx context.Context, in *Ref) (*Text, error) {
-	return txn.Do(ctx, s.runner, OfficeRemind(in))
+	return txn.Do(ctx, s.runner, OfficeRemind(in).Final())
 }
 
 func (s *officeEdge) IsPaid(ctx context.Context, in *Ref) (*Text, error) {

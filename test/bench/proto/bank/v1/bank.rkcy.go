@@ -383,9 +383,9 @@ type bankEdge struct {
 }
 
 func (s *bankEdge) Transfer(ctx context.Context, in *TransferRequest) (*Account, error) {
-	return txn.Do(ctx, s.runner, BankTransfer(in))
+	return txn.Do(ctx, s.runner, BankTransfer(in).Final())
 }
 
 func (s *bankEdge) Pay(ctx context.Context, in *PayRequest) (*Wallet, error) {
-	return txn.Do(ctx, s.runner, BankPay(in))
+	return txn.Do(ctx, s.runner, BankPay(in).Final())
 }

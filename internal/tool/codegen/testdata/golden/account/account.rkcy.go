@@ -325,9 +325,9 @@ type bankEdge struct {
 }
 
 func (s *bankEdge) CreateAccount(ctx context.Context, in *Account) (*Account, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Account](txn.Function{Name: "golden.account.Bank.CreateAccount"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*Account](txn.Function{Name: "golden.account.Bank.CreateAccount"}, in).Final())
 }
 
 func (s *bankEdge) Pay(ctx context.Context, in *PayRequest) (*Account, error) {
-	return txn.Do(ctx, s.runner, BankPay(in))
+	return txn.Do(ctx, s.runner, BankPay(in).Final())
 }

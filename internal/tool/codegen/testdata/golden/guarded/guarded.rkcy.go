@@ -132,13 +132,13 @@ func (c HeroCalls) ByName(name string) concern.Range[string] {
 //	ValidateDelete(ctx concern.Context, before *Hero) error
 type HeroHandler interface {
 	Spend(ctx concern.Context, h *Hero, in *Gold) (*Hero, error)
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	Count(ctx concern.Context, h *Hero, in *Gold) (*Gold, error)
 	// Fails unless the hero has the given amount.
 	//
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	Afford(ctx concern.Context, h *Hero, in *Gold) (*Hero, error)
-	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
+	// Makes external calls: it may block, and is retried if it fails. It must not modify the instance.
 	Mail(ctx concern.Call, h *Hero, in *Gold) (*Hero, error)
 }
 
@@ -761,14 +761,14 @@ type guildEdge struct {
 }
 
 func (s *guildEdge) CreateHero(ctx context.Context, in *Hero) (*Hero, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Hero](txn.Function{Name: "golden.guarded.Guild.CreateHero"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*Hero](txn.Function{Name: "golden.guarded.Guild.CreateHero"}, in).Final())
 }
 
 func (s *guildEdge) ReadHero(ctx context.Context, in *Hero) (*Hero, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, HeroRead(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, HeroRead(in.GetId()).AsCaller().Final())
 }
 
 func (s *guildEdge) UpdateHero(ctx context.Context, in *UpdateHeroRequest) (*Hero, error) {
@@ -779,19 +779,19 @@ func (s *guildEdge) UpdateHero(ctx context.Context, in *UpdateHeroRequest) (*Her
 	if err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, HeroUpdate(in.GetHero(), paths...).AsCaller())
+	return txn.Do(ctx, s.runner, HeroUpdate(in.GetHero(), paths...).AsCaller().Final())
 }
 
 func (s *guildEdge) DeleteHero(ctx context.Context, in *Hero) (*Hero, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, HeroDelete(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, HeroDelete(in.GetId()).AsCaller().Final())
 }
 
 func (s *guildEdge) Spend(ctx context.Context, in *SpendRequest) (*Hero, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, HeroSpend(in.GetId(), service.Payload(new(Gold), in)).AsCaller())
+	return txn.Do(ctx, s.runner, HeroSpend(in.GetId(), service.Payload(new(Gold), in)).AsCaller().Final())
 }

@@ -506,9 +506,9 @@ type registryEdge struct {
 }
 
 func (s *registryEdge) CreatePurse(ctx context.Context, in *Purse) (*Purse, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Purse](txn.Function{Name: "golden.realm.Registry.CreatePurse"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*Purse](txn.Function{Name: "golden.realm.Registry.CreatePurse"}, in).Final())
 }
 
 func (s *registryEdge) CreateGuild(ctx context.Context, in *Guild) (*Guild, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*Guild](txn.Function{Name: "golden.realm.Registry.CreateGuild"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*Guild](txn.Function{Name: "golden.realm.Registry.CreateGuild"}, in).Final())
 }

@@ -89,14 +89,14 @@ type tellerEdge struct {
 }
 
 func (s *tellerEdge) Create(ctx context.Context, in *CreateRequest) (*account.Account, error) {
-	return txn.Do(ctx, s.runner, txn.Invoke[*account.Account](txn.Function{Name: "golden.teller.Teller.Create"}, in))
+	return txn.Do(ctx, s.runner, txn.Invoke[*account.Account](txn.Function{Name: "golden.teller.Teller.Create"}, in).Final())
 }
 
 func (s *tellerEdge) Read(ctx context.Context, in *Key) (*account.Account, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountRead(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, account.AccountRead(in.GetId()).AsCaller().Final())
 }
 
 func (s *tellerEdge) Update(ctx context.Context, in *UpdateRequest) (*account.Account, error) {
@@ -107,47 +107,47 @@ func (s *tellerEdge) Update(ctx context.Context, in *UpdateRequest) (*account.Ac
 	if err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountUpdate(in.GetAccount(), paths...).AsCaller())
+	return txn.Do(ctx, s.runner, account.AccountUpdate(in.GetAccount(), paths...).AsCaller().Final())
 }
 
 func (s *tellerEdge) Delete(ctx context.Context, in *account.Account) (*account.Account, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountDelete(in.GetId()).AsCaller())
+	return txn.Do(ctx, s.runner, account.AccountDelete(in.GetId()).AsCaller().Final())
 }
 
 func (s *tellerEdge) CreateSeat(ctx context.Context, in *existing.Seat) (*existing.Seat, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, existing.SeatCreate(in).AsCaller())
+	return txn.Do(ctx, s.runner, existing.SeatCreate(in).AsCaller().Final())
 }
 
 func (s *tellerEdge) Credit(ctx context.Context, in *CreditRequest) (*account.Account, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountCredit(in.GetId(), service.Payload(new(account.Amount), in)).AsCaller())
+	return txn.Do(ctx, s.runner, account.AccountCredit(in.GetId(), service.Payload(new(account.Amount), in)).AsCaller().Final())
 }
 
 func (s *tellerEdge) Debit(ctx context.Context, in *DebitRequest) (*account.Account, error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return nil, err
 	}
-	return txn.Do(ctx, s.runner, account.AccountDebit(in.GetId(), in.GetAmount()).AsCaller())
+	return txn.Do(ctx, s.runner, account.AccountDebit(in.GetId(), in.GetAmount()).AsCaller().Final())
 }
 
 func (s *tellerEdge) Move(ctx context.Context, in *MoveRequest) (*account.Account, error) {
-	return txn.Do(ctx, s.runner, TellerMove(in))
+	return txn.Do(ctx, s.runner, TellerMove(in).Final())
 }
 
 func (s *tellerEdge) Balance(ctx context.Context, in *Key) (*account.Amount, error) {
-	return txn.Do(ctx, s.runner, TellerBalance(in))
+	return txn.Do(ctx, s.runner, TellerBalance(in).Final())
 }
 
 func (s *tellerEdge) MoveTwice(ctx context.Context, in *MoveRequest) (*account.Account, error) {
-	return txn.Do(ctx, s.runner, TellerMoveTwice(in))
+	return txn.Do(ctx, s.runner, TellerMoveTwice(in).Final())
 }
 
 func (s *tellerEdge) Audit(ctx context.Context, in *Key) (*account.Amount, error) {
