@@ -43,6 +43,7 @@ func entry(t testing.TB, owner string) []byte {
 func TestDecodeExpandsApplicationMessages(t *testing.T) {
 	id := txn.NewID()
 	transaction := &rkcyv1.Transaction{Id: id[:], SubmitTimeMs: 1_700_000_000_123, Call: &rkcyv1.Step{Function: "lab.v1.Lab.Mix", Payload: entry(t, "request")}}
+	transaction.Secret = []byte("sixteen bytes...")
 	steps := []*rkcyv1.Step{
 		{Concern: "thing", Key: "a", Command: "Take", Payload: entry(t, "payload"), Result: &rkcyv1.StepResult{Value: entry(t, "result"), Version: 4}},
 		{Concern: "thing", Key: "b", Command: txn.CommandUpdate, Payload: marshal(t, &rkcyv1.UpdatePayload{Value: entry(t, "updated"), Paths: []string{"owner"}})},
@@ -57,7 +58,7 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 		key   string
 		words []string
 	}{
-		{topology.KindProcess, visit, "visit", "b", []string{`"owner":"request"`, `"owner":"payload"`, `"owner":"updated"`, `"paths":["owner"]`, `"owner":"result"`, `"payload":"(masked)"`, "2023-11-14T22:13:20.123Z", id.String()}},
+		{topology.KindProcess, visit, "visit", "b", []string{`"owner":"request"`, `"owner":"payload"`, `"owner":"updated"`, `"paths":["owner"]`, `"owner":"result"`, `"payload":"(masked)"`, `"secret":"(masked)"`, "2023-11-14T22:13:20.123Z", id.String()}},
 		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Concern: "thing", Command: "Take", Value: entry(t, "answered")}, "response", "", []string{`"owner":"answered"`}},
 		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"}}, "error", "", []string{"gone"}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")}}, "change", "a", []string{`"owner":"after"`}},

@@ -260,6 +260,8 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 	switch m := of.Interface().(type) {
 	case *rkcyv1.Step:
 		return x.bytes(value, x.types.payload(m))
+	case *rkcyv1.Transaction: // its secret, which is not revealed even to an admin
+		return sensitive.MaskText
 	case *rkcyv1.StepResult:
 		return x.bytes(value, x.types.result(x.step))
 	case *rkcyv1.Instance, *rkcyv1.RelatedInstance, *rkcyv1.ConfigInstance, *rkcyv1.Change, *rkcyv1.Lock:

@@ -84,7 +84,11 @@ func (c *Call) Run(ctx context.Context, timeout time.Duration) (out *CallResult)
 	}
 	call := c.Context
 	call.Context = ctx
-	result, err := c.Command.External.Call(call, instance, in)
+	var result proto.Message
+	err := lend(c.Command.Name, instance, func(given proto.Message) (err error) {
+		result, err = c.Command.External.Call(call, given, in)
+		return err
+	})
 	if err == nil {
 		out.value, out.Err = proto.Marshal(c.part.concern.Commands.maskResult(c.Command, result, &c.permit))
 		return out

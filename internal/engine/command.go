@@ -83,16 +83,6 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 		}
 		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
 	}
-	for _, c := range s.byName {
-		if run := c.run; def.Fit != nil && !c.readOnly {
-			c.run = func(ctx concern.Context, instance proto.Message, raw []byte) (after, result proto.Message, err error) {
-				if after, result, err = run(ctx, instance, raw); err == nil && after != nil {
-					err = def.Fit(ctx.EffectiveTime(), after)
-				}
-				return after, result, err
-			}
-		}
-	}
 	return s, nil
 }
 
@@ -186,7 +176,8 @@ func (s *CommandSet) update(ctx concern.Context, instance proto.Message, raw []b
 		}
 	}
 	if s.Definition.ValidateUpdate != nil {
-		if err := s.Definition.ValidateUpdate(ctx, instance, after); err != nil {
+		validate := func(before proto.Message) error { return s.Definition.ValidateUpdate(ctx, before, after) }
+		if err := lend("ValidateUpdate", instance, validate); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -220,7 +211,8 @@ func (s *CommandSet) delete(ctx concern.Context, instance proto.Message, _ []byt
 		return nil, nil, s.missing(ctx.Key())
 	}
 	if s.Definition.ValidateDelete != nil {
-		if err := s.Definition.ValidateDelete(ctx, instance); err != nil {
+		validate := func(before proto.Message) error { return s.Definition.ValidateDelete(ctx, before) }
+		if err := lend("ValidateDelete", instance, validate); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -236,11 +228,15 @@ func (s *CommandSet) own(own concern.Command) func(concern.Context, proto.Messag
 		if err := decodePayload(raw, "payload", own.Name, in); err != nil {
 			return nil, nil, err
 		}
-		given := instance
-		if own.ReadOnly {
-			given = proto.Clone(instance) // discard any changes that the handler makes
+		if !own.ReadOnly {
+			result, err := own.Run(ctx, instance, in)
+			return instance, result, err
 		}
-		result, err := own.Run(ctx, given, in)
+		var result proto.Message
+		err := lend(own.Name, instance, func(given proto.Message) (err error) {
+			result, err = own.Run(ctx, given, in)
+			return err
+		})
 		return instance, result, err
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -102,7 +103,7 @@ type Config struct {
 	// Exclusive is locked while a handler runs, if SaveCheckpoint has recorded that attempt. The
 	// engines of a process share this lock, so that a crash can be attributed to a single visit.
 	Exclusive sync.Locker
-	// Watchdog, if not nil, is notified around each call of a handler.
+	// Watchdog, if not nil, is notified around each call of a handler and each run of a function.
 	Watchdog Watchdog
 	// Observer, if not nil, is notified around each execution of a transaction step.
 	Observer Observer
@@ -164,6 +165,8 @@ type Database interface {
 type Rows struct {
 	// Instances maps keys to the instances that were found.
 	Instances map[string]*rkcyv1.Instance
+	// Deleted covers the keys that were not found.
+	Deleted record.DeletedVersions
 	// Err is set if no row could be read.
 	Err error
 	// KeyErrs maps the key of each row that could not be read to its error.
@@ -173,8 +176,18 @@ type Rows struct {
 // ErrOf returns the error for a key, or nil if it was read.
 func (r Rows) ErrOf(key string) error { return cmp.Or(r.Err, r.KeyErrs[key]) }
 
-// Watchdog detects handlers that do not return.
+// Watchdog detects handlers that do not return, and functions that run for too long. It measures the time within a
+// Step, which the engine cannot do.
 type Watchdog interface {
+	// BeginRun is called before a run of a function, which includes the handlers that it calls. The result is passed to
+	// EndRun.
+	BeginRun(id txn.ID, function string) uint64
+	EndRun(run uint64)
+	// TimedOut reports whether the current run has exceeded its time limit.
+	TimedOut() bool
+	// Now returns the time on the clock of Input.Now.
+	Now() time.Time
+
 	// Begin is called before a handler runs, and before a function runs or resumes after a call. For a function,
 	// command is its name, and ctx has only the transaction's id. The result is passed to End.
 	Begin(ctx concern.Context, command string) uint64

@@ -92,7 +92,7 @@ func (x *executor) sendThroughLog(p *partition, to record.TopicPartition, v *rkc
 
 // canStayLocal reports whether a visit to one of the engine's partitions can be forwarded in memory.
 func (x *executor) canStayLocal(p *partition, v *rkcyv1.Visit) bool {
-	return !x.out.isFull() && (!protocol.UsesInstance(v) || x.canBypassLog(p))
+	return !x.out.isFull() && !x.env.mustYield(v) && (!protocol.UsesInstance(v) || x.canBypassLog(p))
 }
 
 // canBypassLog reports whether the current transaction may call an instance of p without going through its log.

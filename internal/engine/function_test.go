@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -326,6 +327,7 @@ func TestBrokenFunctionHasNoEffect(t *testing.T) {
 
 // pairedWatchdog fails the test unless each call of End belongs to the last call of Begin.
 type pairedWatchdog struct {
+	steppedWatchdog
 	t *testing.T
 	// running is the handle of the code that runs, or 0.
 	running uint64
@@ -350,7 +352,7 @@ func (d *pairedWatchdog) End(handle uint64) {
 
 func TestWatchdogSeesFunctionBetweenItsCalls(t *testing.T) {
 	x := newTable(t)
-	d := &pairedWatchdog{t: t}
+	d := &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
 	x.engines["alpha"].engine.env.cfg.Watchdog = d
 	f := x.function(lines("alpha/k0 Append", "alpha/k0 Look"))
 	x.submitCall(request{}, f.Step)
@@ -366,7 +368,7 @@ func TestPanicWithinACallReachesTheWorker(t *testing.T) {
 	x.redefine("alpha", func(def *concern.Definition) {
 		def.Keep = func(_, _ proto.Message) error { panic("on purpose") }
 	})
-	x.engines["alpha"].engine.env.cfg.Watchdog = &pairedWatchdog{t: t}
+	x.engines["alpha"].engine.env.cfg.Watchdog = &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
 	x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
 		defer func() { _ = recover() }()
 		return lines("alpha/k0 Append")(tx)
@@ -592,4 +594,34 @@ func TestExplainedTransactionIsRolledBack(t *testing.T) {
 	}
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	x.wantFree()
+}
+
+// The secret reaches every replay, but not the history, which staff can read while a saga still runs.
+func TestSecretSeedsEveryReplayAndStaysOutOfResponses(t *testing.T) {
+	secret, seen := []byte("sixteen bytes..."), map[uint64]int{}
+	for _, own := range [][]byte{secret, []byte("another secret..")} {
+		x := newTable(t)
+		f := x.function(func(tx txn.Tx) (proto.Message, error) {
+			if _, err := lines("alpha/k0 Append")(tx); err != nil { // skips the edge's run, which has no secret here
+				return nil, err
+			}
+			seen[tx.Rand().Uint64()]++
+			return lines("beta/k0 Append")(tx)
+		})
+		s := &simTxn{id: x.nextID()}
+		started := x.build(s.id, f.Step, time.Hour)
+		x.edge.txns[s.id], started.Secret = s, own
+		x.deliver(&rkcyv1.Visit{Txn: started, Attempt: 1})
+		x.work("alpha")
+		x.takeOver("beta")
+		x.engines["beta"].engine.env.cfg.History = true
+		x.rest()
+		recorded := &rkcyv1.Transaction{}
+		if err := proto.Unmarshal(s.response.GetTxn(), recorded); err != nil || recorded.GetCall() == nil || recorded.GetSecret() != nil {
+			t.Errorf("the response has the transaction %v: %v", recorded, err)
+		}
+	}
+	if got := slices.Collect(maps.Values(seen)); !slices.Equal(got, []int{2, 2}) {
+		t.Errorf("two transactions with the same id, each run twice, drew %v", seen)
+	}
 }

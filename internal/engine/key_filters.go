@@ -45,7 +45,7 @@ func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	if p.relations.HasUndelivered(key) { // these updates precede the instance, and must be dropped first
 		return false
 	}
-	p.instances.Load(key, &rkcyv1.Instance{})
+	p.instances.Load(key, p.loads.deleted.Absent(key))
 	return true
 }
 
@@ -122,6 +122,7 @@ func (k *keyFilters) endScan(s *KeyScan) {
 			p.instances.EndScan(nil)
 		} else {
 			p.instances.EndScan(s.keys[p.tp.Partition])
+			p.loads.deleted = s.Deleted
 		}
 	}
 }

@@ -18,6 +18,8 @@ type KeyScan struct {
 	// Partition and Generation select the rows of idempotency records that must be passed to AddTerms.
 	Partition  record.TopicPartition
 	Generation uint32
+	// Deleted is set by the caller in a scan of a Concern. It must be read after the keys.
+	Deleted record.DeletedVersions
 	// Failed is set by the caller if the scan is incomplete.
 	Failed bool
 

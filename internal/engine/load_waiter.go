@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -63,6 +64,8 @@ type partitionLoads struct {
 	timers int
 	// dropped is set once the engine has released the partition.
 	dropped bool
+	// deleted is the result of the scan that has built the partition's filter. It covers the keys that the filter lacks.
+	deleted record.DeletedVersions
 }
 
 func newPartitionLoads() partitionLoads {

@@ -226,9 +226,9 @@ func (p *partition) has(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 	return isUnusedKey(v, s) || p.instances.Peek(s.GetKey()) != nil || p.cacheAbsence(s)
 }
 
-// isUnusedKey reports whether a call of v has a generated key that no other transaction can have used. Such keys derive
-// from the transaction's id, so an end user who knows the id can create the instance first. End users learn the ids of
-// their own transactions, and of sagas that have changed their instances.
+// isUnusedKey reports whether a call of v has a generated key that no other transaction can have used. An end user who
+// knows such a key can create the instance first, and may have learned it from its own transaction, or from a write of a
+// saga.
 func isUnusedKey(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 	if !s.GetNewKey() || v.GetTxn().GetEndUser() || protocol.Undoing(v) {
 		return false
@@ -256,7 +256,7 @@ func (l *loader) apply(f *fetch, load *Load) {
 	l.env.stats.Cache.Loads++
 	row := load.rows.Instances[f.key]
 	if row == nil {
-		row = &rkcyv1.Instance{}
+		row = load.rows.Deleted.Absent(f.key)
 	}
 	switch cached := p.instances.Peek(f.key); {
 	case cached == nil:

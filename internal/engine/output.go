@@ -148,6 +148,7 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, v *rkcyv1.Visit) 
 	default:
 		rawTxn = marshal(t)
 	}
+	rawTxn = wire.WithoutSecret(rawTxn, t)
 	value, err := wire.AppendResponse(o.spare(), r)
 	size := len(value)
 	if calls := protocol.Calls(v); err == nil && len(calls) > 0 && (len(calls) > 1 || t.GetCall().GetFunction() != "") {

@@ -85,12 +85,13 @@ func (s *CommandSet) prepareUpdate(instance proto.Message, raw []byte) (_ []byte
 	return proto.Marshal(change)
 }
 
-// runRestricted is like c.run for a step with a restricted permit.
-func (s *CommandSet) runRestricted(ctx concern.Context, c *Command, instance proto.Message, p *permit) (after, result proto.Message, err error) {
+// runRestricted is like call for a step with a restricted permit.
+func (s *CommandSet) runRestricted(ctx concern.Context, c *Command, w *workingCopy, p *permit) (after, result proto.Message, err error) {
+	instance := w.decoded
 	if c.readOnly && p.level < access.Full { // not even the outcome of the command may depend on private fields
 		instance = s.rule.Mask(instance)
 	}
-	if after, result, err = c.run(ctx, instance, p.payload); err != nil {
+	if after, result, err = s.call(ctx, c, w.current, instance, p.payload); err != nil {
 		return nil, nil, err
 	}
 	if c.Name == txn.CommandCreate || c.Name == txn.CommandUpdate {

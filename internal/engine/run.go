@@ -58,6 +58,8 @@ type run struct {
 
 	// watch is the watchdog's handle for the function while the function's own code runs, and otherwise 0.
 	watch uint64
+	// interrupted is set once the run is out of time.
+	interrupted interruption
 
 	// spare is preallocated storage for the first few entries.
 	spare struct {
@@ -293,6 +295,9 @@ func (r *run) runFrom(index int) *txn.Error {
 // try runs a step unless it has to wait. An error aborts the unit. An error that the function may handle is stored
 // in the step's result instead.
 func (r *run) try(s *rkcyv1.Step) *txn.Error {
+	if err := r.checkTime(s); err != nil {
+		return err
+	}
 	e, err := r.entryOf(s)
 	if err != nil || e.blocked {
 		return err

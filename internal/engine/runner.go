@@ -138,23 +138,19 @@ func (r *runner) execute(v *rkcyv1.Visit, e *entry, c *Command, s *rkcyv1.Step, 
 	var after, result proto.Message
 	abort = r.guard(e.part, v, s, ctx, func() {
 		if p.restricted {
-			after, result, err = set.runRestricted(ctx, c, e.decoded, p)
+			after, result, err = set.runRestricted(ctx, c, &e.workingCopy, p)
 		} else {
-			after, result, err = c.run(ctx, e.decoded, s.GetPayload())
+			after, result, err = set.call(ctx, c, e.current, e.decoded, s.GetPayload())
+		}
+		// The methods of the handler's error and result belong to the application too, and may panic.
+		if err != nil {
+			err = txn.AsError(err)
+		} else {
+			value, out.events, err = set.serialize(c, result, r.published)
 		}
 	})
 	if abort != nil || err != nil {
 		return nil, abort, err
-	}
-	for _, m := range r.published {
-		event, err := set.event(c, m)
-		if err != nil {
-			return nil, nil, err
-		}
-		out.events = append(out.events, event)
-	}
-	if value, err = (proto.MarshalOptions{Deterministic: true}).Marshal(result); err != nil {
-		return nil, nil, txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err)
 	}
 	if c.readOnly {
 		return value, nil, nil
@@ -175,9 +171,14 @@ func (r *runner) execute(v *rkcyv1.Visit, e *entry, c *Command, s *rkcyv1.Step, 
 // apply applies the effect of a command to a working copy. After an error nothing has changed.
 func (r *runner) apply(v *rkcyv1.Visit, e *entry, out *effect) error {
 	var change rkcyv1.Change
-	after := &rkcyv1.Instance{}
-	if after.Value = out.after; out.after != nil { // the version increases only once per transaction
-		after.Version = max(e.committed.GetVersion(), out.repair.GetAfter().GetVersion()) + 1
+	definition := &e.part.concern.Commands.Definition
+	after := &rkcyv1.Instance{Value: out.after}
+	last := max(e.committed.GetVersion(), e.committed.GetDeletedVersion(), out.repair.GetAfter().GetVersion())
+	if out.after == nil && definition.Mapping.Index == nil {
+		after.DeletedVersion = last
+	}
+	if out.after != nil {
+		after.Version = last + 1 // the version increases only once per transaction
 		if after.Related = e.children(); e.committed.GetVersion() == 0 && out.repair != nil {
 			after.Related = out.repair.GetAfter().GetRelated()
 		}
@@ -187,7 +188,6 @@ func (r *runner) apply(v *rkcyv1.Visit, e *entry, out *effect) error {
 	if earlier == nil && e.lock != nil {
 		earlier = e.lock.Change
 	}
-	definition := &e.part.concern.Commands.Definition
 	origin := earlier.GetOrigin()
 	if out.after != nil && e.current.GetVersion() == 0 && out.repair == nil {
 		origin, after.Incarnation = e.part.concern.Commands.begin(v, e.committed)
@@ -272,6 +272,21 @@ func (env *environment) handlerContext(p *partition, v *rkcyv1.Visit, key string
 	effective := time.UnixMilli(protocol.EffectiveTimeMs(v)).UTC()
 	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.Name(), key, effective, related...).
 		WithConfig(env.configSet).WithCaller(protocol.CallerOf(v.GetTxn()))
+}
+
+// serialize returns the encoding of the result of command c, and of the events that it has published.
+func (s *CommandSet) serialize(c *Command, result proto.Message, published []proto.Message) (value []byte, events []*rkcyv1.Event, err error) {
+	for _, m := range published {
+		event, err := s.event(c, m)
+		if err != nil {
+			return nil, nil, err
+		}
+		events = append(events, event)
+	}
+	if value, err = (proto.MarshalOptions{Deterministic: true}).Marshal(result); err != nil {
+		return nil, nil, txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err)
+	}
+	return value, events, nil
 }
 
 // event validates and serializes a message that command c has published.

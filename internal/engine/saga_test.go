@@ -461,7 +461,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 	def.Commands = append(def.Commands, concern.Command{
 		Name: "Large", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(_ concern.Context, m, p proto.Message) (proto.Message, error) {
-			return &list{Paths: []string{strings.Repeat("x", txnlimit.MaxRecordBytes/2-2000)}}, nil
+			return &list{Value: []byte("result"), Paths: []string{strings.Repeat("x", txnlimit.MaxRecordBytes/2-2000)}}, nil
 		},
 	}, newTable(t).unappend())
 	x := newTable(t)

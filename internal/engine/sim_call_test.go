@@ -35,7 +35,6 @@ func (s *sim) payments() []concern.Command {
 		return concern.Command{
 			Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 			External: &concern.External{Call: func(ctx concern.Call, instance, _ proto.Message) (proto.Message, error) {
-				instance.(*list).Paths = nil // must have no effect
 				s.provider.calls = append(s.provider.calls, ctx)
 				if s.provider.respond != nil {
 					if err := s.provider.respond(ctx); err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // check verifies the history of a run:
@@ -462,5 +463,19 @@ func TestSimulationFinds(t *testing.T) {
 			}
 			t.Error("the bug was not detected in 1000 seeds")
 		})
+	}
+}
+
+// checkVersion fails if a change repeats a version of a deleted instance with its key. earlier lists the changes before it.
+func (ch *simChecker) checkVersion(earlier []*rkcyv1.Change, c *rkcyv1.Change) {
+	version := max(c.GetAfter().GetVersion(), c.GetAfter().GetDeletedVersion())
+	for _, e := range slices.Backward(earlier) {
+		if e.GetKey() != c.GetKey() {
+			continue
+		}
+		if deleted := e.GetAfter().GetDeletedVersion(); version < deleted || deleted > 0 && c.GetAfter().GetVersion() == deleted {
+			ch.sim.fail("%s was deleted at version %d, and continues with version %d", c.GetKey(), deleted, version)
+		}
+		return
 	}
 }

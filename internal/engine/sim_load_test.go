@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -177,9 +178,12 @@ func (cl *simCluster) scan(scan *KeyScan, calm bool) {
 		s.idempotency.table.Scan(scan.Generation, scan.Partition.Partition, scan.AddTerms)
 	case scan.Concern != "" && !s.bugs.tableScansOff:
 		var keys []string
+		scan.Deleted = record.DeletedVersions{}
 		for at, row := range s.database.rows {
 			if key, ok := strings.CutPrefix(at, scan.Concern+"/"); ok && row.GetVersion() > 0 {
 				keys = append(keys, key)
+			} else if ok {
+				scan.Deleted.Add(&rkcyv1.Change{Key: key, After: row})
 			}
 		}
 		slices.Sort(keys)

@@ -541,6 +541,7 @@ func (ch *simChecker) remember(r record.Record) {
 		return
 	}
 	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	ch.checkVersion(ch.feed[tp], c)
 	ch.feed[tp] = append(ch.feed[tp], c)
 	if c.GetTxnId() == nil { // a relation update
 		return

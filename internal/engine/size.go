@@ -241,6 +241,9 @@ func sizeOfCalls(v *rkcyv1.Visit) int {
 	if caller := len(t.GetCallerName()) + len(t.GetCallerTenant()); caller > 0 {
 		n += caller + 2*fieldOverhead
 	}
+	if secret := len(t.GetSecret()); secret > 0 {
+		n += secret + fieldOverhead
+	}
 	if key != nil {
 		n += len(key.GetKey()) + len(key.GetFingerprint()) + len(key.GetSignature()) + len(key.GetCoordinator().GetTopic()) + 2*fieldOverhead
 	}

@@ -70,7 +70,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	if protocol.IsSaga(v.GetTxn()) && protocol.IsCommand(v) { // the saga stays in this partition until its next command
 		v.Target = protocol.Placement(v)
 	}
-	out := r.run()
+	out := r.runWatched()
 	x.crashes.endAttempt(out.State != function.Suspended)
 	if out.State == function.Suspended && r.canReload() {
 		x.reload(r)
@@ -78,6 +78,10 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	}
 	x.env.countVisits(r)
 	x.env.stats.Cache.Hits += r.hits
+	if r.interrupted != 0 {
+		x.rejectInterrupted(r)
+		return
+	}
 	switch out.State {
 	case function.Returned:
 		x.commit(r, out.Result)

@@ -94,7 +94,16 @@ func (d *database) fill(in *engine.Input) {
 func (d *database) Load(concern string, keys []string) engine.Rows {
 	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
 	defer cancel()
-	return d.member.p.load(ctx, concern, keys)
+	rows := d.member.p.load(ctx, concern, keys)
+	missing := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return rows.Instances[key] != nil || rows.ErrOf(key) != nil })
+	if len(missing) == 0 {
+		return rows
+	}
+	var err error
+	if rows.Deleted, err = d.member.cfg.Loader.LoadDeleted(ctx, concern, missing); err != nil {
+		return engine.Rows{Err: loadError(d.member.cfg.Logger, concern, len(missing), err)}
+	}
+	return rows
 }
 
 // LoadKeys implements engine.Database.
@@ -149,6 +158,9 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	cfg := &d.member.cfg
 	if scan.Concern != "" {
 		err := cfg.Tables.ScanInstanceKeys(ctx, scan.Concern, scan.AddKeys)
+		if err == nil {
+			scan.Deleted, err = cfg.Loader.LoadDeleted(ctx, scan.Concern, nil)
+		}
 		if err != nil {
 			cfg.Logger.Debug("cannot scan the keys of a table; retrying", "concern", scan.Concern, "error", err)
 		}

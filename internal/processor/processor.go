@@ -38,6 +38,9 @@ type Loader interface {
 	// If only some rows are unreadable, Load returns the other instances and the errors.Join of one
 	// *txn.Error per row, each with the detail errdetail.Key.
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
+	// LoadDeleted returns the last versions of the deleted instances that may have had one of the keys or, if keys is
+	// nil, any key. It reports errors as Load does.
+	LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error)
 }
 
 // Served is a Concern that a processor serves.
@@ -111,7 +114,7 @@ type Config struct {
 	BatchMax int
 	// LoadTimeout bounds one read of missing instances. Default 2 s.
 	LoadTimeout time.Duration
-	// HandlerTimeout is the time after which a running command handler is abandoned. Default 30 s.
+	// HandlerTimeout is the time after which a command handler, or the run of a function, is ended. Default 30 s.
 	HandlerTimeout time.Duration
 	// AppliedOffsetInterval is the time between reads of the primary target's applied offsets.
 	// Default 500 ms.

@@ -84,6 +84,10 @@ type emptyDatabase struct{}
 
 func (emptyDatabase) Require(uint64) {}
 
+func (emptyDatabase) LoadDeleted(context.Context, string, []string) (record.DeletedVersions, error) {
+	return record.DeletedVersions{}, nil
+}
+
 func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }

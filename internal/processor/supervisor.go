@@ -14,8 +14,15 @@ import (
 // gives up. Each may occupy a core and keeps its engine in memory until the process exits.
 const maxAbandoned = 8
 
+// The reasons for abandoning a handler or function.
+var (
+	errTimedOut = errors.New("it did not return within processor.handler_timeout")
+	errGoexit   = errors.New("it called runtime.Goexit")
+)
+
 // supervise runs the worker's loop until ctx ends. A goroutine cannot be stopped, so when a handler times
-// out, its goroutine is abandoned together with the engine, and a new goroutine continues the loop.
+// out, its goroutine is abandoned together with the engine, and a new goroutine continues the loop. The same happens
+// when a handler ends the goroutine.
 func (w *worker) supervise(ctx context.Context) error {
 	watching, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
@@ -26,18 +33,22 @@ func (w *worker) supervise(ctx context.Context) error {
 	for {
 		done := make(chan error, 1)
 		go func() {
-			err := errors.New("a handler or function called runtime.Goexit") // used if w.loop never returns; ignored if the goroutine was abandoned
+			err := errGoexit
 			defer func() { done <- err }()
 			err = w.loop(ctx)
 		}()
 		select {
 		case err := <-done:
-			if len(timedOut) == 0 {
+			switch last := w.watchdog.exited(); {
+			case len(timedOut) > 0: // the handler returned just after it timed out
+				w.abandon(<-timedOut, errTimedOut)
+			case errors.Is(err, errGoexit):
+				w.abandon(last, err)
+			default:
 				return err
 			}
-			w.abandon(<-timedOut) // the handler returned just after it timed out
 		case h := <-timedOut:
-			w.abandon(h)
+			w.abandon(h, errTimedOut)
 		}
 		if n := w.watchdog.abandoned.Load(); n >= maxAbandoned {
 			return fmt.Errorf("%d handlers or functions have exceeded processor.handler_timeout and are still running; restart the process", n)
@@ -57,10 +68,10 @@ func (w *worker) loop(ctx context.Context) error {
 	return nil
 }
 
-// abandon handles a handler that has timed out. It has the engine record the failed attempt, waits for any
+// abandon handles a handler that will not return. It has the engine record the failed attempt, waits for any
 // commit in flight, and restarts the worker, which restores its partitions from the log.
-func (w *worker) abandon(h runningHandler) {
-	w.cfg.Logger.Error("abandoning a handler or function that timed out; restoring the worker's partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
+func (w *worker) abandon(h runningHandler, reason error) {
+	w.cfg.Logger.Error("abandoning a handler or function; restoring the worker's partitions", append(h.describe(), "reason", reason)...)
 	w.engine.AbandonAttempt()
 	if w.pipeline.inFlight != nil {
 		<-w.pipeline.inFlight // discard the result; the restore learns it from the journal

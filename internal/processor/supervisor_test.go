@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -166,5 +167,58 @@ func TestStallNamesBlockedFunction(t *testing.T) {
 	w.watchdog.late = w.watchdog.running
 	if got := w.currentStalls(time.Now()); len(got) != 1 || got[0].Reason != stallHandlerBlocked || !strings.Contains(got[0].Cause, "blocked in function test.Endless (") {
 		t.Errorf("got %+v", got)
+	}
+}
+
+// A function that keeps making calls is timed as a whole, and is stopped without abandoning the worker's engine. One that
+// ends the worker's goroutine, itself or in a handler, does not stop the processor.
+func TestRunawayFunctionFailsAlone(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 1)
+	command := func(name string, run func()) concern.Command {
+		return concern.Command{
+			Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
+			Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
+				run()
+				return instance, nil
+			},
+		}
+	}
+	r.external = []concern.Command{command("Slow", func() { time.Sleep(20 * time.Millisecond) }), command("Exit", runtime.Goexit)}
+	f := txn.NewFunction("test.Runaway", func(tx txn.Tx, in *list) (*list, error) {
+		if _, err := txn.Call(tx, listStep("Append", "a")).Get(); err != nil {
+			return nil, err
+		}
+		if len(in.GetPaths()) == 0 {
+			runtime.Goexit()
+		}
+		for range 16_000 {
+			txn.Call(tx, listStep(in.GetPaths()[0], "a"))
+		}
+		return in, nil
+	})
+	r.functions[f.Name] = &f
+	var log lockedBuffer
+	p, _ := r.startWith(func(c *Config) { c.HandlerTimeout, c.Logger = time.Second, slog.New(slog.NewTextHandler(&log, nil)) })
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	if _, err := r.client.Run(ctx, listSteps(txn.CommandCreate, "a")); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		commands []string
+		want     string
+	}{{[]string{"Slow"}, "ran for longer than"}, {[]string{"Exit"}, "in 2 attempts"}, {nil, "in 2 attempts"}} {
+		_, err := txn.Do(ctx, r.client, txn.Invoke[*list](f, &list{Paths: c.commands}))
+		if txn.CodeOf(err) != errcode.Internal || !strings.Contains(err.Error(), c.want) {
+			t.Fatalf("%v: got %v, want INTERNAL with %q", c.commands, err, c.want)
+		}
+	}
+	if l, err := txn.Do(ctx, r.client, listStep(txn.CommandRead, "a")); err != nil || len(l.GetPaths()) > 0 {
+		t.Errorf("got %v, %v; want no effect", l, err)
+	}
+	await(t, "nothing is blocked", func() bool { return p.Status().Blocked == 0 })
+	if text := log.String(); !strings.Contains(text, "is blocked") || strings.Count(text, "abandoning") != strings.Count(text, "runtime.Goexit") {
+		t.Errorf("want a report of the slow function, and an abandoned engine only after Goexit:\n%s", text)
 	}
 }

@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // slowHandlerAfter is the run time after which a handler is logged and reported as blocked. A
 // running handler cannot be interrupted, and it blocks all other work of its worker.
 const slowHandlerAfter = 10 * time.Second
 
-// runningHandler is one call of a handler, or the run of a function up to its next call.
+// runningHandler is one call of a handler, or the code of a function up to its next call, or the whole run of a function.
 type runningHandler struct {
 	// ctx has no Concern if a function is running.
 	ctx concern.Context
@@ -26,28 +27,67 @@ type runningHandler struct {
 	sequence uint64
 }
 
-// watchdog reports slow handlers and abandons those that time out. It implements engine.Watchdog.
-// The worker goroutine calls Begin and End, and a separate goroutine runs watch.
+// watchdog reports slow handlers and functions. It abandons code that does not return in time, and has the engine stop a
+// function that keeps making calls for as long. It implements engine.Watchdog. The worker goroutine calls the methods of
+// that interface, and a separate goroutine runs watch.
 type watchdog struct {
+	now func() time.Time
 	// abandoned counts the abandoned handlers that are still running.
 	abandoned atomic.Int32
 
-	mu      sync.Mutex
-	running runningHandler
-	calls   uint64
-	// blocked is set while the running handler is slow.
+	mu sync.Mutex
+	// running is the code of the application that runs now, and run is the run of a function to which it belongs.
+	running, run runningHandler
+	calls        uint64
+	// runTimedOut is set once run has exceeded the timeout.
+	runTimedOut atomic.Bool
+	// blocked is set while the running handler or function is slow.
 	blocked atomic.Bool
-	// late is the most recent handler call that was found to be slow. lateSince is when the
-	// watchdog first saw that call running.
+	// late is the most recent handler call or run that was found to be slow. lateSince is when the
+	// watchdog first saw it running.
 	late      runningHandler
 	lateSince time.Time
 }
 
-// blockedHandler returns the running handler if it is slow.
+// blockedHandler returns the running handler or function if it is slow.
 func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.late, d.lateSince, d.late.sequence != 0 && d.late.sequence == d.running.sequence
+	n := d.late.sequence
+	return d.late, d.lateSince, n != 0 && (n == d.running.sequence || n == d.run.sequence)
+}
+
+// BeginRun is called before a function runs. Its result is passed to EndRun.
+func (d *watchdog) BeginRun(id txn.ID, function string) uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.calls++
+	d.run = runningHandler{concern.NewContext(id, "", "", time.Time{}), function, d.calls}
+	d.runTimedOut.Store(false)
+	return d.calls
+}
+
+// EndRun is called when a run has ended, even if it was abandoned.
+func (d *watchdog) EndRun(sequence uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.run.sequence == sequence {
+		d.run.sequence = 0
+	}
+}
+
+// TimedOut reports whether the current run has exceeded the timeout.
+func (d *watchdog) TimedOut() bool { return d.runTimedOut.Load() }
+
+// Now returns the time on the processor's clock.
+func (d *watchdog) Now() time.Time { return d.now() }
+
+// exited is called when the worker goroutine has ended. It stops timing the code that ran last, and returns it.
+func (d *watchdog) exited() runningHandler {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.running.sequence = 0
+	return d.running
 }
 
 // Begin is called before a handler runs. Its result is passed to End.
@@ -71,17 +111,30 @@ func (d *watchdog) End(sequence uint64) {
 	d.running.sequence = 0
 }
 
-// watch monitors handlers until ctx ends. It logs a handler that has run for slowAfter. Once the
-// handler exceeds the timeout, watch abandons it and sends it to timedOut, which must have room for
-// one element. Time is measured by counting ticks, so periods in which the process was frozen or
+// stopwatch measures how long a handler or a run lasts. It counts ticks, so periods in which the process was frozen or
 // starved of CPU do not count.
+type stopwatch struct {
+	seen  runningHandler
+	since time.Time
+	ran   time.Duration
+}
+
+func (s *stopwatch) tick(at runningHandler, now time.Time, interval time.Duration) {
+	if at.sequence == 0 || at.sequence != s.seen.sequence {
+		*s = stopwatch{seen: at, since: now}
+		return
+	}
+	s.ran += interval
+}
+
+// watch monitors handlers and functions until ctx ends. It logs one that has run for slowAfter. Once a handler, or the
+// code of a function between two calls, exceeds the timeout, watch abandons it and sends it to timedOut, which must have
+// room for one element.
 func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, timeout time.Duration, timedOut chan<- runningHandler) {
 	interval := slowAfter / 10
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	var seen runningHandler
-	var since time.Time
-	var ran time.Duration
+	var code, run, reported stopwatch
 	for {
 		var now time.Time
 		select {
@@ -90,30 +143,38 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 		case now = <-tick.C:
 		}
 		d.mu.Lock()
-		at := d.running
-		if ran += interval; at.sequence != seen.sequence || at.sequence == 0 {
-			ran = 0
+		code.tick(d.running, now, interval)
+		if d.run.sequence != d.calls { // before its first code, a run may wait for the suspect of another worker
+			run.tick(d.run, now, interval)
+		} else {
+			run = stopwatch{}
 		}
-		if ran >= slowAfter {
-			d.late, d.lateSince = at, since
+		slow := code // a slow handler is a better clue than its function
+		if code.ran < slowAfter {
+			slow = run
 		}
-		if ran >= timeout {
-			d.running.sequence = 0
+		if slow.ran >= slowAfter {
+			d.late, d.lateSince = slow.seen, slow.since
+		}
+		d.runTimedOut.Store(run.ran >= timeout)
+		if code.ran >= timeout {
+			d.running.sequence, d.run.sequence = 0, 0
 			d.abandoned.Add(1)
-			timedOut <- at // send under the lock, so that it is queued before the handler's goroutine exits
+			timedOut <- code.seen // send under the lock, so that it is queued before the handler's goroutine exits
 		}
 		d.mu.Unlock()
 		switch {
-		case ran >= timeout:
+		case code.ran >= timeout:
 			d.blocked.Store(false)
-		case ran == 0:
+		case slow.ran < slowAfter:
 			if d.blocked.Swap(false) {
-				logger.Warn("a slow handler or function has returned", append(seen.describe(), "took_at_least", now.Sub(since).Round(time.Millisecond))...)
+				logger.Warn("a slow handler or function has returned",
+					append(reported.seen.describe(), "took_at_least", now.Sub(reported.since).Round(time.Millisecond))...)
 			}
-			seen, since = at, now
-		case ran >= slowAfter && !d.blocked.Swap(true):
+		case !d.blocked.Swap(true):
+			reported = slow
 			logger.Error("a handler or function is blocked; its worker's partitions are stalled until it returns or times out",
-				append(at.describe(), "for", now.Sub(since).Round(time.Millisecond))...)
+				append(slow.seen.describe(), "for", now.Sub(slow.since).Round(time.Millisecond))...)
 		}
 	}
 }

@@ -56,3 +56,24 @@ func TestWatchdogLogsSlowHandler(t *testing.T) {
 	d.Begin(concern.NewContext([16]byte{}, "", "", time.Time{}), "bank.Pay")
 	until("the function is logged", func() bool { return strings.Contains(log.String(), "function=bank.Pay") })
 }
+
+// The calls of a function are all short, so only its run is slow.
+func TestWatchdogReportsSlowRun(t *testing.T) {
+	d := &watchdog{}
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { d.watch(ctx, slog.New(slog.DiscardHandler), 20*time.Millisecond, 40*time.Millisecond, nil) })
+	defer wg.Wait()
+	defer cancel()
+	run := d.BeginRun([16]byte{}, "bank.Payroll")
+	d.End(d.Begin(concern.NewContext([16]byte{}, "c", "k", time.Time{}), "Credit"))
+	await(t, "the run has timed out", d.TimedOut)
+	if h, _, ok := d.blockedHandler(); !ok || h.name() != "function bank.Payroll" {
+		t.Errorf("the status has %v, %v", h.name(), ok)
+	}
+	d.EndRun(run)
+	d.BeginRun([16]byte{}, "bank.Pay")
+	if _, _, ok := d.blockedHandler(); ok || d.TimedOut() {
+		t.Error("the next run inherits the time of its predecessor")
+	}
+}

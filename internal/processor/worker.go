@@ -90,6 +90,7 @@ func newWorker(p *Processor) *worker {
 		database:     newDatabase(m),
 		reporter:     &epochReporter{member: m, wake: make(chan struct{}, 1)},
 		recorder:     newStepRecorder(p.telemetry),
+		watchdog:     watchdog{now: p.cfg.Now},
 		submissions:  make(chan []*engine.Submission, 256),
 		callbacks:    make(chan func()),
 		released:     make(chan struct{}),

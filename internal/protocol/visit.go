@@ -126,6 +126,9 @@ func checkCommand(s *rkcyv1.Step) error {
 	if s.GetCommand() == "" {
 		return errors.New("a step must name a function, or a Concern and a command")
 	}
+	if access := s.GetAccess(); access != rkcyv1.Access_ACCESS_READ && access != rkcyv1.Access_ACCESS_WRITE {
+		return fmt.Errorf("the access of a command is %v; it must be ACCESS_READ or ACCESS_WRITE", access)
+	}
 	return checkInstance(s)
 }
 

@@ -32,9 +32,10 @@ type Definition struct {
 	Commands []Command
 	// ValidateCreate, if set, can reject a create command or modify the new instance.
 	ValidateCreate func(ctx Context, in proto.Message) error
-	// ValidateUpdate, if set, can reject an update command or modify the updated instance (after).
+	// ValidateUpdate, if set, can reject an update command or modify the updated instance (after). The
+	// command fails if it modifies before.
 	ValidateUpdate func(ctx Context, before, after proto.Message) error
-	// ValidateDelete, if set, can reject a delete command.
+	// ValidateDelete, if set, can reject a delete command. The command fails if it modifies before.
 	ValidateDelete func(ctx Context, before proto.Message) error
 	// Visibility, if set, replaces the visibility rule in the options of the Concern's message.
 	Visibility *rkcyv1.Visibility
@@ -114,8 +115,9 @@ type Command struct {
 	NewPayload func() proto.Message
 	// NewResult returns an empty result message.
 	NewResult func() proto.Message
-	// Run is the handler. instance is a private copy that it may modify. Changes made by a ReadOnly
-	// command are discarded.
+	// Run is the handler. instance is a private copy. The handler either modifies it, or leaves it alone and returns
+	// a modified copy with the same key, which then replaces the instance. The command fails if its handler makes
+	// different changes in both ways, or if it is ReadOnly and modifies instance.
 	Run func(ctx Context, instance, payload proto.Message) (result proto.Message, err error)
 	// External is set instead of Run if the command calls an external service.
 	External *External

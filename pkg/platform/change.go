@@ -36,7 +36,7 @@ type Change[M proto.Message] struct {
 	Before M
 	// After is the new state, or nil if the instance was deleted.
 	After M
-	// Version is the version of After: 1 if the instance was created, and 0 if it was deleted.
+	// Version is the version of After, or 0 if the instance was deleted.
 	Version uint64
 	// Time is the effective time of the transaction, as its handlers saw it.
 	Time time.Time

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Tx is the transaction of a running function. Only the platform implements it. It must not be used by
-// another goroutine, or after the function has returned.
+// Tx is the transaction of a running function. Only the platform implements it. A Tx and its futures belong to their
+// function: a transaction fails if they are used by another goroutine, in a handler, or by a later function.
 //
 // A function may run several times for one request, in different processes. Given the same request and the same
 // results, it must make the same calls. It must therefore do no I/O, and must take the time, keys and random numbers
@@ -18,7 +18,7 @@ import (
 // the loop does not call NewKey or Rand. If the loop calls Future.Get, the map may have at most 100 keys. A saga must
 // repeat its calls in the same order.
 //
-// A function that panics, does not return, makes too many calls or makes different calls in a replay fails with an
+// A function that panics, runs for too long, makes too many calls or makes different calls in a replay fails with an
 // error whose errdetail.Function names it. Not every function is replayed, so nondeterminism can go undetected.
 type Tx interface {
 	// ID returns the id of the transaction.
@@ -27,11 +27,12 @@ type Tx interface {
 	// saga, it advances only with Sleep and Await. The resolution is one millisecond.
 	Now() time.Time
 	// NewKey returns a new key in the format of a UUIDv7. An instance with this key, or a composite key with it as a
-	// part, is created without a database lookup. The key derives from the transaction's id, which an end user can
-	// learn, so it is checked like any other key in an end user's transaction and after a saga's first write.
+	// part, is created without a database lookup. It is checked like any other key in an end user's transaction
+	// and after a saga's first write, because a client may have learned it by then.
 	NewKey() string
-	// Rand returns a source of random numbers that yields the same sequence in every replay. It is seeded
-	// with the transaction's id, from which the caller can compute the sequence, so do not use it for secrets.
+	// Rand returns a source of random numbers that yields the same sequence in every replay. Like NewKey, it is
+	// seeded with a secret of the transaction, so no client can predict or choose the sequence. Each request has
+	// another secret: a client can draw again if its request fails, so commit a bad draw instead of rejecting it.
 	Rand() *rand.Rand
 	// Caller returns the authenticated client. A function is trusted: its calls are not restricted to what the
 	// caller may see or change, unless they are marked with TypedStep.AsCaller.
@@ -69,6 +70,7 @@ type Saga interface {
 
 // RawFuture is the serialized result of a call.
 type RawFuture interface {
+	// Get implements Future.Get. The caller must not modify the result.
 	Get() ([]byte, error)
 	// Take returns the result as a message that the caller then owns, or nil if the caller must decode it. It may be
 	// called only after Get has succeeded.

@@ -73,8 +73,8 @@ type change struct {
 	version  uint64
 	position string
 	missed   uint64
-	// deleted is set if this change, or a change it superseded, deleted the instance. Versions
-	// restart after a deletion.
+	// deleted is set if this change, or a change it superseded, deleted the instance. Subscribers
+	// get a deletion and the change after it, whatever version they have.
 	deleted bool
 	// full is the event including the instance's value.
 	full *gateway.Prepared

@@ -161,7 +161,7 @@ func (c *Cache) remove(e *entry) {
 	if e.pinned() {
 		invariant.Fail(e.table.partition, "instance %q is evicted although it is pinned", e.key)
 	}
-	if e.instance.GetVersion() > 0 {
+	if e.instance.GetVersion() > 0 || e.instance.GetDeletedVersion() > 0 {
 		e.table.filter.add(e.key)
 	}
 	e.table.view.remove(e)

@@ -9,6 +9,7 @@ const minRescanKeys = 100_000
 //
 // Invariant: if keys is not nil, it contains every instance that exists and is not in memory. An instance that was
 // evicted before the scan began is in the database that the scan reads, and any other is added when it is evicted.
+// The same holds for a deleted instance whose last version the scan may have missed.
 type keyFilter struct {
 	// keys is nil until a scan has succeeded.
 	keys *bloom.Set

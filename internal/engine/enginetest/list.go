@@ -43,9 +43,7 @@ func ListDefinition(name string) concern.Definition {
 			}),
 			own("Panic", false, func(concern.Context, *List, *List) (proto.Message, error) { panic("on purpose") }),
 			own("Look", true, func(_ concern.Context, l, _ *List) (proto.Message, error) {
-				got := proto.CloneOf(l)
-				l.Paths = nil // must have no effect
-				return got, nil
+				return l, nil
 			}),
 		},
 	}

@@ -63,6 +63,7 @@ type Rehearsal struct {
 	responses   [][]byte
 	changes     []Change
 	deadLetters []*rkcyv1.DeadLetter
+	deleted     map[string]record.DeletedVersions // by Concern
 }
 
 // Change is a record of a storage topic, with the previous state of its instance.
@@ -85,6 +86,7 @@ func New(cfg Config) (*Rehearsal, error) {
 	r := &Rehearsal{
 		concerns: map[string]*engine.Concern{}, processes: map[string]string{}, coordinator: cfg.Concerns[0].Name,
 		applied: map[record.TopicPartition]uint64{}, ends: map[record.TopicPartition]int64{}, state: map[string]map[string]*rkcyv1.Instance{},
+		deleted: map[string]record.DeletedVersions{},
 	}
 	var all []concern.Definition
 	for _, d := range cfg.Concerns {
@@ -108,7 +110,7 @@ func New(cfg Config) (*Rehearsal, error) {
 			return nil, fmt.Errorf("rehearsal: concern %q is listed twice", d.Name)
 		}
 		r.concerns[c.Topics.Process], r.state[d.Name] = c, map[string]*rkcyv1.Instance{}
-		r.processes[c.Topics.Storage] = c.Topics.Process
+		r.processes[c.Topics.Storage], r.deleted[d.Name] = c.Topics.Process, record.DeletedVersions{}
 	}
 	r.engine = engine.New(engine.Config{
 		Concerns: r.concerns, ResponseTopic: responseTopic, Router: r, Logger: cfg.Logger, EagerParents: true,
@@ -222,7 +224,7 @@ func (d database) Load(concern string, keys []string) engine.Rows {
 	for _, key := range keys {
 		found[key] = proto.CloneOf(d.r.state[concern][key])
 	}
-	return engine.Rows{Instances: found}
+	return engine.Rows{Instances: found, Deleted: d.r.deleted[concern]}
 }
 
 func (d database) LoadKeys(keys []string, window time.Duration) (l engine.KeyLookup) {
@@ -258,6 +260,7 @@ func (r *Rehearsal) commit(b *engine.Batch) error {
 			r.state[name][c.GetKey()] = c.GetAfter()
 		} else {
 			delete(r.state[name], c.GetKey())
+			r.deleted[name].Add(c)
 		}
 	}
 	for _, c := range r.engine.Committed() {

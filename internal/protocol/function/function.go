@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/petermattis/goid"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -199,8 +200,10 @@ func (s Set) run(t *tx) (out Outcome) {
 		return Outcome{State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the request of %s is not a %s: %w", name, in.ProtoReflect().Descriptor().FullName(), err)}
 	}
 	t.readOnly = f.ReadOnly || t.call.GetAccess() == rkcyv1.Access_ACCESS_READ
+	t.owner.goroutine = goid.Get()
 	defer func() {
 		value := recover()
+		t.owner.refusal = errEnded
 		if t.hostPanic != nil { // the function is not to blame, and must not hide it by recovering
 			panic(t.hostPanic)
 		}
@@ -209,10 +212,10 @@ func (s Set) run(t *tx) (out Outcome) {
 		} else if value != nil {
 			out = t.outcome(nil, nil)
 		}
+		if t.owner.shared.Load() {
+			out = Outcome{State: Invalid, Err: errShared()}
+		}
 		out.Calls = t.collected
-		t.stopped = errEnded
 	}()
 	return t.outcome(f.Run(t, in))
 }
-
-var errEnded = txn.Errorf(errcode.Internal, "the Tx was used after its function had returned")

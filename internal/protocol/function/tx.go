@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -24,6 +25,9 @@ import (
 // diverged. A loop over a map can be suspended before it reaches the calls of earlier runs. Without a limit, however, a
 // function that calls a different instance in every run would never be detected.
 const maxUnmatched = 100
+
+// maxKeys limits the keys that a run generates, because it remembers them all.
+const maxKeys = 8 * txnlimit.MaxSteps
 
 // instance identifies an instance.
 type instance struct{ concern, key string }
@@ -75,6 +79,8 @@ type tx struct {
 	state   State
 	// hostPanic is the value with which the host has panicked, or nil.
 	hostPanic any
+
+	owner owner
 }
 
 // generator is the state of NewKey and Rand.
@@ -119,14 +125,22 @@ func (t *tx) Version() int { return t.version }
 
 func (t *tx) RequestKey() string { return protocol.RequestKey(t.txn) }
 
-// seed returns 32 bytes that depend only on the transaction, the scope and n.
+// seed returns 32 bytes that depend only on the transaction's id and secret, the scope and n. They reveal nothing about
+// the secret, or about the result for another n.
 func (t *tx) seed(n uint32) [32]byte {
-	id := t.ID()
-	return sha256.Sum256(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(id[:], t.scope), n))
+	input := append(append(make([]byte, 0, 64), t.txn.GetId()...), t.txn.GetSecret()...)
+	return sha256.Sum256(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(input, t.scope), n))
 }
 
 func (t *tx) NewKey() string {
+	if !t.owner.admits() {
+		return ""
+	}
 	t.source.keys++
+	if t.source.keys > maxKeys {
+		t.invalid(fmt.Sprintf("it generates more than %d keys, which is the limit; fix its loop", maxKeys))
+		panic(t.stopped)
+	}
 	id, seed := t.ID(), t.seed(t.source.keys)
 	copy(id[6:], seed[:]) // keep the timestamp
 	id[6], id[8] = id[6]&0x0f|0x70, id[8]&0x3f|0x80
@@ -139,6 +153,9 @@ func (t *tx) NewKey() string {
 }
 
 func (t *tx) Rand() *rand.Rand {
+	if !t.owner.admits() {
+		return rand.New(&rand.PCG{}) //nolint:gosec // the run fails, or has ended
+	}
 	if t.source.random == nil {
 		t.source.random = rand.New(rand.NewChaCha8(t.seed(0))) //nolint:gosec // replays must repeat the sequence
 	}
@@ -167,6 +184,9 @@ func (t *tx) isNewKey(s *rkcyv1.Step) (isNew bool) {
 }
 
 func (t *tx) About(concern, key string) {
+	if !t.owner.admits() {
+		return
+	}
 	if len(t.calls) > 0 {
 		t.invalid("About must precede the first call")
 	}
@@ -200,7 +220,15 @@ func (t *tx) count() bool {
 	return t.stopped == nil
 }
 
-func (t *tx) Call(s txn.Step) txn.RawFuture { return t.begin(&s, nil) }
+func (t *tx) Call(s txn.Step) txn.RawFuture {
+	if !t.owner.admits() {
+		return &call{tx: t}
+	}
+	if t.state == Invalid { // the function ignores the error, and may have run out of time already
+		panic(t.stopped)
+	}
+	return t.begin(&s, nil)
+}
 
 // begin makes a call. wait is set for Await.
 func (t *tx) begin(s *txn.Step, wait *rkcyv1.Wait) *call {
@@ -260,8 +288,10 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 
 // callHost passes a new call to the host, and stops the run if the host does not accept it.
 func (t *tx) callHost(s *rkcyv1.Step) {
+	t.owner.refusal = errNested
 	defer func() {
-		if t.hostPanic = recover(); t.hostPanic != nil {
+		t.owner.refusal, t.hostPanic = nil, recover()
+		if t.hostPanic != nil {
 			t.stop(Invalid, errEnded)
 		}
 	}()
@@ -375,6 +405,9 @@ func (t *tx) errDiverged(format string, args ...any) *txn.Error {
 
 // Get implements txn.RawFuture.
 func (c *call) Get() ([]byte, error) {
+	if !c.tx.owner.admits() {
+		return nil, errShared()
+	}
 	t, result := c.tx, c.step.GetResult()
 	if t.stopped != nil {
 		t.count()
@@ -394,7 +427,7 @@ func (c *call) Get() ([]byte, error) {
 
 // Take implements txn.RawFuture.
 func (c *call) Take() proto.Message {
-	if c.tx.results == nil {
+	if !c.tx.owner.admits() || c.tx.results == nil {
 		return nil
 	}
 	return c.tx.results.Take(c.step)
@@ -409,6 +442,9 @@ func (c *call) ignoredError() *txn.Error {
 }
 
 func (t *tx) Sleep(d time.Duration) error {
+	if !t.owner.admits() {
+		return errShared()
+	}
 	c := t.newCall()
 	if t.count() {
 		s := &rkcyv1.Step{Access: rkcyv1.Access_ACCESS_READ, Wait: &rkcyv1.Wait{DurationMs: max(d.Milliseconds(), 0)}}
@@ -421,6 +457,9 @@ func (t *tx) Sleep(d time.Duration) error {
 }
 
 func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool) ([]byte, error) {
+	if !t.owner.admits() {
+		return nil, errShared()
+	}
 	if read.Command != txn.CommandRead {
 		t.invalid("Await needs the built-in read of an instance, not " + read.String())
 	}
@@ -428,7 +467,7 @@ func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool
 	value, err := c.Get()
 	t.nowMs = max(t.nowMs, c.step.GetResult().GetTimeMs())
 	switch {
-	case t.stopped != nil, err == nil && ready(value), err != nil && txn.CodeOf(err) != errcode.NotFound:
+	case t.stopped != nil, err == nil && t.isReady(ready, value), err != nil && txn.CodeOf(err) != errcode.NotFound:
 		return value, err
 	case t.unmatched > 0:
 		t.stop(Diverged, t.errDiverged("call %d, %s, no longer accepts the instance", len(t.calls), protocol.Describe(c.step)))
@@ -436,6 +475,13 @@ func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool
 		t.stop(Waiting, ErrSuspended)
 	}
 	return nil, t.stopped
+}
+
+// isReady evaluates the condition of Await. It must make no calls, because the wait must remain the saga's last step.
+func (t *tx) isReady(ready func([]byte) bool, instance []byte) bool {
+	t.owner.refusal = errNested
+	defer func() { t.owner.refusal = nil }()
+	return ready(instance)
 }
 
 // outcome returns the outcome of a run whose function has returned the given values.

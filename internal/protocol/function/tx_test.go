@@ -186,8 +186,17 @@ func TestTxIsUnusableAfterReturn(t *testing.T) {
 	var kept txn.Tx
 	w := newWorld(t, body(func(tx txn.Tx) error { kept = tx; return nil }).function())
 	want(t, w.run(), Returned)
-	if _, err := txn.Call(kept, add("a", 1)).Get(); txn.CodeOf(err) != errcode.Internal || len(w.visit.GetSteps()) > 0 {
-		t.Errorf("got %v and the calls %v", err, w.visit.GetSteps())
+	failure := make(chan error)
+	go func() { // nothing would recover a panic here
+		_, err := txn.Call(kept, add("a", 1)).Get()
+		failure <- err
+	}()
+	if err := <-failure; txn.CodeOf(err) != errcode.Internal {
+		t.Errorf("got %v", err)
+	}
+	later := newWorld(t, body(func(txn.Tx) error { txn.Call(kept, add("a", 1)); return nil }).function())
+	if out := later.run(); out.State != Panicked || len(w.visit.GetSteps()) > 0 {
+		t.Errorf("got %+v and the calls %v", out, w.visit.GetSteps())
 	}
 }
 

@@ -5,6 +5,7 @@ package txnclient
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -28,6 +29,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
+
+// secretBytes is the size of Transaction.secret.
+const secretBytes = 16
 
 // Config configures a Client.
 type Config struct {
@@ -181,6 +185,10 @@ func (c *Client) build(ctx context.Context, s txn.Step, waits bool) (context.Con
 	if err == nil {
 		t.ReplyTo = &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}
 		t.Headers = txnctx.TraceHeaders(ctx)
+		if s.Function != "" {
+			t.Secret = make([]byte, secretBytes)
+			_, _ = rand.Read(t.GetSecret()) // never fails
+		}
 		txnctx.SetOrigin(ctx, t)
 		protocol.SetCaller(t, txn.Caller(txnctx.CallerOf(ctx)))
 		setSpanTxnID(ctx, id)
@@ -392,7 +400,7 @@ func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	if t.GetIdempotency() != nil {
 		t.Idempotency.Coordinator = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
 	}
-	size := 96 + len(t.GetRequest()) + len(t.GetCaller()) + len(t.GetCallerName()) + len(t.GetCallerTenant()) + protocol.StepSize(t.GetCall()) // estimate
+	size := 128 + len(t.GetRequest()) + len(t.GetCaller()) + len(t.GetCallerName()) + len(t.GetCallerTenant()) + protocol.StepSize(t.GetCall()) // estimate
 	for _, s := range t.GetHints() {
 		size += protocol.StepSize(s)
 	}

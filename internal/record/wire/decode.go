@@ -275,6 +275,8 @@ func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
 			t.CallerTenant = r.text(t)
 		case 21<<3 | varint:
 			t.EndUser = r.number != 0
+		case transactionSecret<<3 | sized:
+			t.Secret = bytes.Clone(r.bytes)
 		default:
 			r.other(t)
 		}

@@ -2,6 +2,7 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/binary"
 	"unicode/utf8"
 
@@ -92,6 +93,7 @@ func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 		w.Data(1, c.After.Value)
 		w.Number(2, c.After.Version)
 		w.fixed(4, c.After.Incarnation)
+		w.Number(5, c.After.DeletedVersion)
 	}
 	w.End(after)
 	w.Data(3, c.TxnId)
@@ -225,6 +227,18 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 	if t.EndUser {
 		w.Number(21, 1)
 	}
+	w.Data(transactionSecret, t.Secret)
+}
+
+// transactionSecret is the number of the field Transaction.secret.
+const transactionSecret = 100
+
+// WithoutSecret returns raw, the encoding of t, without the secret, which is its last field.
+func WithoutSecret(raw []byte, t *rkcyv1.Transaction) []byte {
+	if secret := t.GetSecret(); len(secret) > 0 && bytes.HasSuffix(raw, secret) {
+		return raw[:len(raw)-protowire.SizeTag(transactionSecret)-protowire.SizeBytes(len(secret))]
+	}
+	return raw
 }
 
 func (w *Writer) idempotency(m *rkcyv1.Idempotency) {

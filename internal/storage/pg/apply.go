@@ -124,6 +124,7 @@ func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error 
 	if err := queuePending(work, u.Batches); err != nil {
 		return err
 	}
+	queueDeleted(work, changes)
 	var rejected []rejection
 	if !sift {
 		err = (&bulkWriter{conn: conn.Conn(), tables: t.tables, work: work}).write(ctx, changes)

@@ -14,7 +14,7 @@ import (
 )
 
 // platformTables lists the tables created by the platform's migrations.
-var platformTables = []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, changedTable, inboxTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable}
+var platformTables = []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, deletedTable, changedTable, inboxTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable}
 
 // found describes a column that exists in the database.
 type found struct {

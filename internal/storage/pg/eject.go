@@ -118,7 +118,7 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 // transaction. Use it when discarding a platform: its topics restart at offset 0, so old applied
 // offsets would cause new records to be skipped. Imported tables keep their rows.
 func (t *Target) Empty(ctx context.Context) error {
-	names := []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable}
+	names := []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, deletedTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable}
 	for _, m := range t.cfg.Mappings {
 		if m.Existing {
 			continue

@@ -45,7 +45,7 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	written := strings.Join(append(names, rejectedTable, instanceTable, inboxTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable), ", ")
+	written := strings.Join(append(names, rejectedTable, instanceTable, deletedTable, inboxTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable), ", ")
 	return []string{
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s, %s TO %s", positionTable, appliedOffsetTable, role(r.Storage)),

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -34,6 +35,7 @@ type Memory struct {
 
 	mu       sync.Mutex
 	rows     map[string]map[string]memoryRow
+	deleted  map[string]record.DeletedVersions
 	position storage.Position
 	// bound is the log to which the target must belong (see Memory.Bind). required is the lowest read epoch at
 	// which loads succeed (see Memory.Require).
@@ -65,12 +67,12 @@ var _ Target = (*Memory)(nil)
 func NewMemory(mappings ...storage.Mapping) *Memory {
 	m := &Memory{
 		Now:      time.Now,
-		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{},
+		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, deleted: map[string]record.DeletedVersions{},
 		position: storage.Position{Applied: map[storage.Partition]storage.AppliedOffset{}},
 	}
 	for _, mapping := range mappings {
 		m.mappings[mapping.Concern] = mapping
-		m.rows[mapping.Concern] = map[string]memoryRow{}
+		m.rows[mapping.Concern], m.deleted[mapping.Concern] = map[string]memoryRow{}, record.DeletedVersions{}
 	}
 	return m
 }
@@ -113,6 +115,7 @@ func (m *Memory) apply(u storage.Update) error {
 			if c.GetKey() == "" {
 				continue
 			}
+			m.deleted[b.Partition.Concern].Add(c)
 			if rows, err := m.encode(b.Partition.Concern, c); err != nil {
 				m.reject(b.Partition, c, err.Error())
 			} else {
@@ -263,6 +266,13 @@ func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[str
 		}
 	}
 	return out, nil
+}
+
+// LoadDeleted returns the last versions of a Concern's deleted instances, whatever their keys.
+func (m *Memory) LoadDeleted(_ context.Context, concern string, _ []string) (record.DeletedVersions, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return maps.Clone(m.deleted[concern]), m.check()
 }
 
 // LoadKeys returns the idempotency records of the given keys, omitting records older than the

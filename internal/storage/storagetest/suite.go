@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -22,6 +24,7 @@ import (
 type Target interface {
 	storage.Target
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
+	LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error)
 	Bind(log storage.Log)
 	Require(readEpoch uint64)
 }
@@ -53,6 +56,7 @@ func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Targe
 		{"EveryKind", (*suite).everyKind},
 		{"LastVersionWins", (*suite).lastVersionWins},
 		{"DeleteAndRecreate", (*suite).deleteAndRecreate},
+		{"DeletedVersions", (*suite).deletedVersions},
 		{"Position", (*suite).position},
 		{"CompareAndSet", (*suite).compareAndSet},
 		{"Binding", (*suite).binding},
@@ -125,6 +129,24 @@ func (s *suite) want(concern, key string, want *rkcyv1.Change) {
 	}
 	if !proto.Equal(a, b) {
 		s.Errorf("%s %q:\n got %v\nwant %v", concern, key, a, b)
+	}
+}
+
+// A target remembers the highest version at which a key was deleted, even if it has never had the row.
+func (s *suite) deletedVersions() {
+	deletion := func(key string, version uint64) *rkcyv1.Change {
+		c := Delete(key)
+		c.After.DeletedVersion, c.Origin = version, rkcyv1.Origin_ORIGIN_CREATED
+		return c
+	}
+	s.apply(First, deletion("a", 7), deletion("b", 2))
+	s.apply(First, deletion("a", 5), deletion("b", 3)) // as for another key of the same group
+	s.apply(Second, deletion("c", 9))
+	for _, keys := range [][]string{nil, {"a", "b", "c"}} {
+		got, err := s.target.LoadDeleted(s.Context(), First, keys)
+		if want := (record.DeletedVersions{record.GroupOf("a"): 7, record.GroupOf("b"): 3}); err != nil || !maps.Equal(got, want) {
+			s.Errorf("LoadDeleted(%q) = %v, %v; want %v", keys, got, err, want)
+		}
 	}
 }
 

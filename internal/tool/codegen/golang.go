@@ -254,9 +254,9 @@ func (p *goPrinter) handler() {
 		note := ""
 		switch {
 		case cmd.readOnly:
-			note = "// Read-only: changes to the instance are discarded."
+			note = "// Read-only: it must not modify the instance."
 		case cmd.outside != nil:
-			note = "// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded."
+			note = "// Makes external calls: it may block, and is retried if it fails. It must not modify the instance."
 		}
 		if note != "" {
 			if m.Comments.Leading != "" {

@@ -61,6 +61,7 @@ func (heroes) Count(_ concern.Context, h *guarded.Hero, _ *guarded.Gold) (*guard
 }
 
 func (x heroes) Mail(call concern.Call, h *guarded.Hero, in *guarded.Gold) (*guarded.Hero, error) {
+	h = proto.CloneOf(h)
 	h.Name = call.Caller().Name
 	return x.Afford(concern.Context{}, h, in)
 }

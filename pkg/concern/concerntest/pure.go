@@ -25,9 +25,6 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 			var events, eventsAgain []proto.Message
 			result, err := c.Run(ctx.WithEvents(&events), instance, payload)
 			second, errSecond := c.Run(ctx.WithEvents(&eventsAgain), again, in)
-			if err == nil && c.ReadOnly {
-				again = instance // changes by a read-only command are discarded, so don't compare them
-			}
 			check(t, d.Name+" "+c.Name, before, append([]proto.Message{instance, result}, events...), append([]proto.Message{again, second}, eventsAgain...), err, errSecond)
 			for _, m := range events {
 				ctx.Publish(m)

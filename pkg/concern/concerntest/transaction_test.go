@@ -5,10 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // escrow debits alice, waits up to a day for the account "approval" to be credited, and pays bob two hours later.
@@ -107,5 +111,21 @@ func TestNondeterministicSagaFailsTheTest(t *testing.T) {
 	})
 	if strings.Count(said, "function bank.Gift is not deterministic") != 1 {
 		t.Errorf("got %q", said)
+	}
+}
+
+// The id of a transaction is public, so it must not determine what the function draws.
+func TestRandDoesNotFollowFromTheID(t *testing.T) {
+	var drawn uint64
+	f := txn.NewFunction("test.Roll", func(tx txn.Tx, in *account.Amount) (*account.Amount, error) {
+		drawn = tx.Rand().Uint64()
+		return in, nil
+	})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{enginetest.ListDefinition("list")}, Functions: []txn.Function{f}})
+	id := concerntest.Start(t, r, txn.Invoke[*account.Amount](f, &account.Amount{})).Ok().ID
+	actual := drawn
+	guess := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{Function: f.Name}}}
+	if out := (function.Set{f.Name: &f}).Run(guess, nil); out.State != function.Returned || drawn == actual {
+		t.Errorf("a run with only the id drew %d, and the transaction %d: %v", drawn, actual, out.Err)
 	}
 }

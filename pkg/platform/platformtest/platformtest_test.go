@@ -555,3 +555,48 @@ func TestEvents(t *testing.T) {
 		t.Errorf("published up to %v", next)
 	}
 }
+
+// A version is an ETag, so one of a deleted instance must not match its successor, wherever the deletion is remembered.
+func TestVersionOfDeletedInstanceNeverMatches(t *testing.T) {
+	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 1})
+	ctx := within(t)
+	create := account.AccountCreate(&account.Account{Id: "a"})
+	first, err := p.Run(ctx, create.Step)
+	must(t, err)
+	versions := []uint64{first.Version}
+	takeOver := func() {
+		p.Processors[len(p.Processors)-1].Stop()
+		p.StartProcessor()
+	}
+	for _, c := range []struct {
+		name   string
+		forget func()
+	}{
+		{"at once", func() {}},
+		{"in the database", p.Verify},
+		{"after a takeover", func() { p.Verify(); takeOver() }},
+		{"in the filter", func() {
+			p.Verify()
+			takeOver()
+			for err := errors.ErrUnsupported; err != nil; time.Sleep(100 * time.Millisecond) { // until the scan has ended
+				p.StopStorage()
+				_, err = txn.Do(ctx, p, account.AccountCreate(&account.Account{Id: "new"}))
+				if err != nil && txn.CodeOf(err) != errcode.Unavailable {
+					t.Fatal(err)
+				}
+				p.StartStorage()
+			}
+		}},
+	} {
+		_, err := txn.Do(ctx, p, account.AccountDelete("a"))
+		must(t, err)
+		c.forget()
+		created, err := p.Run(ctx, create.Step)
+		must(t, err)
+		_, err = txn.Do(ctx, p, account.AccountCredit("a", amount(1)).Require(&txn.Precondition{Versions: versions}))
+		if txn.CodeOf(err) != errcode.FailedPrecondition {
+			t.Errorf("%s: version %d follows %v, and their precondition gives %v", c.name, created.Version, versions, err)
+		}
+		versions = append(versions, created.Version)
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
@@ -118,6 +119,14 @@ func (o outage) Load(ctx context.Context, concern string, keys []string) (map[st
 		return nil, err
 	}
 	return o.Target.Load(ctx, concern, keys)
+}
+
+// LoadDeleted implements processor.Loader.
+func (o outage) LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error) {
+	if err := o.check(); err != nil {
+		return nil, err
+	}
+	return o.Target.LoadDeleted(ctx, concern, keys)
 }
 
 // LoadKeys implements processor.KeyLoader.

@@ -915,7 +915,11 @@ type Transaction struct {
 	// Tenant of the authenticated caller; empty if it has none.
 	CallerTenant string `protobuf:"bytes,20,opt,name=caller_tenant,json=callerTenant,proto3" json:"caller_tenant,omitempty"`
 	// The caller has no staff role, so visibility rules apply. It requires protocol version 2.
-	EndUser       bool `protobuf:"varint,21,opt,name=end_user,json=endUser,proto3" json:"end_user,omitempty"`
+	EndUser bool `protobuf:"varint,21,opt,name=end_user,json=endUser,proto3" json:"end_user,omitempty"`
+	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
+	// them can predict those values, so no API returns them, and Response.txn omits them. For that, the field must be
+	// serialized last, and so keep the highest number.
+	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1095,6 +1099,13 @@ func (x *Transaction) GetEndUser() bool {
 		return x.EndUser
 	}
 	return false
+}
+
+func (x *Transaction) GetSecret() []byte {
+	if x != nil {
+		return x.Secret
+	}
+	return nil
 }
 
 // Idempotency makes all retries of a request resolve to one transaction.
@@ -3199,9 +3210,12 @@ type Instance struct {
 	Related []*RelatedInstance `protobuf:"bytes,3,rep,name=related,proto3" json:"related,omitempty"`
 	// Distinguishes the instance from earlier ones with the same key. Set only if the platform has
 	// created the instance, and other programs own some of its columns.
-	Incarnation   uint64 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Incarnation uint64 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// If the instance does not exist, the last version that an instance with its key has had, or 0. The next one
+	// continues from there, so a version never denotes two states. It is not kept for the entries of indexes.
+	DeletedVersion uint64 `protobuf:"varint,5,opt,name=deleted_version,json=deletedVersion,proto3" json:"deleted_version,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Instance) Reset() {
@@ -3258,6 +3272,13 @@ func (x *Instance) GetRelated() []*RelatedInstance {
 func (x *Instance) GetIncarnation() uint64 {
 	if x != nil {
 		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *Instance) GetDeletedVersion() uint64 {
+	if x != nil {
+		return x.DeletedVersion
 	}
 	return 0
 }
@@ -5278,7 +5299,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06absent\x18\x04 \x01(\bR\x06absent\";\n" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
-	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\x91\x06\n" +
+	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xa9\x06\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -5303,7 +5324,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\vcaller_name\x18\x13 \x01(\tR\n" +
 	"callerName\x12#\n" +
 	"\rcaller_tenant\x18\x14 \x01(\tR\fcallerTenant\x12\x19\n" +
-	"\bend_user\x18\x15 \x01(\bR\aendUser\x1a:\n" +
+	"\bend_user\x18\x15 \x01(\bR\aendUser\x12\x16\n" +
+	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe0\x01\n" +
@@ -5456,12 +5478,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"RequestSet\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x14\n" +
-	"\x05floor\x18\x02 \x01(\x04R\x05floor\"\x90\x01\n" +
+	"\x05floor\x18\x02 \x01(\x04R\x05floor\"\xb9\x01\n" +
 	"\bInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x122\n" +
 	"\arelated\x18\x03 \x03(\v2\x18.rkcy.v1.RelatedInstanceR\arelated\x12 \n" +
-	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\"\x92\x03\n" +
+	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\x12'\n" +
+	"\x0fdeleted_version\x18\x05 \x01(\x04R\x0edeletedVersion\"\x92\x03\n" +
 	"\x04Lock\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +

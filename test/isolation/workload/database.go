@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -13,6 +14,10 @@ type emptyDatabase struct{}
 // Require implements processor.Loader. A real loader fails its reads until the database has reached the given read
 // epoch. This workload runs no storage worker, so the database never advances and Require does nothing.
 func (emptyDatabase) Require(uint64) {}
+
+func (emptyDatabase) LoadDeleted(context.Context, string, []string) (record.DeletedVersions, error) {
+	return record.DeletedVersions{}, nil
+}
 
 // Load implements processor.Loader.
 func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {

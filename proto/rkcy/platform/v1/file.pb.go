@@ -1477,8 +1477,8 @@ type Processor struct {
 	// lookup. UUIDv7 keys normally do not need it. Allow 3 bytes for each key used within
 	// `idempotency_window`; a smaller filter causes more lookups.
 	IdempotencyFilterBytes *string `protobuf:"bytes,7,opt,name=idempotency_filter_bytes,json=idempotencyFilterBytes,def=4MiB" json:"idempotency_filter_bytes,omitempty"`
-	// Maximum time that a command handler may run. A running handler blocks all partitions of its
-	// worker. A visit that times out twice is dead-lettered.
+	// Maximum time that a command handler may run, and a function with all its calls. Both block all
+	// partitions of their worker. A transaction that times out is dead-lettered.
 	HandlerTimeout *string `protobuf:"bytes,14,opt,name=handler_timeout,json=handlerTimeout,def=30s" json:"handler_timeout,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

@@ -113,7 +113,7 @@ func (c PlayerCalls) AddCharacter(id string, in *CharacterRef) txn.Future[*Playe
 type PlayerHandler interface {
 	// Returns the player with its characters.
 	//
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	Show(ctx concern.Context, p *Player, in *emptypb.Empty) (*PlayerView, error)
 	// Checks that the player may have another character, which the same transaction creates or moves.
 	// This command is not read-only, because it needs an exclusive lock: if two characters are added

@@ -463,11 +463,11 @@ type OrderHandler interface {
 	// Charges the order total. The call is retried for up to ten minutes, until the provider
 	// responds.
 	//
-	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
+	// Makes external calls: it may block, and is retried if it fails. It must not modify the instance.
 	Pay(ctx concern.Call, o *Order, in *Card) (*Payment, error)
 	// Refunds the payment, if there was one, or cancels it if it is pending.
 	//
-	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
+	// Makes external calls: it may block, and is retried if it fails. It must not modify the instance.
 	Refund(ctx concern.Call, o *Order, in *Card) (*Payment, error)
 	// Records the provider's decision on a pending payment. Only the first decision counts.
 	RecordPayment(ctx concern.Context, o *Order, in *Payment) (*Order, error)

@@ -1721,7 +1721,7 @@ type StockHandler interface {
 	Take(ctx concern.Context, s *Stock, in *Withdrawal) (*StockSummary, error)
 	// Returns the quantity, which is a small part of the row.
 	//
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	Count(ctx concern.Context, s *Stock, in *Nothing) (*StockSummary, error)
 }
 

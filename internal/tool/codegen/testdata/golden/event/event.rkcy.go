@@ -96,7 +96,7 @@ func (c BillCalls) Show(id string, in *Payment) txn.Future[*Bill] {
 //	ValidateDelete(ctx concern.Context, before *Bill) error
 type BillHandler interface {
 	Pay(ctx concern.Context, b *Bill, in *Payment) (*Bill, error)
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	Show(ctx concern.Context, b *Bill, in *Payment) (*Bill, error)
 }
 

@@ -111,9 +111,9 @@ func (c ShelfCalls) Put(id string, in *Question) txn.Future[*Shelf] {
 type ShelfHandler interface {
 	// Asks whether a book is there.
 	//
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	Has(ctx concern.Context, s *Shelf, in *Question) (*Answer, error)
-	// Read-only: changes to the instance are discarded.
+	// Read-only: it must not modify the instance.
 	IsEmpty(ctx concern.Context, s *Shelf, in *Question) (*Answer, error)
 	Put(ctx concern.Context, s *Shelf, in *Question) (*Shelf, error)
 }

@@ -167,9 +167,9 @@ type StockHandler interface {
 	Count(ctx concern.Context, s *Stock, in *Order) (*Stock, error)
 	// Asks the supplier for more.
 	//
-	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
+	// Makes external calls: it may block, and is retried if it fails. It must not modify the instance.
 	Buy(ctx concern.Call, s *Stock, in *Order) (*Reservation, error)
-	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
+	// Makes external calls: it may block, and is retried if it fails. It must not modify the instance.
 	SendBack(ctx concern.Call, s *Stock, in *Order) (*Reservation, error)
 }
 

@@ -1,0 +1,65 @@
+package engine
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A change that a handler makes is either stored or fails the command. It is never dropped silently.
+
+// call runs a command on instance, the decoded value of stored. It returns the instance to store, and the result.
+func (s *CommandSet) call(
+	ctx concern.Context, c *Command, stored *rkcyv1.Instance, instance proto.Message, payload []byte,
+) (after, result proto.Message, err error) {
+	after, result, err = c.run(ctx, instance, payload)
+	if err != nil || c.readOnly || after == nil {
+		return after, result, err
+	}
+	if result != after && !c.opaqueResult {
+		after, result, err = s.reconcile(c, stored, after, result)
+	}
+	if err == nil && s.Definition.Fit != nil {
+		err = s.Definition.Fit(ctx.EffectiveTime(), after)
+	}
+	return after, result, err
+}
+
+// reconcile determines the new instance if a handler that writes has returned another message of its instance's type.
+// given is the message that the handler was given, with any changes that it has made.
+func (s *CommandSet) reconcile(c *Command, stored *rkcyv1.Instance, given, result proto.Message) (after, _ proto.Message, _ error) {
+	if proto.Size(result) == 0 || result.ProtoReflect().Descriptor() != given.ProtoReflect().Descriptor() {
+		return given, result, nil
+	}
+	before, _ := s.decode(stored, "") // cannot fail: given was decoded from it
+	name, modified := s.Definition.Name, !proto.Equal(given, before)
+	switch key := s.Definition.KeyOf(result); {
+	case !modified && key == s.Definition.KeyOf(s.Definition.New()):
+		return nil, nil, txn.Errorf(errcode.Internal,
+			"the handler of %s returned a new %s without a key, which cannot be stored; set the key, or modify the instance and return it", c.Name, name)
+	case key != s.Definition.KeyOf(before): // it is not a copy of this instance
+	case !modified:
+		after = proto.Clone(result) // the handler may share the message, or parts of it
+		return after, after, nil
+	case !proto.Equal(result, given) && !proto.Equal(result, before):
+		return nil, nil, txn.Errorf(errcode.Internal,
+			"the handler of %s modified its %s, but returned a copy with other changes; make all changes to one of them, and return that", c.Name, name)
+	}
+	return given, result, nil
+}
+
+// lend passes a copy of an instance to a handler whose changes cannot be stored, and fails if the handler makes any.
+func lend(name string, instance proto.Message, handler func(proto.Message) error) error {
+	given := proto.Clone(instance)
+	if err := handler(given); err != nil {
+		return err
+	}
+	if !proto.Equal(given, instance) {
+		return txn.Errorf(errcode.Internal,
+			"%s modified an instance that it may only read, so the change would be lost; modify a copy, or use a command that writes", name)
+	}
+	return nil
+}

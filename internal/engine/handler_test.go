@@ -1,0 +1,157 @@
+package engine
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// withCommand gives alpha the command "Do".
+func (x *table) withCommand(readOnly bool, run func(ctx concern.Context, l *list) (proto.Message, error)) {
+	x.t.Helper()
+	x.redefine("alpha", func(def *concern.Definition) {
+		def.Commands = append(def.Commands, concern.Command{
+			Name: "Do", ReadOnly: readOnly, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
+			Run: func(ctx concern.Context, instance, _ proto.Message) (proto.Message, error) {
+				return run(ctx, instance.(*list))
+			},
+		})
+	})
+}
+
+// wantEntries checks the committed entries of alpha/k0.
+func (x *table) wantEntries(want ...string) {
+	x.t.Helper()
+	s := x.submitFunc(request{}, lines("alpha/k0 read"))
+	x.rest()
+	got := &list{}
+	if err := proto.Unmarshal(s.response.GetValue(), got); err != nil || string(got.GetValue()) != "k0" || !slices.Equal(got.GetPaths(), want) {
+		x.t.Errorf("the instance is %v (%v), want the entries %q", got, err, want)
+	}
+}
+
+func wantFailure(t *testing.T, s *simTxn, code errcode.Code, text string) {
+	t.Helper()
+	if wantCode(t, s, code); !strings.Contains(s.response.GetError().GetMessage(), text) {
+		t.Errorf("got %v, want an error that contains %q", s.response.GetError(), text)
+	}
+}
+
+// brokenError is an error whose nil pointer cannot be formatted.
+type brokenError struct{ text string }
+
+func (e *brokenError) Error() string { return e.text }
+
+func TestChangeOfHandlerIsStoredOrFails(t *testing.T) {
+	with := func(l *list, entry string) *list { return &list{Value: l.GetValue(), Paths: []string{entry}} }
+	for name, c := range map[string]struct {
+		readOnly bool
+		run      func(ctx concern.Context, l *list) (proto.Message, error)
+		failure  string
+		stored   []string
+	}{
+		"returns a modified copy": {run: func(_ concern.Context, l *list) (proto.Message, error) {
+			return with(l, "copy"), nil
+		}, stored: []string{"copy"}},
+		"returns the previous state": {run: func(_ concern.Context, l *list) (proto.Message, error) {
+			before := proto.Clone(l)
+			l.Paths = []string{"own"}
+			return before, nil
+		}, stored: []string{"own"}},
+		"returns a copy of the new state": {run: func(_ concern.Context, l *list) (proto.Message, error) {
+			l.Paths = []string{"own"}
+			return proto.Clone(l), nil
+		}, stored: []string{"own"}},
+		"returns nil": {run: func(concern.Context, *list) (proto.Message, error) { return (*list)(nil), nil }},
+		"modifies both": {run: func(_ concern.Context, l *list) (proto.Message, error) {
+			l.Paths = []string{"own"}
+			return with(l, "copy"), nil
+		}, failure: "returned a copy with other changes"},
+		"returns a copy without the key": {run: func(concern.Context, *list) (proto.Message, error) {
+			return with(nil, "copy"), nil
+		}, failure: "without a key"},
+		"is read-only and modifies its instance": {readOnly: true, run: func(_ concern.Context, l *list) (proto.Message, error) {
+			l.Paths = []string{"own"}
+			return l, nil
+		}, failure: "Do modified an instance that it may only read"},
+		"is read-only and returns a preview": {readOnly: true, run: func(_ concern.Context, l *list) (proto.Message, error) {
+			return with(l, "copy"), nil
+		}},
+		"publishes nil": {run: func(ctx concern.Context, l *list) (proto.Message, error) {
+			ctx.Publish(nil)
+			return l, nil
+		}, failure: "panicked"},
+		"returns a nil pointer as its error": {run: func(_ concern.Context, l *list) (proto.Message, error) {
+			return l, (*brokenError)(nil)
+		}, failure: "panicked"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			x.withCommand(c.readOnly, c.run)
+			s := x.submitFunc(request{}, lines("alpha/k0 Do"))
+			if x.rest(); c.failure == "" {
+				wantCode(t, s, 0)
+			} else {
+				wantFailure(t, s, errcode.Internal, c.failure)
+			}
+			x.wantEntries(c.stored...)
+		})
+	}
+}
+
+// The next command must not modify a message that a handler has returned and kept.
+func TestReturnedCopyIsNotShared(t *testing.T) {
+	x, kept := newTable(t), &list{Value: []byte("k0"), Paths: []string{"default"}}
+	x.withCommand(false, func(concern.Context, *list) (proto.Message, error) { return kept, nil })
+	s := x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
+		callLine(tx, "alpha/k0 Do")
+		return callLine(tx, "alpha/k0 Append").Get()
+	})
+	x.rest()
+	if x.wantEntries("default", s.id.String()); len(kept.GetPaths()) != 1 {
+		t.Errorf("the handler's message has become %v", kept)
+	}
+}
+
+func TestHookThatModifiesThePreviousStateFails(t *testing.T) {
+	x := newTable(t)
+	x.redefine("alpha", func(def *concern.Definition) {
+		def.ValidateDelete = func(_ concern.Context, before proto.Message) error {
+			before.(*list).Paths = []string{"lost"}
+			return nil
+		}
+		def.ValidateUpdate = func(ctx concern.Context, before, _ proto.Message) error { return def.ValidateDelete(ctx, before) }
+	})
+	update := parseLine(txn.ID{}, "alpha/k0 Append").Step
+	update.Command, update.Payload = txn.CommandUpdate, txn.UpdatePayload(&list{Paths: []string{"new"}}, "paths")
+	updated, deleted := x.submitCall(request{}, update), x.send(0, "alpha/k0 delete")
+	x.rest()
+	wantFailure(t, updated, errcode.Internal, "ValidateUpdate modified")
+	wantFailure(t, deleted, errcode.Internal, "ValidateDelete modified")
+	x.wantEntries()
+}
+
+func TestExternalCallThatModifiesItsInstanceFails(t *testing.T) {
+	x := newTable(t)
+	x.redefine("alpha", func(def *concern.Definition) {
+		def.Commands = append(def.Commands, concern.Command{
+			Name: "Send", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
+			External: &concern.External{Call: func(_ concern.Call, instance, _ proto.Message) (proto.Message, error) {
+				instance.(*list).Paths = []string{"lost"}
+				return &list{}, nil
+			}},
+		})
+	})
+	p := x.part("alpha")
+	call := &Call{Command: p.concern.Commands.byName["Send"], part: p, instance: x.database.rows["alpha/k0"]}
+	if err := call.Run(t.Context(), txn.MaxTimeout).Err; err == nil || !strings.Contains(err.Error(), "Send modified") {
+		t.Errorf("got %v", err)
+	}
+}

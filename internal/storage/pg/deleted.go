@@ -1,0 +1,73 @@
+package pg
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+const (
+	// deletedTable stores the record.DeletedVersions of each Concern.
+	deletedTable = "rkcy_deleted"
+
+	upsertDeleted = `INSERT INTO ` + deletedTable + ` AS d (concern, key_group, version)
+SELECT $1, u.* FROM unnest($2::integer[], $3::bigint[]) AS u
+ON CONFLICT (concern, key_group) DO UPDATE SET version = EXCLUDED.version WHERE d.version < EXCLUDED.version`
+	selectAllDeleted = `SELECT key_group, version FROM ` + deletedTable + ` WHERE concern = $1`
+	selectDeleted    = selectAllDeleted + ` AND key_group = ANY($2::integer[])`
+)
+
+// queueDeleted adds the statements that record the last versions of the instances that changes delete. That includes a
+// deletion that the table rejects, because its instance is gone for the platform.
+func queueDeleted(work *pgx.Batch, changes []batchChange) {
+	for _, run := range byConcern(changes) {
+		deleted := record.DeletedVersions{}
+		for _, l := range run {
+			deleted.Add(l.change)
+		}
+		var groups []int32
+		var versions []uint64
+		for _, group := range slices.Sorted(maps.Keys(deleted)) {
+			groups, versions = append(groups, int32(group)), append(versions, deleted[group])
+		}
+		if len(groups) > 0 {
+			work.Queue(upsertDeleted, run[0].partition.Concern, groups, versions)
+		}
+	}
+}
+
+// LoadDeleted implements processor.Loader.
+func (t *Target) LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error) {
+	deleted := record.DeletedVersions{}
+	tbl, err := t.tableOf(concern)
+	if err != nil || tbl.mapping.Index != nil { // the versions of an index's entries start afresh
+		return deleted, err
+	}
+	query, args := selectAllDeleted, []any{concern}
+	if keys != nil {
+		groups := make([]int32, len(keys))
+		for i, key := range keys {
+			groups[i] = int32(record.GroupOf(key))
+		}
+		query, args = selectDeleted, append(args, groups)
+	}
+	err = t.guarded(ctx, concern, func(ctx context.Context) error {
+		work := &pgx.Batch{}
+		t.queueCheck(work)
+		work.Queue(query, args...).Query(func(rows pgx.Rows) error {
+			var group uint16
+			var version uint64
+			_, err := pgx.ForEachRow(rows, []any{&group, &version}, func() error {
+				deleted[record.KeyGroup(group)] = version
+				return nil
+			})
+			return err
+		})
+		return t.pool.SendBatch(ctx, work).Close()
+	})
+	return deleted, err
+}
