@@ -26,7 +26,8 @@ import (
 func (p *Plan) planCarried(ctx context.Context, state *registry.State) error {
 	if p.cfg.Clone {
 		p.Carried = &rkcyv1.PlatformSnapshot{}
-		p.Warnings = append(p.Warnings, `the clone has the data of instances that were erased after the copy was made; delete them, and run "erase" on the clone too`)
+		p.Warnings = append(p.Warnings,
+			`the clone has the data of instances that were erased after the copy was made; delete them, and run "erase" on the clone too`)
 		return nil
 	}
 	target := p.cfg.Targets[p.primary()]
@@ -42,7 +43,8 @@ func (p *Plan) planCarried(ctx context.Context, state *registry.State) error {
 	p.Carried = merge(saved, state.Durable(), sameLog)
 	if saved == nil && !sameLog && len(p.config.GetSchedules()) > 0 {
 		p.oblige(&rkcyv1.Obligation{
-			Id: "schedules", Cause: "neither the brokers nor the database have the progress of the schedules, so they start at the time of the recovery",
+			Id:     "schedules",
+			Cause:  "neither the brokers nor the database have the progress of the schedules, so they start at the time of the recovery",
 			Remedy: `make up their missed runs with "schedule run"`,
 		})
 	}
@@ -80,7 +82,9 @@ func merge(saved, brokers *rkcyv1.PlatformSnapshot, sameLog bool) *rkcyv1.Platfo
 }
 
 func isPaused(s *rkcyv1.PlatformSnapshot, scope *rkcyv1.PauseScope) bool {
-	return slices.ContainsFunc(s.GetPauses(), func(op *rkcyv1.Operation) bool { return registry.ScopeText(op.GetScope()) == registry.ScopeText(scope) })
+	return slices.ContainsFunc(s.GetPauses(), func(op *rkcyv1.Operation) bool {
+		return registry.ScopeText(op.GetScope()) == registry.ScopeText(scope)
+	})
 }
 
 func (p *Plan) oblige(o *rkcyv1.Obligation) {
@@ -100,7 +104,8 @@ func (p *Plan) planErasures(ctx context.Context, db erasure.Database) error {
 		causes = append(causes, o.GetCause())
 	}
 	if len(undone) > 0 && !p.cfg.UndoErasures {
-		return txn.Errorf(errcode.FailedPrecondition, "%s; recover from a later backup, or pass --undo-erasures and repeat the erasures afterwards", strings.Join(causes, "; "))
+		return txn.Errorf(errcode.FailedPrecondition,
+			"%s; recover from a later backup, or pass --undo-erasures and repeat the erasures afterwards", strings.Join(causes, "; "))
 	}
 	return nil
 }
@@ -111,8 +116,9 @@ func (p *Plan) planPauses() {
 	for _, s := range p.config.GetSources() {
 		p.pause(&rkcyv1.PauseScope{Source: s.GetName(), Partition: -1})
 		if !p.cfg.Clone {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("source %s may have lost its offsets, or be past records whose transactions are lost; before you resume it, set its "+
-				"offsets to before %s. Only the records that it first processed within idempotency_window are recognized as repeats", s.GetName(), writer.Moment(p.From)))
+			p.Warnings = append(p.Warnings, fmt.Sprintf("source %s may have lost its offsets, or be past records whose "+
+				"transactions are lost; before you resume it, set its offsets to before %s. Only the records that it first "+
+				"processed within idempotency_window are recognized as repeats", s.GetName(), writer.Moment(p.From)))
 		}
 	}
 	if !p.cfg.Clone {

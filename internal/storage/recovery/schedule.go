@@ -62,6 +62,7 @@ func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.
 	if len(lost) == registry.MaxRuns && c.GetMissed() == "all" { // earlier runs may be lost too
 		x.SinceMs = max(x.GetStartedMs(), min(x.GetSinceMs(), cut.Add(-longestRun).UnixMilli()))
 		p.Warnings = append(p.Warnings, fmt.Sprintf(`schedule %s has lost more runs than it remembers, and continues after %s; `+
-			`if it or the database was already behind at that time, make up the earlier runs with "schedule run"`, c.GetName(), registry.RunID(time.UnixMilli(x.GetSinceMs()))))
+			`if it or the database was already behind at that time, make up the earlier runs with "schedule run"`,
+			c.GetName(), registry.RunID(time.UnixMilli(x.GetSinceMs()))))
 	}
 }
