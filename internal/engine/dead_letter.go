@@ -94,11 +94,11 @@ func (x *executor) deadLetterSuspect(p *partition, s *suspect, v *rkcyv1.Visit) 
 	reason := fmt.Sprintf("%s crashed its process or timed out in %d attempts", code, s.attempts)
 	x.env.cfg.Logger.Error("a handler or function crashed its process or timed out; the visit is dead-lettered", "txn_id", s.txn.String(),
 		"function", step.GetFunction(), "concern", step.GetConcern(), "key", step.GetKey(), "command", step.GetCommand(), "attempts", s.attempts)
-	x.deadLetterVisit(p, v, reason)
+	deadLetterVisit(x, p, v, reason)
 }
 
 // deadLetterVisit dead-letters and rejects a visit whose code must not run again until it is fixed.
-func (x *executor) deadLetterVisit(p *partition, v *rkcyv1.Visit, reason string) {
+func deadLetterVisit(x *executor, p *partition, v *rkcyv1.Visit, reason string) {
 	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall())
 	x.out.deadLetterStep(p, v, step, reason)
 	if protocol.Undoing(v) {

@@ -55,8 +55,8 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 }
 
 // rejectInterrupted ends a run that checkTime has stopped.
-func (x *executor) rejectInterrupted(r *run) {
-	p, v := r.p, r.v
+func (r *run) rejectInterrupted() {
+	x, p, v := r.x, r.p, r.v
 	if r.interrupted == missedDeadline {
 		x.rejectOrRetry(p, v, errDeadline(v))
 		return
@@ -64,7 +64,7 @@ func (x *executor) rejectInterrupted(r *run) {
 	name := r.unit.GetFunction()
 	x.env.cfg.Logger.Error("a function timed out; the visit is dead-lettered", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
 		"function", name, "calls", len(v.GetSteps()))
-	x.deadLetterVisit(p, v, fmt.Sprintf("function %s ran for longer than processor.handler_timeout", name))
+	deadLetterVisit(x, p, v, fmt.Sprintf("function %s ran for longer than processor.handler_timeout", name))
 }
 
 // mustYield reports whether v is a saga that has to let other work run before its next step.

@@ -164,7 +164,7 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[s
 	found := map[string]*loaded{}
 	rejected, err := t.readTables(ctx, tbl, keys, found)
 	if _, ok := errors.AsType[scanError](err); ok {
-		return t.bisect(ctx, tbl, keys, err)
+		return tbl.bisect(ctx, t, keys, err)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -204,13 +204,13 @@ func (t *table) assemble(found map[string]*loaded, rejected map[string]*rkcyv1.I
 }
 
 // bisect isolates the keys whose rows caused a scanError, and reads the others.
-func (t *Target) bisect(ctx context.Context, tbl *table, keys []string, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+func (t *table) bisect(ctx context.Context, target *Target, keys []string, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	out = map[string]*rkcyv1.Instance{}
 	if len(keys) == 1 {
-		return out, []error{tbl.errUnreadable(keys[0], cause)}, nil
+		return out, []error{t.errUnreadable(keys[0], cause)}, nil
 	}
 	for half := range slices.Chunk(keys, (len(keys)+1)/2) {
-		found, more, err := t.read(ctx, tbl, half)
+		found, more, err := target.read(ctx, t, half)
 		if err != nil {
 			return nil, nil, err
 		}
