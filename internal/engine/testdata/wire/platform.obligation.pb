@@ -1,0 +1,2 @@
+J
+idcauseremedy
