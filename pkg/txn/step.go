@@ -186,7 +186,7 @@ func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if slices.Contains(paths, AllFields) {
 		paths = nil
 	}
-	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(txnlimit.WithoutUnknown(in))
+	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(txnlimit.Canonical(txnlimit.WithoutUnknown(in)))
 	if err != nil {
 		return unserializable{err}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -238,7 +239,7 @@ func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
 		}
 	}
 	if m, ok := in.(proto.Message); ok {
-		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(txnlimit.Canonical(m))
 		if err != nil {
 			return nil, err
 		}
