@@ -93,7 +93,9 @@ func (d *Decoder) Decode(r record.Record) *Record {
 			}})
 		case m.GetPending() != nil: // show only a summary, because the visit inside also appears in the process and state topics
 			e.What, e.TxnId, e.Text = "pending", idText(m.GetPending().GetTxnId()), "ended"
-			if next := m.GetPending().GetNext(); next != nil {
+			if next := m.GetPending().GetNext(); next.GetOutcome() != nil {
+				e.Text = "outcome in transit"
+			} else if next != nil {
 				e.Text = "not started"
 				if saga := next.GetVisit().GetSaga(); saga != nil {
 					e.Text = fmt.Sprintf("at step %d", saga.GetPosition()+1)

@@ -87,8 +87,8 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	case rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_UNREADABLE:
 	case rkcyv1.Disposition_DISPOSITION_UNDOING:
 		return reject("the saga's steps were undone; to run them again, resend the request")
-	case rkcyv1.Disposition_DISPOSITION_COMPENSATING:
-		return reject("the step is a compensation, which is retried automatically; if its saga gets stuck, use \"txn retry\"")
+	case rkcyv1.Disposition_DISPOSITION_UNFINISHED:
+		return reject("the saga has not ended, and tries the step again by itself; if it is stuck, use \"txn retry\"")
 	case rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE:
 		return reject("the saga's first steps took effect and were not undone, so a redrive would repeat them")
 	case rkcyv1.Disposition_DISPOSITION_UNCERTAIN:

@@ -194,7 +194,7 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 	}{
 		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
 		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
-		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_COMPENSATING}, "txn retry"},
+		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNFINISHED}, "txn retry"},
 		"partially undone":    {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
 		"parent not updated":  {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED}, "parent"},
 		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "unknown disposition"},

@@ -83,6 +83,11 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 			out.OldestOpen = w
 		}
 	}
+	if n := out.GetWaiting()[txnlog.StateStuck]; n > 0 {
+		out.Problems = append(out.Problems, Problem(count(int(n), "saga")+" can neither finish nor be undone",
+			s.command("txn list --state stuck")+" shows why a saga is stuck; fix that and run "+s.command("txn retry ID")+
+				", or abandon the saga with "+s.command("txn cancel ID --force")))
+	}
 	out.Problems = append(out.Problems, s.scheduleProblems(l.state)...)
 	owners := l.workers(out)
 	out.Advice = s.advise(p, out)

@@ -78,7 +78,7 @@ func Summary(t *adminv1.TransactionTrace) string {
 		return what + describeFailure(t)
 	case txnlog.StateStuck:
 		text := what + " has not ended."
-		if t.GetError() != nil && t.GetError().GetMessage() != t.GetCause() { // otherwise only a replay has failed, not the saga itself
+		if t.GetError() != nil && t.GetError().GetMessage() != t.GetCause() { // otherwise the saga is not being undone
 			text = what + describeFailure(t)
 		}
 		return text + " The saga is stuck until an operator retries it: " + t.GetCause() + "."

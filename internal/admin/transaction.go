@@ -79,6 +79,9 @@ func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.Wa
 // CancelTransaction implements adminv1.TransactionServiceServer.
 func (s *TransactionService) CancelTransaction(ctx context.Context, in *adminv1.CancelTransactionRequest) (*adminv1.TransactionStatus, error) {
 	return s.serve(ctx, in, func(id txn.ID) (*txnlog.Transaction, error) {
+		if in.GetForce() {
+			return s.audited(ctx, id, in, "abandon", (*platformLog).abandon)
+		}
 		return s.audited(ctx, id, in, "cancel", (*platformLog).cancel)
 	})
 }

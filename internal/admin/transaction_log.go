@@ -115,12 +115,12 @@ func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transactio
 	}
 	// Don't wait for a response that will never come, because the transaction ended long ago or cannot be undone.
 	t, err := l.current(ctx, id, lookup)
-	if err != nil || t.Ended() || isStuckUndoing(t) {
+	if err != nil || t.Ended() || ignoresCancel(t) {
 		return t, err
 	}
 	// After a stuck response, awaitEnd polls the state topics. They may still show a replay as stuck, so first wait for
 	// the response to the cancel, unless that has just arrived.
-	if t.Outcome.Response.GetError().GetDetails()[errdetail.CompensationError] == "" {
+	if e := t.Outcome.Response.GetError(); e.GetDetails()[errdetail.Saga] == "" || e.GetDetails()[errdetail.ReplayError] != "" {
 		if err := lookup.Await(wait); err != nil {
 			return nil, err
 		}
@@ -128,19 +128,35 @@ func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transactio
 	return awaitEnd(ctx, wait, lookup)
 }
 
-// isStuckUndoing reports whether t is a saga that is stuck in a compensation. A cancel has no effect on it.
-func isStuckUndoing(t *txnlog.Transaction) bool {
+// stuckVisit returns the visit at which t is stuck, or nil.
+func stuckVisit(t *txnlog.Transaction) *rkcyv1.Visit {
 	for _, w := range t.Waits {
-		if w.State == txnlog.StateStuck && protocol.Undoing(w.Record.GetSuspendedVisit().GetVisit()) {
-			return true
+		if w.State == txnlog.StateStuck {
+			return w.Record.GetSuspendedVisit().GetVisit()
 		}
 	}
-	return false
+	return nil
 }
 
-// retry resumes a stuck saga and waits for its next response. It returns an error with
-// errcode.FailedPrecondition if the transaction is not stuck.
+// ignoresCancel reports whether t is a saga that has halted, or is stuck in a compensation.
+func ignoresCancel(t *txnlog.Transaction) bool {
+	v := stuckVisit(t)
+	return protocol.Undoing(v) || protocol.IsHalted(v)
+}
+
+// retry resumes a stuck saga and waits for its next response.
 func (l *platformLog) retry(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+	return l.unstick(ctx, id, false)
+}
+
+// abandon undoes as much as possible of a stuck saga and waits for its next response.
+func (l *platformLog) abandon(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+	return l.unstick(ctx, id, true)
+}
+
+// unstick implements retry and abandon. It returns an error with errcode.FailedPrecondition if the transaction is not
+// stuck.
+func (l *platformLog) unstick(ctx context.Context, id txn.ID, abandon bool) (*txnlog.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
 		return nil, err
@@ -156,14 +172,18 @@ func (l *platformLog) retry(ctx context.Context, id txn.ID) (*txnlog.Transaction
 		return nil, err
 	}
 	if original, err := protocol.IDFromBytes(t.Outcome.Response.GetOriginalTxnId()); err == nil && t.State() == txnlog.StateStuck {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v only repeats the stuck saga %v; retry that transaction instead", id, original).
+		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v only repeats the stuck saga %v; use that id instead", id, original).
 			With(errdetail.TxnID, id.String())
 	}
 	if t.State() != txnlog.StateStuck {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v is not stuck (it is %s); only a stuck saga can be retried", id, t.State()).
+		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v is not stuck (it is %s); only a stuck saga can be retried, or cancelled with force", id, t.State()).
 			With(errdetail.TxnID, id.String())
 	}
-	if err := l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}}); err != nil {
+	retry := &rkcyv1.Retry{TxnId: id[:]}
+	if abandon {
+		retry.AbandonAttempt = stuckVisit(t).GetAttempt()
+	}
+	if err := l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: retry}}); err != nil {
 		return nil, err
 	}
 	wait, cancel := waitContext(ctx)

@@ -389,11 +389,7 @@ func (d *doctor) checkProcesses(ctx context.Context, version *rkcyv1.PlatformVer
 		d.add("transactions", checkFailed, "", "%v", err)
 		return
 	}
-	stuck, old := s.GetWaiting()["stuck"], waiting.GetTotal()
-	if stuck > 0 {
-		d.add("transactions", checkFailed, fmt.Sprintf("see \"%[1]s txn list --state stuck\", fix the cause, and run \"%[1]s txn retry ID\"", d.app.Name),
-			"%d sagas are stuck because a compensation keeps failing", stuck)
-	}
+	stuck, old := s.GetWaiting()["stuck"], waiting.GetTotal() // stuck sagas are among the problems above
 	if old > 0 {
 		d.add("transactions", checkWarning, fmt.Sprintf("see \"%s txn list --older-than %v\"", d.app.Name, longWait), "%d locks and waiting visits are older than %v", old, longWait)
 	}

@@ -66,7 +66,7 @@ func operations() []operation {
 		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--function Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
 		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unfinishedTransaction},
-		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: cancelFailure},
+		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`, exampleID + ` --force --reason "settled by hand"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: cancelFailure},
 		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: stuckTransaction},
 		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
@@ -258,7 +258,8 @@ func unfinishedTransaction(out proto.Message) error {
 // stuckTransaction is like unknownTransaction, but also returns an error for a stuck saga.
 func stuckTransaction(out proto.Message) error {
 	if t, _ := out.(*adminv1.TransactionStatus); t.GetState() == adminv1.TransactionStatus_STATE_STUCK {
-		return txn.Errorf(errcode.FailedPrecondition, `saga %s is still stuck: it keeps failing, or no processor has handled the request yet; follow it with "txn status"`, t.GetId())
+		return txn.Errorf(errcode.FailedPrecondition, `saga %s is stuck: it keeps failing, has a step that cannot be undone, or no processor has handled the request yet; `+
+			`follow it with "txn status", and continue it with "txn retry" or abandon it with "txn cancel --force"`, t.GetId())
 	}
 	return unknownTransaction(out)
 }

@@ -28,7 +28,7 @@ func (env *environment) retryTime(n uint32) int64 {
 // restarts or, if it is a saga whose earlier steps have committed, repeats only the current step.
 func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if !protocol.IsAccepted(v) || protocol.Undoing(v) || !protocol.MayRunAgain(err.ToProto()) {
-		x.reject(p, v, err)
+		x.sagas.retryOrReject(p, v, err)
 		return
 	}
 	p.touched = true
@@ -44,6 +44,13 @@ func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) 
 	due := x.env.retryTime(next.GetTries())
 	startAt(next, due)
 	x.out.suspend(p, &timers.Timer{Visit: withTimeToRun(next, late), DueMs: due})
+}
+
+// accept makes a saga accepted work, and gives its next step at least the default timeout. From its first effect on,
+// the deadline that its caller has chosen limits only how long that caller waits.
+func accept(v *rkcyv1.Visit, nowMs int64) {
+	t := v.GetTxn()
+	t.Accepted, t.DeadlineMs = true, max(t.GetDeadlineMs(), nowMs+protocol.DefaultTimeout.Milliseconds())
 }
 
 // startAt makes the attempt of v start at the Unix time ms, which turns its transaction into accepted work. The

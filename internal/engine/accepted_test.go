@@ -21,9 +21,9 @@ func (ch *simChecker) checkAccepted() (errs []error) {
 	for _, x := range ch.sim.edge.order {
 		failure := x.response.GetError()
 		switch code := failure.GetCode(); {
-		case !x.accepted || failure.GetDetails()[errdetail.LimitBytes] != "":
-		case x.response.GetOriginalTxnId() != nil && errdetail.KeptEffects(failure.GetDetails()):
-			// This failure is allowed: the transaction is a retry of a saga that kept some effects,
+		case !x.accepted && len(x.parts) == 0, failure.GetDetails()[errdetail.LimitBytes] != "":
+		case x.response.GetOriginalTxnId() != nil && errdetail.Final(failure.GetDetails()):
+			// This failure is allowed: the transaction is a retry of a saga that kept or undid some steps,
 			// so it must get that saga's response.
 		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay did not succeed"): // the external service was down
 		case code == errcode.Unavailable, code == errcode.DeadlineExceeded, code == errcode.ResourceExhausted:
@@ -100,7 +100,11 @@ func TestAcceptedWorkOutlastsStoppedProcessors(t *testing.T) {
 			x.now = x.now.Add(3 * week)
 			x.restAll()
 			wantCode(t, s, 0)
-			wantCode(t, plain, errcode.DeadlineExceeded)
+			if saga && visits > 0 { // its first effect has made it accepted work
+				wantCode(t, plain, 0)
+			} else {
+				wantCode(t, plain, errcode.DeadlineExceeded)
+			}
 			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
 			x.wantFree()
 		}

@@ -188,14 +188,16 @@ func errDeadline(v *rkcyv1.Visit) *txn.Error {
 	} else if unit := protocol.Unit(v); unit != nil {
 		next = unit
 	}
-	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before %s could run; %s", protocol.Describe(next), describeRollback(v))
+	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before %s could run%s", protocol.Describe(next), describeRollback(v))
 }
 
-// describeRollback returns the part of an error message that tells the client what happened to the
-// steps before v.
+// describeRollback returns the end of an error message, which tells the client what happened to the steps before v.
 func describeRollback(v *rkcyv1.Visit) string {
-	if protocol.HasEffects(v) {
-		return "its earlier steps were undone"
+	switch {
+	case protocol.IsIrreversible(v): // see sagaDriver.halt
+		return ""
+	case protocol.HasEffects(v):
+		return "; its earlier steps were undone"
 	}
-	return "nothing took effect"
+	return "; nothing took effect"
 }

@@ -44,10 +44,11 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	_, key := protocol.Instance(v)
-	if err := c.loader.errOf(p, key); err != nil && p.instances.Peek(key) == nil && protocol.IsAccepted(v) && !protocol.Undoing(v) {
+	if err := c.loader.errOf(p, key); err != nil && p.instances.Peek(key) == nil && !protocol.Undoing(v) {
 		c.executor.rejectOrRetry(p, v, errNotLoaded(v, err))
 		return
 	}
+	accept(v, c.env.nowMs)
 	t := &timers.Timer{Visit: v, DueMs: c.env.nowMs, Call: &rkcyv1.CallState{SinceMs: c.env.nowMs}}
 	c.out.suspend(p, t)
 	c.try(p, t)
@@ -56,7 +57,7 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 // retry resumes a visit whose backoff has ended, or that was inherited from a previous owner.
 func (c *caller) retry(p *partition, t *timers.Timer) {
 	nowMs := c.env.nowMs
-	if protocol.IsAccepted(t.Visit) && nowMs-t.DueMs > retryPauseMs { // the timer is late, so the partition had no owner for a while
+	if nowMs-t.DueMs > retryPauseMs { // the timer is late, so the partition had no owner for a while
 		postponeCall(p, t, nowMs)
 	}
 	switch {
@@ -81,11 +82,14 @@ func (c *caller) try(p *partition, t *timers.Timer) {
 	}
 	instance := p.instances.Get(t.Key)
 	if instance == nil {
-		if err := errNotLoaded(v, c.loader.errOf(p, t.Key)); protocol.IsAccepted(v) && err.Code == errcode.Unavailable {
+		err := errNotLoaded(v, c.loader.errOf(p, t.Key))
+		if err.Code == errcode.Unavailable {
 			postponeCall(p, t, c.env.retryTime(1))
-		} else {
-			c.fail(p, t, err)
+			return
 		}
+		c.end(p, t)
+		c.recordUncertain(t, nil)
+		c.executor.sagas.retryOrReject(p, v, err)
 		return
 	}
 	set := p.concern.Commands
@@ -154,7 +158,7 @@ func (c *caller) finish(r *CallResult) {
 	switch {
 	case r.Err != nil && isRejection(r.Err):
 		c.refuse(p, t, protocol.StepError(p.concern.Commands.conceal(t.Visit, r.Call.step, r.Call.instance, r.Err), r.Call.step))
-	case p.cancels.applies(t.Visit, c.env.nowMs):
+	case r.Err != nil && p.cancels.applies(t.Visit, c.env.nowMs):
 		c.reject(p, t, errCancelled(t.Visit), result)
 	case r.Err != nil:
 		c.fail(p, t, protocol.StepError(r.Err, r.Call.step))
@@ -182,14 +186,18 @@ func (c *caller) succeed(p *partition, t *timers.Timer, result *rkcyv1.StepResul
 	c.executor.sagas.endStep(p, t.Visit, result)
 }
 
-// refuse ends the step with a permanent error, which the saga's function may handle.
+// refuse ends the step with a permanent error, which the saga's function may handle. The error proves nothing about
+// an earlier call whose outcome is unknown. After such a call the step is undone first, or the saga halts if the step
+// has no compensation.
 func (c *caller) refuse(p *partition, t *timers.Timer, err *txn.Error) {
-	if protocol.Undoing(t.Visit) || p.cancels.applies(t.Visit, c.env.nowMs) {
+	s := protocol.Unit(t.Visit)
+	uncertain := mayHaveCalled(t)
+	if protocol.Undoing(t.Visit) || uncertain && s.GetCompensation() == "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ {
 		c.reject(p, t, err, nil)
 		return
 	}
 	c.end(p, t)
-	c.executor.sagas.endStep(p, t.Visit, &rkcyv1.StepResult{Error: err.ToProto(), Uncertain: mayHaveCalled(t)})
+	c.executor.sagas.endStep(p, t.Visit, &rkcyv1.StepResult{Error: err.ToProto(), Uncertain: uncertain})
 }
 
 // fail handles a call whose effect is unknown: it schedules a retry or abandons the step.
@@ -204,7 +212,7 @@ func (c *caller) fail(p *partition, t *timers.Timer, err *txn.Error) {
 	p.timers.Save(t)
 }
 
-// reject ends the step with an error. The saga is undone, including this step if a call may have
+// reject fails the saga. The step counts as completed if a call may have
 // had an effect. result is the call's result, or nil if that is unknown.
 func (c *caller) reject(p *partition, t *timers.Timer, err *txn.Error, result *rkcyv1.StepResult) {
 	c.end(p, t)
@@ -231,7 +239,9 @@ func (c *caller) recordUncertain(t *timers.Timer, result *rkcyv1.StepResult) {
 }
 
 // mayHaveCalled reports whether an earlier call of the step may have reached the service.
-func mayHaveCalled(t *timers.Timer) bool { return t.Inherited || t.Call.GetFailed() > 0 }
+func mayHaveCalled(t *timers.Timer) bool {
+	return t.Inherited || t.Call.GetFailed() > 0 || protocol.Unit(t.Visit).GetResult().GetUncertain()
+}
 
 // callDeadline returns the time after which no call of a step may begin, in Unix ms.
 func callDeadline(p *partition, t *timers.Timer) int64 {
@@ -242,14 +252,10 @@ func callDeadline(p *partition, t *timers.Timer) int64 {
 	if c := p.concern.Commands.external(t.Visit); c != nil {
 		within = c.External.Within
 	}
-	deadline := t.Call.GetSinceMs() + within.Milliseconds()
-	if protocol.IsAccepted(t.Visit) {
-		return deadline
-	}
-	return min(deadline, protocol.DeadlineMs(t.Visit))
+	return t.Call.GetSinceMs() + within.Milliseconds()
 }
 
-// postponeCall reschedules the next call of accepted work to dueMs (Unix ms). It extends the step's
+// postponeCall reschedules the next call to dueMs (Unix ms). It extends the step's
 // deadline by the same amount, because the external service did not cause the delay.
 func postponeCall(p *partition, t *timers.Timer, dueMs int64) {
 	t.Call = proto.CloneOf(t.Call)

@@ -55,12 +55,12 @@ func (s *cancelSet) dropOldest(beforeMs int64) bool {
 }
 
 // applies reports whether a visit must be rejected because its transaction was cancelled. A visit
-// that undoes a saga is never rejected. A cancel request normally has no effect after it expires.
+// that undoes a saga, or that an operator has resumed since, is never rejected. A cancel request normally has no effect after it expires.
 // Accepted work (an asynchronous, delayed or redriven transaction) can restart after its deadline,
 // however, so a request to cancel such work applies for as long as the request is in the set.
 func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
 	expiresMs, ok := s.expiresMs[txn.ID(v.GetTxn().GetId())]
-	return ok && !protocol.Undoing(v) && (expiresMs >= nowMs || protocol.IsAccepted(v))
+	return ok && !protocol.Undoing(v) && !v.GetSaga().GetResumed() && (expiresMs >= nowMs || protocol.IsAccepted(v))
 }
 
 // cancel rejects a transaction if it is waiting in p, and records the request in case the
@@ -74,7 +74,7 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 	x.loads.cancel(p, id)
 	for _, t := range p.timers.Of(id) {
 		switch {
-		case protocol.Undoing(t.Visit), t.Calling: // a call in progress is undone when it returns
+		case protocol.Undoing(t.Visit), protocol.IsHalted(t.Visit), t.Calling: // a call in progress is undone when it returns
 		case t.Call != nil:
 			x.calls.reject(p, t, errCancelled(t.Visit), nil)
 		default:
@@ -106,5 +106,5 @@ func (x *executor) expireCancels(p *partition) {
 }
 
 func errCancelled(v *rkcyv1.Visit) *txn.Error {
-	return txn.Errorf(errcode.Cancelled, "the transaction was cancelled; %s", describeRollback(v))
+	return txn.Errorf(errcode.Cancelled, "the transaction was cancelled%s", describeRollback(v))
 }

@@ -39,7 +39,9 @@ type Command struct {
 type CommandSet struct {
 	Definition concern.Definition
 	byName     map[string]*Command
-	rule       *access.Rule
+	// restore is the create command that undoes a delete.
+	restore *Command
+	rule    *access.Rule
 }
 
 // All returns the commands in any order.
@@ -56,7 +58,7 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 	}
 	s := &CommandSet{Definition: def, byName: map[string]*Command{}, rule: rule}
 	for _, c := range []*Command{
-		{Name: txn.CommandCreate, run: s.create},
+		{Name: txn.CommandCreate, run: s.creator(def.ValidateCreate)},
 		{Name: txn.CommandRead, readOnly: true, run: s.read},
 		{Name: txn.CommandUpdate, run: s.update},
 		{Name: txn.CommandDelete, run: s.delete},
@@ -83,6 +85,7 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 		}
 		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
 	}
+	s.restore = &Command{Name: txn.CommandCreate, run: s.creator(nil)}
 	return s, nil
 }
 
@@ -122,26 +125,33 @@ func decodePayload(raw []byte, part, command string, into proto.Message) error {
 	return nil
 }
 
-func (s *CommandSet) create(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
+// creator returns the run function of a create command. validate may be nil.
+func (s *CommandSet) creator(validate func(concern.Context, proto.Message) error) func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+	return func(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, proto.Message, error) {
+		in, err := s.decodeNew(ctx, instance, raw)
+		if err == nil && validate != nil {
+			err = validate(ctx, in)
+		}
+		return in, in, err
+	}
+}
+
+// decodeNew returns the instance that a create command is to store.
+func (s *CommandSet) decodeNew(ctx concern.Context, instance proto.Message, raw []byte) (proto.Message, error) {
 	if instance != nil && s.Definition.Taken != nil {
-		return nil, nil, s.Definition.Taken(ctx)
+		return nil, s.Definition.Taken(ctx)
 	}
 	if instance != nil {
-		return nil, nil, txn.Errorf(errcode.AlreadyExists, "%s %q already exists", s.Definition.Name, ctx.Key())
+		return nil, txn.Errorf(errcode.AlreadyExists, "%s %q already exists", s.Definition.Name, ctx.Key())
 	}
 	in := s.Definition.New()
 	if err := decodePayload(raw, "payload", txn.CommandCreate, in); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if key := s.Definition.KeyOf(in); key != ctx.Key() {
-		return nil, nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, but its step has key %q", s.Definition.Name, key, ctx.Key())
+		return nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, but its step has key %q", s.Definition.Name, key, ctx.Key())
 	}
-	if s.Definition.ValidateCreate != nil {
-		if err := s.Definition.ValidateCreate(ctx, in); err != nil {
-			return nil, nil, err
-		}
-	}
-	return in, in, nil
+	return in, nil
 }
 
 func (s *CommandSet) read(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {

@@ -24,10 +24,8 @@ func dispositionOf(m *message) rkcyv1.Disposition {
 		return rkcyv1.Disposition_DISPOSITION_UNREADABLE
 	case protocol.HasEffects(v) && protocol.CheckVisit(v) != nil:
 		return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
-	case protocol.Undoing(v):
-		return rkcyv1.Disposition_DISPOSITION_COMPENSATING
 	case protocol.HasEffects(v):
-		return rkcyv1.Disposition_DISPOSITION_UNDOING
+		return rkcyv1.Disposition_DISPOSITION_UNFINISHED
 	default:
 		return rkcyv1.Disposition_DISPOSITION_ABORTED
 	}
@@ -54,8 +52,8 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 		Key: []byte(key), TimeMs: o.env.nowMs, Calls: protocol.Outline(v.GetSteps()),
 	}
 	switch {
-	case protocol.Undoing(v):
-		letter.Disposition = rkcyv1.Disposition_DISPOSITION_COMPENSATING
+	case protocol.Undoing(v), protocol.IsIrreversible(v):
+		letter.Disposition = rkcyv1.Disposition_DISPOSITION_UNFINISHED
 	case protocol.NeedsUndo(v):
 		letter.Disposition = rkcyv1.Disposition_DISPOSITION_UNDOING
 	case protocol.HasEffects(v): // the completed steps have no compensation

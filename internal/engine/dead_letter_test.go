@@ -71,7 +71,7 @@ func TestDeadLettersOfSagas(t *testing.T) {
 	if q := x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]; q.GetTxn() == nil {
 		t.Error("the dead letter of a saga without effects lacks its transaction")
 	}
-	for _, q := range x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE) {
+	for _, q := range x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_UNFINISHED) {
 		if q.GetTxn() != nil {
 			t.Errorf("the dead letter of a saga with effects includes %v", q.GetTxn())
 		}
@@ -84,7 +84,7 @@ func TestDeadLettersOfSagas(t *testing.T) {
 		t.Fatalf("%d panics of a compensation", len(all))
 	}
 	for _, q := range all {
-		if q.GetDisposition() != rkcyv1.Disposition_DISPOSITION_COMPENSATING || q.GetTxn() != nil {
+		if q.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNFINISHED || q.GetTxn() != nil {
 			t.Errorf("a compensation that panics: %v", q)
 		}
 	}
@@ -115,37 +115,35 @@ func (e elsewhere) Route(concern, key string) (string, int32, error) {
 	return topic, partition, err
 }
 
-// A saga whose visit arrives at the wrong partition is undone, not abandoned.
-func TestMisplacedSagaIsUndone(t *testing.T) {
-	x := newTable(t)
-	coordinator := x.engines["beta"].engine.env.cfg.Router
-	x.engines["beta"].engine.env.cfg.Router = elsewhere{}
-	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append")
-	x.restAll()
-	wantCode(t, s, errcode.Internal)
-	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
-	x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING)
-	x.wantFree()
-	x.engines["beta"].engine.env.cfg.Router = coordinator
-
-	// A compensation that arrives at the wrong partition is routed again.
-	s = x.submitAs(request{saga: true}, "beta/k0 Append", "alpha/k0 Refuse <0")
-	x.work("beta")
-	x.work("alpha")
-	x.engines["beta"].engine.env.cfg.Router = elsewhere{}
-	x.work("beta")
-	x.engines["beta"].engine.env.cfg.Router = coordinator
-	if s.responses != 0 {
-		t.Fatalf("unexpected response: %v", s.response)
+// A step or a compensation that arrives at the wrong partition is routed again. The saga is neither undone nor
+// abandoned for that.
+func TestMisplacedSagaIsRoutedAgain(t *testing.T) {
+	for _, undoing := range []bool{false, true} {
+		x := newTable(t)
+		steps, want, paths := []string{"alpha/k0 Append", "beta/k0 Append"}, errcode.Code(0), 1
+		if undoing {
+			steps, want, paths = []string{"beta/k0 Append", "alpha/k0 Refuse <0"}, errcode.FailedPrecondition, 0
+		}
+		s := x.submitAs(request{saga: true}, steps...)
+		x.work("beta")
+		x.work("alpha")
+		cfg := &x.engines["beta"].engine.env.cfg
+		right := cfg.Router
+		cfg.Router = elsewhere{}
+		x.work("beta")
+		cfg.Router = right
+		if s.responses != 0 {
+			t.Fatalf("unexpected response: %v", s.response)
+		}
+		x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNFINISHED)
+		// Move the visit from the partition that the wrong router chose.
+		for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
+			r.Partition = 0
+			x.brokers.append([]record.Record{r})
+		}
+		x.restAll()
+		wantCode(t, s, want)
+		x.wantPaths(s, paths, "alpha/k0", "beta/k0")
+		x.wantFree()
 	}
-	x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
-	// Move the compensation from the partition that the wrong router chose.
-	for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
-		r.Partition = 0
-		x.brokers.append([]record.Record{r})
-	}
-	x.restAll()
-	wantCode(t, s, errcode.FailedPrecondition)
-	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
-	x.wantFree()
 }

@@ -86,7 +86,9 @@ func (d *decoder) decodeValue(m *message) error {
 		m.marker = k.Marker
 		_, err = protocol.IDFromBytes(k.Marker.GetTxnId())
 		return err
-	case *rkcyv1.ProcessRecord_Outcome, *rkcyv1.ProcessRecord_Barrier:
+	case *rkcyv1.ProcessRecord_Barrier:
+	case *rkcyv1.ProcessRecord_Outcome:
+		_, err = protocol.IDFromBytes(k.Outcome.GetResponse().GetTxnId())
 	case *rkcyv1.ProcessRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:

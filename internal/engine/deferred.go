@@ -34,9 +34,12 @@ func (d *dispatcher) deferMessage(m *message) {
 	deferred := &deferredMessage{p.nextSequence(), *m}
 	deferred.message.submission = nil
 	p.deferred = append(p.deferred, deferred)
-	p.state.Set(deferred.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{
-		Sequence: deferred.sequence, Offset: m.record.Offset, Key: m.record.Key, Value: m.record.Value,
-	}}})
+	p.saveDeferred(&rkcyv1.Deferred{Sequence: deferred.sequence, Offset: m.record.Offset, Key: m.record.Key, Value: m.record.Value})
+}
+
+func (p *partition) saveDeferred(r *rkcyv1.Deferred) {
+	key := statelog.NumberKey(statelog.KindDeferred, r.GetSequence())
+	p.state.Set(key, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: r}})
 }
 
 // restoreDeferred queues a message that a previous owner has deferred. Call it in the order of the state keys.

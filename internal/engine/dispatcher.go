@@ -201,7 +201,7 @@ func (d *dispatcher) apply(m *message) (done bool) {
 func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done bool) {
 	switch k := r.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Outcome:
-		return d.keys.complete(p, k.Outcome.GetKey(), k.Outcome.GetResponse())
+		return d.keys.receive(p, k.Outcome)
 	case *rkcyv1.ProcessRecord_Cancel:
 		d.executor.cancel(p, k.Cancel)
 	case *rkcyv1.ProcessRecord_Retry:

@@ -52,47 +52,45 @@ func TestRetryRunsAfterTransientFailure(t *testing.T) {
 		"cancelled": {func(x *table, s *simTxn) { x.cancel(s) }, errcode.Cancelled},
 		"deadline":  {func(x *table, _ *simTxn) { x.now = x.now.Add(2 * time.Minute) }, errcode.DeadlineExceeded},
 	} {
-		for _, saga := range []bool{false, true} {
-			for _, takeOver := range []bool{false, true} {
-				t.Run(fmt.Sprint(name, saga, takeOver), func(t *testing.T) {
-					x := newTable(t)
-					r := keyed
-					r.saga, r.timeout = saga, time.Minute
-					steps := []string{"alpha/k0 Append", "beta/k0 Append <0"}
-					first := x.submitAs(r, steps...)
-					x.work("alpha")
-					x.work("alpha")
-					repeat := x.submitAs(r, steps...)
-					x.work("alpha")
-					// The cancel or the deadline has to precede the visit to beta.
-					tp := x.hide("beta")
-					c.end(x, first)
-					x.show(tp)
-					x.restAll()
-					wantCode(t, first, c.want)
-					wantRepeat(t, repeat, first)
-					x.wantIdempotencyRecords(0)
-					if takeOver {
-						x.takeOver("alpha")
-						x.takeOver("beta")
-					}
-					again := x.submitAs(r, steps...)
-					x.restAll()
-					wantCode(t, again, 0)
-					x.wantPaths(first, 0, "alpha/k0", "beta/k0")
-					x.wantPaths(again, 1, "alpha/k0", "beta/k0")
-					x.forget()
-					x.wantFree()
-				})
-			}
+		for _, takeOver := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, takeOver), func(t *testing.T) {
+				x := newTable(t)
+				r := keyed
+				r.timeout = time.Minute
+				steps := []string{"alpha/k0 Append", "beta/k0 Append <0"}
+				first := x.submitAs(r, steps...)
+				x.work("alpha")
+				x.work("alpha")
+				repeat := x.submitAs(r, steps...)
+				x.work("alpha")
+				// The cancel or the deadline has to precede the visit to beta.
+				tp := x.hide("beta")
+				c.end(x, first)
+				x.show(tp)
+				x.restAll()
+				wantCode(t, first, c.want)
+				wantRepeat(t, repeat, first)
+				x.wantIdempotencyRecords(0)
+				if takeOver {
+					x.takeOver("alpha")
+					x.takeOver("beta")
+				}
+				again := x.submitAs(r, steps...)
+				x.restAll()
+				wantCode(t, again, 0)
+				x.wantPaths(first, 0, "alpha/k0", "beta/k0")
+				x.wantPaths(again, 1, "alpha/k0", "beta/k0")
+				x.forget()
+				x.wantFree()
+			})
 		}
 	}
 }
 
-// Steps without a compensation keep their effects when a saga fails. A retry must not repeat them,
-// even if the failure was transient.
-func TestRetryOfSagaWithKeptEffectsDoesNotRun(t *testing.T) {
+// The outcome of a saga that has kept or undone a step is final for its key, even if the failure was transient.
+func TestRetryOfSagaWithEffectsDoesNotRun(t *testing.T) {
 	for _, steps := range [][]string{
+		{"alpha/k0 Append", "beta/k0 Append <0"},
 		{"alpha/k0 Append noundo", "beta/k0 Append <0"},
 		{"alpha/k0 Append noundo", "alpha/k1 Append <0", "beta/k0 Append <1"},
 	} {
@@ -106,11 +104,15 @@ func TestRetryOfSagaWithKeptEffectsDoesNotRun(t *testing.T) {
 		x.cancel(first)
 		x.show(tp)
 		x.restAll()
+		kept := strings.Count(steps[0], "noundo")
+		if kept > 0 {
+			x.abandon(first)
+		}
 		wantCode(t, first, errcode.Cancelled)
 		repeat := x.submitAs(r, steps...)
 		x.restAll()
 		wantRepeat(t, repeat, first)
-		x.wantPaths(first, 1, "alpha/k0")
+		x.wantPaths(first, kept, "alpha/k0")
 		x.wantPaths(repeat, 0, "alpha/k0", "alpha/k1", "beta/k0")
 		x.forget()
 		x.wantFree()

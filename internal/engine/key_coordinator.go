@@ -269,27 +269,43 @@ func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Respon
 }
 
 // sendOutcome reports the outcome of a transaction to the coordinator partition of its idempotency
-// key, if it has a key.
-func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) {
+// key, if it has a key. It returns true if that takes a message.
+func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) (sent bool) {
 	coordinator := t.GetIdempotency().GetCoordinator()
 	if coordinator == nil {
-		return
+		return false
 	}
 	key := t.GetIdempotency().GetKey()
 	r.ReadEpoch = k.out.readEpoch
 	if p := k.env.partitions[tpOf(coordinator)]; p != nil && k.complete(p, key, r) {
-		return
+		return false
 	}
-	o := &rkcyv1.Outcome{Key: key, Response: r}
-	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: o}})
+	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), outcomeRecord(key, r))
+	return true
+}
+
+func outcomeRecord(key string, r *rkcyv1.Response) *rkcyv1.ProcessRecord {
+	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: key, Response: r}}}
+}
+
+// receive is like complete for an outcome that has arrived as a message. It also ends the Pending record that
+// has held the outcome meanwhile.
+func (k *keyCoordinator) receive(p *partition, o *rkcyv1.Outcome) bool {
+	r := o.GetResponse()
+	pending := isPendingOutcome(p.keys.running.Of(o.GetKey(), r.GetTxnId()), r)
+	done := k.complete(p, o.GetKey(), r)
+	if done && pending {
+		k.out.endPending(p, r.GetTxnId())
+	}
+	return done
 }
 
 // complete records how a transaction ended, and responds to the retries that wait for it. It returns
 // false if the batch has filled up first; the remaining retries stay in the record.
 func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Response) bool {
 	running := p.keys.running
-	rec := running.Find(key)
-	if rec == nil || !bytes.Equal(rec.GetTxnId(), response.GetTxnId()) {
+	rec := running.Of(key, response.GetTxnId())
+	if rec == nil {
 		return true // a read-only transaction can run twice; only its first outcome is recorded
 	}
 	p.touched = true
@@ -308,12 +324,8 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		running.End(rec.GetKey())
 		return true
 	}
-	if mayBeLarge(response) && proto.Size(response) > maxOutcomeBytes {
-		done.Outcome = &rkcyv1.Response{TxnId: rec.GetTxnId(), Submitter: response.GetSubmitter(), Error: txn.Errorf(errcode.FailedPrecondition,
-			"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).
-			With(errdetail.Outcome, errdetail.OutcomeKept).ToProto()}
-	}
-	if response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
+	done.Outcome = storedOutcome(response)
+	if isStuck(response) {
 		running.Replace(done) // keep the record mutable, because a retried saga reports a second outcome
 		return true
 	}
@@ -357,6 +369,20 @@ func (k *keyCoordinator) finishBlock(p *partition) {
 	if !k.env.cfg.keyBoundsOff {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
 	}
+}
+
+func isStuck(r *rkcyv1.Response) bool {
+	return r.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck
+}
+
+// storedOutcome returns the response that later retries get instead of r. It is r itself unless that is too large.
+func storedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
+	if !mayBeLarge(r) || proto.Size(r) <= maxOutcomeBytes {
+		return r
+	}
+	return &rkcyv1.Response{TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: txn.Errorf(errcode.FailedPrecondition,
+		"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).
+		With(errdetail.Outcome, errdetail.OutcomeKept).ToProto()}
 }
 
 // mayBeLarge reports whether r could exceed maxOutcomeBytes. It is cheaper than proto.Size.

@@ -3,6 +3,7 @@ package engine
 import (
 	"encoding/binary"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
@@ -13,7 +14,7 @@ import (
 // lock or the log. The engine writes the transaction's next visit to the storage topic as a Pending record, in
 // the same read epoch as the transaction's last change, and writes a tombstone when the transaction ends. A
 // recovery from the database can therefore resume the transaction, whichever cut the database has reached. A
-// saga that runs to its end without waiting writes neither record. See docs/design/pending.md.
+// saga that runs to its end without waiting needs neither record, except for saveOutcome. See docs/design/pending.md.
 
 // suspend adds a timer for a visit. The caller sets the fields that say when it resumes.
 func (o *output) suspend(p *partition, t *timers.Timer) {
@@ -40,6 +41,20 @@ func (o *output) savePending(p *partition, next *rkcyv1.SuspendedVisit) {
 	t := next.GetVisit().GetTxn()
 	t.Pending = true
 	o.emitPending(p, &rkcyv1.Pending{TxnId: t.GetId(), Next: next})
+}
+
+// isPendingOutcome reports whether a Pending record must hold the response r while that is sent to the coordinator
+// partition, whose running record is rec or nil. Cuts do not wait for such a response, so a cut could otherwise have the
+// changes of a transaction, but no trace of its idempotency key.
+func isPendingOutcome(rec *rkcyv1.IdempotencyRecord, r *rkcyv1.Response) bool {
+	return !idempotency.IsAwaited(rec) && !protocol.MayRunAgain(r.GetError()) && !isStuck(r)
+}
+
+// saveOutcome writes the Pending record of a transaction that has ended. The coordinator partition of its idempotency
+// key writes the tombstone, together with the completed idempotency record.
+func (o *output) saveOutcome(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
+	t := &rkcyv1.Transaction{Id: v.GetTxn().GetId(), Idempotency: v.GetTxn().GetIdempotency(), Accepted: true}
+	o.savePending(p, &rkcyv1.SuspendedVisit{Visit: &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1}, Outcome: storedOutcome(r)})
 }
 
 // endPending writes the tombstone of a transaction.

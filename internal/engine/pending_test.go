@@ -28,19 +28,23 @@ func (db *simDatabase) storePending(p *rkcyv1.Pending) {
 	}
 }
 
-// recordCut records the database's pending transactions for checkPending. It fails unless the database
-// has the idempotency records of exactly those transactions whose changes it has.
+// recordCut records the database's pending transactions for checkPending. It fails if the database has changes of a
+// keyed transaction, but a recovery would not know its key. For a transaction whose caller waits, the database must
+// have the idempotency record exactly if it has the changes.
 func (ch *simChecker) recordCut() {
 	db := &ch.sim.database
-	ch.cuts = append(ch.cuts, simCut{db.writer.readEpoch, maps.Clone(db.pending)})
+	cut := db.writer.readEpoch
+	ch.cuts = append(ch.cuts, simCut{cut, maps.Clone(db.pending)})
 	for _, x := range ch.sim.edge.keyed {
-		if !x.wrote || x.accepted || !x.notBefore.IsZero() || ch.sim.idempotency.customWindow != 0 {
+		if !x.wrote && len(x.parts) == 0 || ch.sim.idempotency.customWindow != 0 {
 			continue
 		}
 		found, err := ch.sim.idempotency.table.Load([]string{x.key}, time.Time{})
 		ch.sim.must(err)
-		if has := bytes.Equal(found[x.key].GetTxnId(), x.id[:]); has != (x.readEpoch < db.writer.readEpoch) {
-			ch.sim.fail("%v is in read epoch %d, and the database is at %d; has its idempotency record: %v", x.id, x.readEpoch, db.writer.readEpoch, has)
+		has := bytes.Equal(found[x.key].GetTxnId(), x.id[:])
+		changed := x.wrote && x.readEpoch < cut || len(x.parts) > 0 && x.parts[0].readEpoch < cut
+		if has && !changed || changed && !has && (db.pending[x.id] == nil || !x.saga && !x.accepted && x.notBefore.IsZero()) {
+			ch.sim.fail("the database at read epoch %d has changes of %v: %v; has its idempotency record: %v", cut, x.id, changed, has)
 		}
 	}
 }
@@ -52,7 +56,7 @@ func (ch *simChecker) checkPending() (errs []error) {
 	for _, cut := range ch.cuts {
 		for _, x := range ch.sim.edge.order {
 			next, has := cut.pending[x.id], func(p *simPart) bool { return p.readEpoch < cut.readEpoch }
-			if next != nil && x.wrote && x.readEpoch < cut.readEpoch {
+			if next != nil && next.GetOutcome() == nil && x.wrote && x.readEpoch < cut.readEpoch {
 				report("the cut at read epoch %d has the changes of %v, and would run it again", cut.readEpoch, x.id)
 			}
 			if next == nil && slices.ContainsFunc(x.parts, has) && slices.ContainsFunc(x.parts, func(p *simPart) bool { return !has(p) }) {

@@ -205,7 +205,8 @@ func (p *partition) awaited() iter.Seq[awaitedAttempt] {
 		}
 		for rec := range p.keys.running.AllAwaited() {
 			var a awaitedAttempt
-			if copy(a.id[:], rec.GetTxnId()); !rec.GetSaga() && !yield(a) {
+			copy(a.id[:], rec.GetTxnId())
+			if !yield(a) {
 				return
 			}
 		}

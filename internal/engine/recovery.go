@@ -35,7 +35,8 @@ type Recovery struct {
 }
 
 // Records returns the first records of the state partitions, in order. Each pending transaction
-// becomes a timer. Records returns an error if one of them cannot be resumed.
+// becomes a timer or, if it has ended, a message to the coordinator partition of its idempotency key. Records
+// returns an error if one of them cannot be resumed.
 func (r Recovery) Records() (records []record.Record, err error) {
 	parts := map[record.TopicPartition]*partition{}
 	get := func(c *Concern, i int32) *partition {
@@ -49,20 +50,32 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	for i := range coordinator.Partitions {
 		get(coordinator, i).state.Set(statelog.KeyIdempotencyBounds, boundsRecord(r.Bounds))
 	}
+	// begin restores the running idempotency record of a transaction, and returns its coordinator partition.
+	begin := func(rec *rkcyv1.IdempotencyRecord) *partition {
+		p := get(coordinator, coordinator.Partitioner.Partition(protocol.CoordinatorKey(rec.GetKey()), coordinator.Partitions))
+		if p.keys.running.Find(rec.GetKey()) == nil {
+			p.keys.running.Begin(rec, idempotency.DigestOf(rec.GetKey()))
+		}
+		return p
+	}
 	for _, s := range r.Pending {
+		if outcome := proto.CloneOf(s.GetOutcome()); outcome != nil {
+			outcome.ReadEpoch, outcome.Commits = 0, nil // they belong to the old log
+			rec := runningRecord(s.GetVisit())
+			p := begin(rec)
+			p.saveDeferred(&rkcyv1.Deferred{Sequence: p.nextSequence(), Value: marshal(outcomeRecord(rec.GetKey(), outcome))})
+			continue
+		}
 		v, err := r.resumed(s.GetVisit())
 		if err != nil {
 			return nil, fmt.Errorf("pending transaction %x: %w", s.GetVisit().GetTxn().GetId(), err)
 		}
 		if key := v.GetTxn().GetIdempotency(); key != nil {
-			p := get(coordinator, coordinator.Partitioner.Partition(protocol.CoordinatorKey(key.GetKey()), coordinator.Partitions))
-			if key.Coordinator = p.self; p.keys.running.Find(key.GetKey()) == nil {
-				rec := runningRecord(v)
-				if s.GetStuck() {
-					rec.Outcome = protocol.Stuck(v, txn.Errorf(errcode.Unavailable, "the cause was lost in a recovery"))
-				}
-				p.keys.running.Begin(rec, idempotency.DigestOf(key.GetKey()))
+			rec := runningRecord(v)
+			if s.GetStuck() {
+				rec.Outcome = protocol.Stuck(v, txn.Errorf(errcode.Unavailable, "the cause was lost in a recovery"))
 			}
+			key.Coordinator = begin(rec).self
 		}
 		name, key := protocol.Instance(v)
 		c := r.Concerns[name]

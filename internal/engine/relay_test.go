@@ -111,7 +111,7 @@ func TestMessagesThatDependOnLogOrderAreNotRelayed(t *testing.T) {
 	r.relay(nil, []uint64{2}, r.message(1, 2, &rkcyv1.ProcessRecord{}))
 	r.engine.env.parentNames["alpha"] = true
 	r.relay(nil, []uint64{2}, r.marker(1, 2))
-	r.relay([]uint64{2}, nil, r.message(1, 2, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}}))
+	r.relay([]uint64{2}, nil, r.message(1, 2, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k", Response: &rkcyv1.Response{TxnId: make([]byte, 16)}}}}))
 	r.wantMarkers(1)
 }
 

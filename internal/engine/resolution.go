@@ -34,19 +34,22 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool, viaLog ...record.TopicP
 // end ends the transaction of a visit to p, whose locks have been released, with a response.
 func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	p.touched = true
-	if v.GetTxn().GetPending() {
+	switch sent := x.respond(v, r); {
+	case sent && isPendingOutcome(runningRecord(v), r) && !x.env.cfg.outcomesOff:
+		x.out.saveOutcome(p, v, r)
+	case v.GetTxn().GetPending():
 		x.out.endPending(p, v.GetTxn().GetId())
 	}
-	x.respond(v, r)
 }
 
-// respond sends the response of a transaction to its submitter, and to the coordinator of its idempotency key.
-func (x *executor) respond(v *rkcyv1.Visit, r *rkcyv1.Response) {
+// respond sends the response of a transaction to its submitter, and to the coordinator of its idempotency key. It
+// reports whether the latter takes a message.
+func (x *executor) respond(v *rkcyv1.Visit, r *rkcyv1.Response) (sent bool) {
 	x.out.origin.Follow(v)
 	x.sagas.resendMarkers(v)
 	x.env.stats.countEnd(r)
 	x.out.respond(v, r)
-	x.keys.sendOutcome(v.GetTxn(), r)
+	return x.keys.sendOutcome(v.GetTxn(), r)
 }
 
 // resolveLocks applies a marker: it commits or discards the write intents of one attempt in a partition,
@@ -67,7 +70,8 @@ func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
 	})
 }
 
-// reject aborts the transaction of a visit to p. A saga first undoes its completed steps.
+// reject aborts the transaction of a visit to p. A saga first undoes its completed steps, or halts if it cannot undo
+// all of them.
 func (x *executor) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	p.touched = true
 	if protocol.Undoing(v) {
@@ -75,11 +79,11 @@ func (x *executor) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 		return
 	}
 	x.release(v, false)
-	if protocol.Interrupt(v); protocol.NeedsUndo(v) {
-		x.sagas.undo(p, v, err)
+	if protocol.IsIrreversible(v) {
+		x.sagas.halt(p, v, err)
 		return
 	}
-	x.abort(p, v, protocol.Failure(v, protocol.AtStep(v, err)))
+	x.sagas.rollBack(p, v, err)
 }
 
 // abort ends a transaction that has failed, and whose locks have been released.
@@ -89,14 +93,14 @@ func (x *executor) abort(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 }
 
 // rejectInvalid aborts the transaction of a visit that failed validation, using the fields that are still readable.
-// Without the abort, its locks would never be released. A saga is undone if its visit is well-formed.
+// Without the abort, its locks would never be released. A saga continues if its visit is well-formed.
 func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	if _, err := protocol.IDFromBytes(v.GetTxn().GetId()); err != nil {
 		return
 	}
 	p.touched = true
 	if protocol.HasEffects(v) && protocol.CheckVisit(v) == nil {
-		x.sagas.rejectMisrouted(p, v, txn.Errorf(errcode.Internal, "invalid visit: %w", cause))
+		x.sagas.reroute(p, v, txn.Errorf(errcode.Internal, "invalid visit: %w", cause))
 		return
 	}
 	v.Participants = slices.DeleteFunc(v.GetParticipants(), func(at *rkcyv1.Participant) bool {
@@ -113,22 +117,15 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 	x.abort(p, v, protocol.Failure(v, err))
 }
 
-// rejectUnroutable aborts the transaction of a visit for which the router has no partition.
+// rejectUnroutable handles a visit for which the router has no partition.
 func (x *executor) rejectUnroutable(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	if !protocol.Undoing(v) {
-		x.reject(p, v, err)
-		return
-	}
-	if home := protocol.Home(v.GetTxn(), x.env.cfg.Router); protocol.Unit(v).GetFunction() != "" && !protocol.SameInstance(home, v.GetTarget()) {
+	home := protocol.Home(v.GetTxn(), x.env.cfg.Router)
+	if protocol.Undoing(v) && protocol.Unit(v).GetFunction() != "" && !protocol.SameInstance(home, v.GetTarget()) {
 		x.release(v, false) // a function can start anywhere
 		next := protocol.Restart(v)
 		next.Target = home
 		x.forward(p, next)
 		return
 	}
-	// The compensation has no partition in which to wait for a retry, so report the saga as stuck.
-	x.env.cfg.Logger.Error("a saga cannot be undone", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "error", err)
-	x.release(v, false)
-	x.out.savePending(p, &rkcyv1.SuspendedVisit{Visit: protocol.Restart(v), Stuck: true})
-	x.respond(v, protocol.Stuck(v, err))
+	x.sagas.retryOrReject(p, v, err)
 }

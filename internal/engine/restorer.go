@@ -260,7 +260,7 @@ func (x *executor) restoreVisit(p *partition, stateKey string, s *rkcyv1.Suspend
 		}
 		// Check at once whether an awaited instance has changed, and whether this version of the program can replay
 		// a saga that is stuck.
-		if t.Awaits() || t.Stuck && err == nil && !protocol.Undoing(t.Visit) {
+		if t.Awaits() || t.Stuck && err == nil && !protocol.Undoing(t.Visit) && !protocol.IsHalted(t.Visit) {
 			t.Stuck, t.DueMs = false, 1
 		}
 		p.timers.Restore(t)

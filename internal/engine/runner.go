@@ -84,6 +84,11 @@ func (r *runner) run(v *rkcyv1.Visit, e *entry, c *Command, s *rkcyv1.Step) (ind
 	if err := set.checkPrecondition(v, s, e.committed, &p); err != nil {
 		return nil, err
 	}
+	if v.GetSaga() != nil {
+		if c, abort = set.builtInUndo(v, c, s, e.committed); abort != nil {
+			return nil, abort
+		}
+	}
 	r.started()
 	e.returnedBy = nil
 	var out effect

@@ -66,6 +66,8 @@ func (d *sagaDriver) replay(p *partition, v *rkcyv1.Visit) {
 		x.rejectPanicked(p, v, call, out)
 	case function.Invalid:
 		x.rejectUnlessOutdated(p, v, out.Err)
+	case function.Failed:
+		d.rollBack(p, v, out.Err)
 	default:
 		x.reject(p, v, out.Err)
 	}
@@ -90,26 +92,27 @@ func (d *sagaDriver) endStep(p *partition, v *rkcyv1.Visit, result *rkcyv1.StepR
 	x := d.executor
 	p.touched = true
 	if protocol.Undoing(v) {
-		if protocol.EndUndo(v) {
-			x.forward(p, v)
-		} else {
-			x.end(p, v, protocol.Compensated(v))
-		}
+		accept(v, d.env.nowMs) // the function may continue
+		d.undoNext(p, v, protocol.EndUndo(v))
 		return
 	}
 	if protocol.IsWaiting(v) {
 		result.TimeMs = d.env.nowMs
 		startAt(v, d.env.nowMs)
 	}
-	if protocol.EndStep(v, result); protocol.Unit(v) == nil {
+	accept(v, d.env.nowMs)
+	protocol.EndStep(v, result)
+	switch {
+	case p.cancels.applies(v, d.env.nowMs): // the cancel request has arrived during an external call
+		x.reject(p, v, errCancelled(v))
+	case protocol.Unit(v) == nil:
 		d.replay(p, v)
-	} else {
+	default:
 		x.forward(p, v)
 	}
 }
 
-// beginWait starts the sleep of a saga, or its wait for an instance. From then on, the saga is accepted work: its
-// caller cannot be expected to outlast the wait, so an outage must not make it fail.
+// beginWait starts the sleep of a saga, or its wait for an instance. From then on, the saga is accepted work.
 func (d *sagaDriver) beginWait(p *partition, v *rkcyv1.Visit) {
 	if limit := d.env.cfg.waitingBytes; p.timers.Bytes() > limit {
 		d.executor.shed(p, v, "more than %d MiB of transactions are waiting for external calls or timers, which is the limit of a partition; try again later", limit>>20)
@@ -161,15 +164,61 @@ func isUnchanged(p *partition, t *timers.Timer) bool {
 	return version == step.GetResult().GetVersion() && bytes.Equal(value, step.GetResult().GetValue())
 }
 
-// undo starts the compensations of a saga that has failed.
-func (d *sagaDriver) undo(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+// rollBack fails a saga that holds no locks, and undoes those of its steps that have a compensation. If it has others,
+// only its function or an operator may decide that.
+func (d *sagaDriver) rollBack(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	protocol.Interrupt(v)
+	if !protocol.NeedsUndo(v) {
+		d.executor.abort(p, v, protocol.Failure(v, protocol.AtStep(v, err)))
+		return
+	}
+	p.touched = true
 	d.env.stats.Undone++
 	protocol.BeginUndo(v, err)
 	d.executor.forward(p, v)
 }
 
-// retry schedules the next try of a compensation that was rejected or of a replay that has failed, or leaves the
-// saga to an operator. Failures due to an unavailable database are not counted.
+// undoNext continues a saga after one of its compensations, or ends it if more is false.
+func (d *sagaDriver) undoNext(p *partition, v *rkcyv1.Visit, more bool) {
+	if more {
+		d.executor.forward(p, v)
+	} else {
+		d.executor.end(p, v, protocol.Compensated(v))
+	}
+}
+
+// halt leaves a saga to an operator, because it has failed after a step that cannot be undone. Undoing only the other
+// steps could refund a debit and keep its credit. The saga must hold no locks.
+func (d *sagaDriver) halt(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	next := protocol.Restart(v)
+	cause := *protocol.AtStep(v, err)
+	cause.Message += "; the saga has a step that cannot be undone"
+	next.Saga.Halted, next.Saga.Cause = err.Code, cause.ToProto().GetMessage() // truncated
+	d.markStuck(p, next, &cause)
+}
+
+// markStuck suspends a saga until an operator retries it, and tells its caller.
+func (d *sagaDriver) markStuck(p *partition, v *rkcyv1.Visit, cause *txn.Error) {
+	d.env.stats.Stuck++
+	d.env.cfg.Logger.Error("a saga is stuck", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "function", v.GetTxn().GetCall().GetFunction(),
+		"compensating", protocol.Undoing(v), "error", cause)
+	d.out.suspend(p, &timers.Timer{Visit: v, Stuck: true})
+	d.executor.respond(v, protocol.Stuck(v, cause))
+}
+
+// retryOrReject handles a failure of the platform that is unlikely to end soon, such as an unreadable row. That is no
+// reason to undo a saga with effects, which tries again and is then stuck. Any other transaction is rejected.
+func (d *sagaDriver) retryOrReject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	if !protocol.HasEffects(v) {
+		d.executor.reject(p, v, err)
+		return
+	}
+	p.touched = true
+	d.retry(p, v, err)
+}
+
+// retry schedules the next try of a compensation, a replay or a step that cannot run, or leaves the saga to an
+// operator. Failures due to an unavailable database are not counted.
 func (d *sagaDriver) retry(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	d.executor.release(v, false)
 	next := protocol.Restart(v)
@@ -187,37 +236,51 @@ func (d *sagaDriver) retry(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 		d.out.suspend(p, &timers.Timer{Visit: next, DueMs: d.env.nowMs + pause})
 		return
 	}
-	d.env.stats.Stuck++
-	d.env.cfg.Logger.Error("a saga is stuck", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "function", v.GetTxn().GetCall().GetFunction(),
-		"compensating", protocol.Undoing(v), "error", err)
-	d.out.suspend(p, &timers.Timer{Visit: next, Stuck: true})
-	d.executor.respond(next, protocol.Stuck(next, err))
+	d.markStuck(p, next, err)
 }
 
-// retryStuck resumes a stuck saga at an operator's request.
+// retryStuck resumes or abandons a stuck saga at an operator's request.
 func (d *sagaDriver) retryStuck(p *partition, r *rkcyv1.Retry) {
 	for _, t := range p.timers.Of(txn.ID(r.GetTxnId())) {
-		if !t.Stuck {
-			continue
+		switch {
+		case !t.Stuck:
+		case r.GetAbandonAttempt() == 0:
+			// Save the timer even though it is already due. If its instance must be loaded first, the
+			// timer cannot fire in this batch, and so must survive a takeover.
+			p.timers.Remove(t)
+			t.Visit.Tries, t.Stuck, t.DueMs = 0, false, d.env.nowMs
+			if s := t.Visit.GetSaga(); s != nil {
+				s.Resumed, s.Halted = s.GetResumed() || s.GetHalted() != 0, 0
+			}
+			p.timers.Add(t)
+			d.executor.fireTimers(p)
+		case r.GetAbandonAttempt() == t.Visit.GetAttempt() && t.Err == nil:
+			p.timers.Remove(t)
+			d.abandon(p, t.Visit)
 		}
-		// Save the timer even though it is already due. If its instance must be loaded first, the
-		// timer cannot fire in this batch, and so must survive a takeover.
-		p.timers.Remove(t)
-		t.Visit.Tries, t.Stuck, t.DueMs = 0, false, d.env.nowMs
-		p.timers.Add(t)
-		d.executor.fireTimers(p)
 	}
 }
 
-// rejectMisrouted handles a well-formed visit of a saga that cannot run in this partition. A forward visit is
-// rejected, which undoes the saga. A compensation is routed again, up to sagaTries times.
-func (d *sagaDriver) rejectMisrouted(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	if !protocol.Undoing(v) {
-		d.executor.reject(p, v, err)
-	} else if v.Tries++; v.GetTries() < sagaTries {
+// abandon undoes as much as possible of a stuck saga.
+func (d *sagaDriver) abandon(p *partition, v *rkcyv1.Visit) {
+	if protocol.Undoing(v) {
+		d.undoNext(p, v, protocol.SkipUndo(v))
+		return
+	}
+	if s := v.GetSaga(); s != nil {
+		s.Halted = 0
+	}
+	d.rollBack(p, v, txn.Errorf(errcode.Cancelled, "the saga was stuck, and an operator has abandoned it"))
+}
+
+// reroute handles a well-formed visit of a saga that has arrived at the wrong partition. It is routed again, up to
+// sagaTries times.
+func (d *sagaDriver) reroute(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	v.Tries++
+	if v.GetTries() < sagaTries {
 		d.executor.forward(p, v)
 	} else {
-		d.executor.rejectUnroutable(p, v, err)
+		d.retry(p, v, err)
 	}
 }
 

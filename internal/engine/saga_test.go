@@ -228,11 +228,12 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 					x.now = x.now.Add(2 * time.Minute)
 				}
 				x.restAll()
-				if undoing {
+				ended := !undoing && name == "cancel" // a deadline does not end a saga that has effects
+				if !ended {
 					code = errcode.FailedPrecondition
 				}
 				wantSaga(t, saga, code, errdetail.SagaCompensated)
-				if m := saga.last.GetError().GetMessage(); strings.Contains(m, "nothing took effect") || !undoing && !strings.Contains(m, "its earlier steps were undone") {
+				if m := saga.last.GetError().GetMessage(); strings.Contains(m, "nothing took effect") || ended && !strings.Contains(m, "its earlier steps were undone") {
 					t.Errorf("unexpected error message %q", m)
 				}
 				wantCode(t, front, 0)
@@ -392,21 +393,21 @@ func TestRetrySurvivesATakeover(t *testing.T) {
 	x.wantFree()
 }
 
-// If a later step names an unknown Concern, the earlier steps are undone.
-func TestUnroutableStepUndoesEarlierSteps(t *testing.T) {
-	for _, saga := range []bool{false, true} {
-		x := newTable(t)
-		x.noRoute = "gamma"
-		s := x.submitAs(request{saga: saga}, "alpha/k0 Append", "gamma/k0 Append <0")
-		x.restAll()
-		detail := ""
-		if saga {
-			detail = errdetail.SagaCompensated
-		}
-		wantSaga(t, s, errcode.Unimplemented, detail)
-		x.wantPaths(s, 0, "alpha/k0")
-		x.wantFree()
-	}
+// If a later step names an unknown Concern, a transaction aborts. A saga waits for a platform that has the Concern.
+func TestUnroutableStep(t *testing.T) {
+	x := newTable(t)
+	x.noRoute = "beta"
+	isolated := x.submitAs(request{}, "alpha/k0 Append", "beta/k0 Append <0")
+	saga := x.submitAs(request{saga: true}, "alpha/k1 Append", "beta/k1 Append <0")
+	x.restAll()
+	wantSaga(t, isolated, errcode.Unimplemented, "")
+	x.wantPaths(isolated, 0, "alpha/k0")
+	wantSaga(t, saga, errcode.Unimplemented, errdetail.SagaStuck)
+	x.noRoute = ""
+	x.resume(saga)
+	wantSaga(t, saga, 0, "")
+	x.wantPaths(saga, 1, "alpha/k1", "beta/k1")
+	x.wantFree()
 }
 
 // A duplicate of a saga's read-only last visit causes no second response, even on the next owner.
@@ -483,7 +484,9 @@ func TestLargeSagaIsUndone(t *testing.T) {
 	}
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Large noundo", "alpha/k1 Append", "alpha/k1 Large noundo", "beta/k0 Refuse <0")
 	x.restAll()
-	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaCompensated) // the last step's error does not fit
+	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaStuck) // the last step's error does not fit
+	x.abandon(s)
+	wantSaga(t, s, errcode.Cancelled, errdetail.SagaCompensated)
 	if step := s.response.GetError().GetDetails()[errdetail.Step]; step != "5" {
 		t.Errorf("the saga failed at step %s, want 5", step)
 	}

@@ -41,9 +41,12 @@ func (ch *simChecker) check() error {
 	}
 	if len(errs) == 0 {
 		errs = slices.Concat(ch.checkSequences(), ch.checkKeys(), ch.checkAccepted(), ch.checkPending())
-		if ch.sim.programs != nil {
+		switch {
+		case ch.sim.programs != nil:
 			errs = append(errs, ch.sim.programs.check())
-		} else {
+		case ch.sim.ledger != nil:
+			errs = append(errs, ch.sim.ledger.check())
+		default:
 			errs = slices.Concat(errs, ch.checkSagas(), ch.checkSeen(), ch.checkPayments())
 		}
 	}
@@ -59,7 +62,7 @@ func (ch *simChecker) check() error {
 			}
 		}
 	}
-	if errs = append(errs, ch.checkParents()...); len(errs) > 0 || ch.sim.programs != nil {
+	if errs = append(errs, ch.checkParents()...); len(errs) > 0 || ch.sim.programs != nil || ch.sim.ledger != nil {
 		return errors.Join(errs...)
 	}
 	if _, err := ch.serialize(true); err != nil {

@@ -134,7 +134,7 @@ func (s *sim) setClocks(limit time.Duration) {
 }
 
 // skipIdleTime advances the clock to the next timer if that is far in the future, which happens
-// when a skewed clock has scheduled it.
+// when a skewed clock has scheduled it. It ignores the retries that poll for the outcome of such a timer.
 func (s *sim) skipIdleTime() {
 	if s.env.maxSkew == 0 || s.clock%20 != 0 {
 		return
@@ -142,8 +142,10 @@ func (s *sim) skipIdleTime() {
 	next := int64(never)
 	for _, w := range s.cluster.workers {
 		for _, p := range w.engine.env.sorted {
-			if p.timers.Next() != nil {
-				next = min(next, p.timers.Next().DueMs)
+			for t := range p.timers.All() {
+				if polls := t.Visit.GetCheckIdempotency() && t.DueMs <= s.now.Add(time.Minute).UnixMilli(); !t.Stuck && !polls {
+					next = min(next, t.DueMs)
+				}
 			}
 		}
 	}

@@ -552,13 +552,19 @@ func (s *modelSaga) checkWait(i int, ready func([]byte) bool) bool {
 func (s *modelSaga) checkUndo(i int, call *rkcyv1.Step, failed bool) {
 	result := s.steps[i].GetResult()
 	succeeded := result != nil && result.GetError() == nil
-	want := failed && call.GetCompensation() != "" && (succeeded || result.GetUncertain())
+	want := call.GetCompensation() != "" && (failed && succeeded || result.GetUncertain())
 	if result.GetUndone() != want {
 		s.report(i, "was undone: %v, want %v", !want, want)
 	}
 	if call.GetCommand() == "Pay" {
-		p := s.programs.sim.provider.payments[fmt.Sprintf("%v.%d", s.tx.id, i+1)]
-		if paid := p != nil && p.paid && !p.refunded; paid != (succeeded && !failed) && (failed || !result.GetUncertain()) {
+		var p *simPayment
+		n := len(slices.DeleteFunc(slices.Clone(s.calls[:i+1]), func(c *rkcyv1.Step) bool { return c.GetCommand() != "Pay" }))
+		for key, made := range s.programs.sim.provider.payments {
+			if made.by == s.tx.id && strings.HasSuffix(key, fmt.Sprint(".Pay.", n)) {
+				p = made
+			}
+		}
+		if paid := p != nil && p.paid && !p.refunded; paid != (succeeded && !failed) {
 			s.report(i, "has the result %v, but the payment is %+v", result, p)
 		}
 		return

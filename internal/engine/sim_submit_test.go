@@ -24,6 +24,10 @@ func (ed *simEdge) submit() {
 	for i := range x.id {
 		x.id[i] = byte(ed.sim.rng.Uint32())
 	}
+	if l := ed.sim.ledger; l != nil {
+		ed.send(x, l.invent(x), ed.sim.functions)
+		return
+	}
 	if p := ed.sim.programs; p != nil {
 		ed.send(x, p.invent(x), p.versions[p.version()])
 		return
@@ -92,6 +96,7 @@ func (ed *simEdge) invent(x *simTxn) {
 	}
 	if x.saga && ed.sim.rng.IntN(6) == 0 {
 		ed.reluctant[x.id] = errcode.FailedPrecondition
+		x.steps = append(x.steps, txn.Step{Concern: x.steps[0].Concern, Key: x.steps[0].Key, Command: "Refuse"})
 		if ed.sim.rng.IntN(3) == 0 {
 			ed.reluctant[x.id] = errcode.Unavailable
 		}
@@ -127,6 +132,9 @@ func (ed *simEdge) send(x *simTxn, call txn.Step, functions function.Set) {
 	}
 	if ed.sim.programs != nil && ed.sim.rng.IntN(4) > 0 { // programs make many calls on few instances
 		timeout = time.Minute
+	}
+	if ed.sim.ledger != nil && ed.sim.rng.IntN(2) == 0 { // the deadline is to pass between two steps
+		timeout /= 10
 	}
 	t, err := protocol.NewTransaction(x.id, call, ed.now(), ed.now().Add(timeout))
 	ed.sim.must(err)

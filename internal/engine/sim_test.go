@@ -17,6 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -53,7 +54,8 @@ func TestMain(m *testing.M) {
 // sim_journal_test.go models journals and takeovers, and sim_check_test.go has the final checks.
 //
 // The instances are lists. Transactions append their id to some lists, and read, create and delete
-// others, so every state of an instance is unique. sim_program_test.go has a second workload, of random programs.
+// others, so every state of an instance is unique. sim_program_test.go has a second workload, of random programs,
+// and sim_ledger_test.go a third, of sagas that move money.
 
 // unappend returns the compensation of Append. sim.rejectUndo can make it fail.
 func (s *sim) unappend() concern.Command {
@@ -125,6 +127,8 @@ type sim struct {
 	lethal      simLethal
 	// programs is nil unless the workload consists of random programs.
 	programs *simPrograms
+	// ledger is nil unless the workload consists of sagas that move money.
+	ledger *simLedger
 }
 
 // simEdge generates the workload and receives the responses.
@@ -552,6 +556,10 @@ func (ch *simChecker) remember(r record.Record) {
 		ch.sim.programs.remember(at, c)
 		return
 	}
+	if ch.sim.ledger != nil {
+		ch.sim.ledger.remember(at, c)
+		return
+	}
 	ch.checkExtras(at, c)
 	st := state{by: txn.ID(c.GetTxnId())}
 	if c.GetAfter().GetVersion() > 0 {
@@ -820,6 +828,7 @@ func (s *sim) run(events int) {
 	// as unavailable would be retried forever.
 	maps.DeleteFunc(s.edge.reluctant, func(id txn.ID, code errcode.Code) bool { return code == errcode.Unavailable || id[15]%2 == 0 })
 	s.rest()
+	s.ledger.checkConserved()
 	clear(s.edge.reluctant)
 	for s.rest(); s.edge.retryStuck(); s.rest() {
 	}
@@ -867,13 +876,19 @@ func (s *sim) rest() {
 	}
 }
 
-// retryStuck requests a retry of every stuck saga, and reports whether there was one.
+// retryStuck requests a retry of every stuck saga, and reports whether there was one. It abandons the sagas that
+// keep halting, or whose built-in compensation keeps failing.
 func (ed *simEdge) retryStuck() bool {
 	var stuck []txn.ID
+	hopeless := map[txn.ID]uint32{}
 	for _, w := range ed.sim.cluster.workers {
 		for _, p := range w.engine.env.sorted {
 			for at := range p.timers.All() {
-				stuck = append(stuck, txn.ID(at.Visit.GetTxn().GetId()))
+				id := txn.ID(at.Visit.GetTxn().GetId())
+				stuck = append(stuck, id)
+				if ed.retried[id] >= 2 && (protocol.IsHalted(at.Visit) || ed.sim.ledger != nil) {
+					hopeless[id] = at.Visit.GetAttempt()
+				}
 			}
 		}
 	}
@@ -882,7 +897,7 @@ func (ed *simEdge) retryStuck() bool {
 		if ed.retried[id]++; ed.retried[id] > 5 {
 			ed.sim.fail("saga %v stays stuck: %v", id, ed.txns[id].last)
 		}
-		ed.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}})
+		ed.broadcast(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:], AbandonAttempt: hopeless[id]}}})
 	}
 	return len(stuck) > 0
 }

@@ -203,7 +203,12 @@ func (p *simPrograms) commit(e *Engine, b *Batch) {
 // remember records a committed change.
 func (p *simPrograms) remember(at string, c *rkcyv1.Change) {
 	p.changes = append(p.changes, committedChange{at, c})
-	if x := p.sim.edge.txns[txn.ID(c.GetTxnId())]; x.saga {
+	p.sim.edge.txns[txn.ID(c.GetTxnId())].rememberChange(c)
+}
+
+// rememberChange records the read epoch of one of the transaction's changes.
+func (x *simTxn) rememberChange(c *rkcyv1.Change) {
+	if x.saga {
 		x.parts = append(x.parts, &simPart{simTxn: simTxn{readEpoch: c.GetReadEpoch()}, attempt: c.GetAttempt()})
 	} else {
 		x.readEpoch, x.wrote = c.GetReadEpoch(), true

@@ -17,7 +17,7 @@ import (
 
 // sizeLimits derives the engine's size limits, in bytes, from the size R of the largest transaction record.
 //
-// A batch cannot exceed 16 R (the commit method), because the engine counts every record in output.bytes and
+// A batch cannot exceed 17 R (the commit method), because the engine counts every record in output.bytes and
 // works in pieces of bounded size. A piece runs one call, commits one change or lock, ends one waiter, or applies
 // one relation update. It starts only while the batch is smaller than R (the full method). A run counts its
 // uncommitted changes as part of the batch, so only the change of its last call can exceed that size. Work that
@@ -30,6 +30,7 @@ import (
 //	relation updates for parents                                         2 R
 //	markers                                                              1 R
 //	the response with its calls and its transaction, and the outcome     3 R
+//	the Pending record with that outcome                                 1 R
 //	the rest of its aggregated input record, put aside                   1 R
 //
 // The 3 R for the response also cover what a saga can do instead after a commit. It writes up to three copies of
@@ -46,7 +47,7 @@ type sizeLimits struct{ record int }
 const defaultRecordBytes = txnlimit.MaxRecordBytes
 
 // MaxBatchBytes is the size that no marshaled Batch exceeds.
-const MaxBatchBytes = 16 * defaultRecordBytes
+const MaxBatchBytes = 17 * defaultRecordBytes
 
 // full returns the size at which a batch is full, and starts no further work.
 func (l sizeLimits) full() int { return l.record }
@@ -74,7 +75,7 @@ func (l sizeLimits) undo() int { return l.record + 3*l.instance() }
 func (l sizeLimits) locks() int { return 8 * l.record }
 
 // commit is the size that no batch exceeds.
-func (l sizeLimits) commit() int { return 16 * l.record }
+func (l sizeLimits) commit() int { return 17 * l.record }
 
 // fieldOverhead bounds the bytes that a protobuf field needs besides its value, including the growth of
 // the enclosing lengths.

@@ -51,7 +51,7 @@ func (x *executor) rejectUnloaded(p *partition, v *rkcyv1.Visit) {
 		x.rejectOrRetry(p, v, errNotLoaded(v, err))
 		return
 	}
-	x.reject(p, v, txn.Errorf(errcode.Internal,
+	x.sagas.retryOrReject(p, v, txn.Errorf(errcode.Internal,
 		"%s %q was not loaded from the database before its step ran; this is a bug, please report it", p.concern.Name(), key))
 }
 
@@ -104,6 +104,8 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	name := v.GetTxn().GetCall().GetFunction()
 	switch {
+	case err.Code == errcode.DataLoss:
+		x.sagas.retryOrReject(p, v, err)
 	case err.Code != errcode.Unimplemented, name == "", name == function.ListName, name == function.SagaListName, x.env.cfg.StrictReplay:
 		x.reject(p, v, err)
 	case protocol.HasEffects(v):
@@ -215,6 +217,7 @@ func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 	v.Visit += r.visits()
 	x.release(v, true, parents...)
 	if protocol.IsSaga(v.GetTxn()) {
+		protocol.TrackOwnVersions(v)
 		x.sagas.endStep(p, v, result)
 		return
 	}

@@ -59,7 +59,7 @@ func checkSaga(v *rkcyv1.Visit) error {
 		return errors.New("only a saga that has started can have the progress of a saga")
 	case n > txnlimit.MaxSagaSteps:
 		return fmt.Errorf("the saga has %d steps; at most %d are allowed", n, txnlimit.MaxSagaSteps)
-	case int(s.GetPosition()) > n, Undoing(v) && !needsUndo(sagaStep(v)):
+	case int(s.GetPosition()) > n, Undoing(v) && !needsUndo(sagaStep(v)), s.GetUndoStep() && !Undoing(v):
 		return fmt.Errorf("the saga has %d steps, and cannot be at step %d", n, s.GetPosition()+1)
 	}
 	for i, step := range s.GetSteps() {
@@ -91,10 +91,59 @@ func compensationOf(s *rkcyv1.Step) *rkcyv1.Step {
 
 // tookEffect reports whether a step of a saga has, or may have, taken effect.
 func tookEffect(s *rkcyv1.Step) bool {
-	return s.GetResult() != nil && (s.GetResult().GetError() == nil || s.GetResult().GetUncertain())
+	r := s.GetResult()
+	return r != nil && !r.GetUndone() && (r.GetError() == nil || r.GetUncertain())
 }
 
 func needsUndo(s *rkcyv1.Step) bool { return s.GetCompensation() != "" && tookEffect(s) }
+
+// isKept reports whether a step stays in effect if its saga is undone.
+func isKept(s *rkcyv1.Step) bool {
+	return s.GetCompensation() == "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ && tookEffect(s)
+}
+
+// IsIrreversible reports whether v belongs to a saga with a step that has, or may have, taken effect and cannot be
+// undone.
+func IsIrreversible(v *rkcyv1.Visit) bool { return slices.ContainsFunc(v.GetSaga().GetSteps(), isKept) }
+
+// IsHalted reports whether v belongs to a saga that is stuck because it has failed after such a step.
+func IsHalted(v *rkcyv1.Visit) bool { return v.GetSaga().GetHalted() != 0 }
+
+// Compensates returns the step that v is undoing, or nil.
+func Compensates(v *rkcyv1.Visit) *rkcyv1.Step {
+	if !Undoing(v) {
+		return nil
+	}
+	return sagaStep(v)
+}
+
+// HasBuiltInUndo reports whether s is a create that a delete undoes, or the reverse.
+func HasBuiltInUndo(s *rkcyv1.Step) bool {
+	return s.GetCommand() == txn.CommandCreate && s.GetCompensation() == txn.CommandDelete ||
+		s.GetCommand() == txn.CommandDelete && s.GetCompensation() == txn.CommandCreate && s.GetCompensateWithResult()
+}
+
+// OwnVersion returns the version of the instance that the step s has created, if only its saga has changed it.
+func OwnVersion(s *rkcyv1.Step) uint64 {
+	return max(s.GetResult().GetVersion(), s.GetResult().GetOwnVersion())
+}
+
+// TrackOwnVersions advances OwnVersion for the instances that a saga has created and its unit has just changed. Call
+// it when that unit commits. A commit increases a version by 1, so a larger gap is another transaction's change.
+func TrackOwnVersions(v *rkcyv1.Visit) {
+	for _, s := range v.GetSaga().GetSteps() {
+		if s.GetCommand() != txn.CommandCreate || !HasBuiltInUndo(s) || !tookEffect(s) {
+			continue
+		}
+		next := OwnVersion(s) + 1
+		if slices.ContainsFunc(v.GetSteps(), func(call *rkcyv1.Step) bool {
+			r := call.GetResult()
+			return r.GetVersion() == next && r.GetError() == nil && call.GetAccess() == rkcyv1.Access_ACCESS_WRITE && SameInstance(call, s)
+		}) {
+			s.Result.OwnVersion = next
+		}
+	}
+}
 
 // NeedsUndo reports whether a failure of v's transaction would have to run compensations.
 func NeedsUndo(v *rkcyv1.Visit) bool { return slices.ContainsFunc(v.GetSaga().GetSteps(), needsUndo) }
@@ -142,11 +191,13 @@ func Append(v *rkcyv1.Visit, calls []*rkcyv1.Step) {
 		v.Saga.Steps = append(v.Saga.Steps, s)
 		v.Saga.Bytes += int64(StepSize(s))
 	}
-	extendDeadline(v)
 }
 
 // EndStep records the result of a saga's current step, and moves the saga to its next step. If the step has
 // failed, the calls that the function made after it are dropped. The caller must have resolved the step's locks.
+//
+// A function may assume that a failed step had no effect. If the step has failed but may have taken effect, it must
+// have a compensation, and the saga moves to that instead.
 func EndStep(v *rkcyv1.Visit, result *rkcyv1.StepResult) {
 	s := v.GetSaga()
 	if result.GetError() != nil {
@@ -156,6 +207,11 @@ func EndStep(v *rkcyv1.Visit, result *rkcyv1.StepResult) {
 	keepCalls(v)
 	SetResult(v, result)
 	s.TimeMs = max(s.GetTimeMs(), result.GetTimeMs())
+	if result.GetError() != nil && needsUndo(sagaStep(v)) {
+		moveTo(v, s.GetPosition())
+		s.Undo, s.UndoStep = proto.CloneOf(result.GetError()), true
+		return
+	}
 	moveTo(v, s.GetPosition()+1)
 }
 
@@ -181,10 +237,26 @@ func BeginUndo(v *rkcyv1.Visit, err *txn.Error) {
 	s.Undo = err.ToProto()
 }
 
-// EndUndo records that the current compensation has run, and moves the saga to the next one. It returns false
-// if there is none. The caller must have resolved the compensation's locks.
+// EndUndo records that the current compensation has run, and moves the saga to the next one, or back to its function
+// if only one step was to be undone. It returns false if the saga has ended. The caller must have resolved the
+// compensation's locks.
 func EndUndo(v *rkcyv1.Visit) bool {
-	sagaStep(v).Result.Undone = true
+	s := v.GetSaga()
+	result := proto.CloneOf(sagaStep(v).GetResult())
+	result.Undone = true
+	SetResult(v, result)
+	if s.GetUndoStep() {
+		s.Undo, s.UndoStep = nil, false
+		moveTo(v, s.GetPosition()+1)
+		return true
+	}
+	return undoBefore(v, int(s.GetPosition()))
+}
+
+// SkipUndo gives up the current compensation, so that its step is kept, and moves the saga to the next one. It returns
+// false if there is none.
+func SkipUndo(v *rkcyv1.Visit) bool {
+	sagaStep(v).Compensation, v.Saga.UndoStep = "", false
 	return undoBefore(v, int(v.GetSaga().GetPosition()))
 }
 
@@ -215,15 +287,6 @@ func moveTo(v *rkcyv1.Visit, position uint32) {
 	v.Saga.Position, v.Saga.Cause = position, ""
 	v.Steps, v.Constraints, v.Participants, v.Related, v.Hints = nil, nil, nil, nil, nil
 	v.Tries, v.Mismatches, v.Reloads = 0, 0, 0
-	extendDeadline(v)
-}
-
-// extendDeadline adds the retry time of an external call to the deadline when a saga reaches that step.
-func extendDeadline(v *rkcyv1.Visit) {
-	if s, t := sagaStep(v), v.GetTxn(); s.GetExternalMs() > 0 && s.GetResult() == nil {
-		latest := max(t.GetSubmitTimeMs(), t.GetNotBeforeMs()) + txn.MaxTimeout.Milliseconds()
-		t.DeadlineMs = max(t.GetDeadlineMs(), min(t.GetDeadlineMs()+s.GetExternalMs(), latest))
-	}
 }
 
 // Compensated returns the response of a saga whose compensations have all run.
@@ -231,9 +294,12 @@ func Compensated(v *rkcyv1.Visit) *rkcyv1.Response {
 	return sagaFailure(v, proto.CloneOf(v.GetSaga().GetUndo()), map[string]string{errdetail.Saga: errdetail.SagaCompensated})
 }
 
-// Stuck returns the response of a saga that cannot continue, because its compensation or the replay of its
-// function keeps failing with the given cause. The saga stays at its current visit.
+// Stuck returns the response of a saga that cannot continue for the given cause: it is halted, or a step, a
+// compensation or the replay of its function keeps failing. The saga stays at its current visit.
 func Stuck(v *rkcyv1.Visit, cause *txn.Error) *rkcyv1.Response {
+	if IsHalted(v) {
+		return sagaFailure(v, cause.ToProto(), map[string]string{errdetail.Saga: errdetail.SagaStuck})
+	}
 	if Undoing(v) {
 		return sagaFailure(v, proto.CloneOf(v.GetSaga().GetUndo()),
 			map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: cause.Error()})
@@ -242,8 +308,7 @@ func Stuck(v *rkcyv1.Visit, cause *txn.Error) *rkcyv1.Response {
 }
 
 func sagaFailure(v *rkcyv1.Visit, err *rkcyv1.Error, details map[string]string) *rkcyv1.Response {
-	maps.Copy(details, failureDetails(v))
-	return response(v, &rkcyv1.Response{Error: withDetails(err, details)})
+	return response(v, &rkcyv1.Response{Error: withDetails(withDetails(err, failureDetails(v)), details)})
 }
 
 // withDetails adds details to e. They are added even if the handler's own details have already
@@ -257,7 +322,8 @@ func withDetails(e *rkcyv1.Error, details map[string]string) *rkcyv1.Error {
 }
 
 // failureDetails returns the details that every error of v's transaction has: errdetail.Function, and for a saga
-// errdetail.Kept, which lists the steps that took effect and have no compensation.
+// errdetail.Kept, which lists the steps that took effect and have no compensation, and errdetail.Saga if it has undone
+// a step.
 func failureDetails(v *rkcyv1.Visit) map[string]string {
 	details := map[string]string{}
 	if name := v.GetTxn().GetCall().GetFunction(); name != "" {
@@ -265,8 +331,10 @@ func failureDetails(v *rkcyv1.Visit) map[string]string {
 	}
 	var kept []string
 	for i, s := range v.GetSaga().GetSteps() {
-		if tookEffect(s) && s.GetCompensation() == "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ {
+		if isKept(s) {
 			kept = append(kept, strconv.Itoa(i+1))
+		} else if s.GetResult().GetUndone() {
+			details[errdetail.Saga] = errdetail.SagaCompensated
 		}
 	}
 	if len(kept) > 0 {

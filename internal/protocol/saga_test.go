@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -60,25 +59,17 @@ func TestSagaCompensatesInReverseOrder(t *testing.T) {
 	}
 }
 
-// A failed step drops the steps that were queued after it, and is undone only if it may have taken effect.
+// A failed step drops the steps that were queued after it. If it may have taken effect, it is undone before the
+// function continues.
 func TestFailedStepOfSaga(t *testing.T) {
 	for _, uncertain := range []bool{false, true} {
 		v := sagaAfter(t, 0)
 		EndStep(v, &rkcyv1.StepResult{Error: &rkcyv1.Error{Code: errcode.Unavailable}, Uncertain: uncertain})
-		if steps := Calls(v); len(steps) != 1 || Unit(v) != nil || NeedsUndo(v) != uncertain || v.GetSaga().GetBytes() != int64(StepSize(steps[0])) {
-			t.Errorf("uncertain %v: got %v", uncertain, v)
+		if Undoing(v) != uncertain || uncertain && (Unit(v).GetCommand() != "give" || !EndUndo(v)) {
+			t.Fatalf("uncertain %v: got %v", uncertain, v)
 		}
-	}
-}
-
-func TestExternalCallExtendsSagaDeadline(t *testing.T) {
-	for timeout, want := range map[time.Duration]time.Duration{time.Second: time.Hour + time.Minute + time.Second, txn.MaxTimeout: txn.MaxTimeout} {
-		v := sagaAfter(t, 4)
-		v.Txn.DeadlineMs = timeout.Milliseconds()
-		Append(v, []*rkcyv1.Step{{ExternalMs: time.Minute.Milliseconds()}, {ExternalMs: time.Hour.Milliseconds()}})
-		EndStep(v, &rkcyv1.StepResult{})
-		if got := time.Duration(DeadlineMs(v)) * time.Millisecond; got != want {
-			t.Errorf("a timeout of %v became %v, want %v", timeout, got, want)
+		if steps := Calls(v); len(steps) != 1 || Unit(v) != nil || Undoing(v) || NeedsUndo(v) || v.GetSaga().GetBytes() != int64(StepSize(steps[0])) {
+			t.Errorf("uncertain %v: got %v", uncertain, v)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func IDFromBytes(b []byte) (txn.ID, error) {
 func MayRunAgain(err *rkcyv1.Error) bool {
 	switch err.GetCode() {
 	case errcode.Unavailable, errcode.ResourceExhausted, errcode.Aborted, errcode.Cancelled, errcode.DeadlineExceeded:
-		return !errdetail.KeptEffects(err.GetDetails())
+		return !errdetail.Final(err.GetDetails())
 	default:
 		return false
 	}
@@ -289,7 +289,7 @@ func DeadlineMs(v *rkcyv1.Visit) int64 {
 }
 
 // IsAccepted reports whether a visit belongs to accepted work: a transaction that was submitted without
-// waiting, redriven, or delayed. No client would retry it, so processors do.
+// waiting, redriven, or delayed, or a saga that has begun. No client would retry it, so processors do.
 func IsAccepted(v *rkcyv1.Visit) bool {
 	return v.GetTxn().GetAccepted() || v.GetTxn().GetNotBeforeMs() != 0
 }

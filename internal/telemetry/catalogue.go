@@ -144,7 +144,7 @@ func Catalogue() []Metric {
 		{"rkcy.expired", counter, "{transaction}", processor, nil, "Transactions whose deadline passed while they were waiting."},
 		{"rkcy.processor.shed", counter, "{transaction}", processor, nil, "Transactions rejected because too many changes were waiting for the database, or too many visits for locks."},
 		{"rkcy.sagas.undone", counter, "{saga}", processor, nil, "Failed sagas that were compensated."},
-		{"rkcy.sagas.stuck", gauge, "{saga}", processor, nil, "Sagas whose compensation or replay keeps failing and that need an operator."},
+		{"rkcy.sagas.stuck", gauge, "{saga}", processor, nil, "Sagas that can neither finish nor be undone, and need an operator."},
 		{"rkcy.dead_letters", counter, "{record}", processor, nil, "Records written to dead-letter topics."},
 		{"rkcy.handler.panics", counter, "{panic}", processor, nil, "Panics in handlers and functions."},
 		{"rkcy.handler.blocked", gauge, "{handler}", processor, nil, "Handlers and functions that have been running for 10 s, including abandoned ones."},

@@ -22,7 +22,7 @@ const (
 	// RankRejected is the rank of an error response to a first attempt that held no locks. Such an
 	// error is usually the transaction's outcome, but it may instead reject a duplicate request.
 	RankRejected
-	// RankStuck is the rank of the error response of a saga whose compensation or replay keeps failing.
+	// RankStuck is the rank of the error response of a saga that waits for an operator.
 	RankStuck
 	// RankAborted is the rank of an error response that proves that the transaction aborted. The
 	// response reports a saga's outcome, released locks or a restart, so it cannot be the rejection

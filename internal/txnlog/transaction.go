@@ -23,7 +23,7 @@ const (
 	StateAwaiting = "awaiting"
 	// StateCalling means that a visit waits for an external call.
 	StateCalling = "calling"
-	// StateStuck means that a saga's compensation or replay keeps failing, and an operator must retry it.
+	// StateStuck means that a saga can neither finish nor be undone, and waits for an operator.
 	StateStuck = "stuck"
 	// StateCommitted means that the transaction took effect.
 	StateCommitted = "committed"

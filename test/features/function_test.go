@@ -150,7 +150,10 @@ func TestToolsFollowLongSaga(t *testing.T) {
 		t.Errorf("%v; %v", at, trace.GetSteps())
 	}
 
-	if s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id}); err != nil || s.GetError().GetCode() != errcode.Cancelled || s.GetFunction() != "test.Subscribe" {
+	if s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id}); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+		t.Fatalf("%v, %v; want a stuck saga, because its first step cannot be undone", s, err)
+	}
+	if s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Force: true}); err != nil || s.GetError().GetCode() != errcode.Cancelled || s.GetFunction() != "test.Subscribe" {
 		t.Fatalf("%v, %v", s, err)
 	}
 	w.wantGold(p, 100, 95)

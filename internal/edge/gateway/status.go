@@ -173,7 +173,7 @@ func StatusOf(err error) *status.Status {
 
 // canRetry reports whether a retry is safe and may succeed.
 func canRetry(e *txn.Error) bool {
-	if errdetail.KeptEffects(e.Details) {
+	if errdetail.Final(e.Details) {
 		return false
 	}
 	switch e.Code {

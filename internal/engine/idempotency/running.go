@@ -1,6 +1,7 @@
 package idempotency
 
 import (
+	"bytes"
 	"iter"
 	"maps"
 	"slices"
@@ -50,10 +51,11 @@ func (r *Running) Keys() []string { return slices.Sorted(maps.Keys(r.byKey)) }
 func (r *Running) Bytes() int64 { return r.bytes }
 
 // IsAwaited reports whether a cut must wait for the outcome of rec's transaction, just as it waits for
-// the marker that releases a lock. Accepted work and stuck sagas are not awaited: they can take days,
-// and pausing the coordinator partition during that time would stall every database.
+// the marker that releases a lock. Accepted work and sagas are not awaited: they can take days, and
+// pausing the coordinator partition during that time would stall every database. Their outcomes reach
+// the cut as Pending records instead.
 func IsAwaited(rec *rkcyv1.IdempotencyRecord) bool {
-	return rec != nil && !rec.GetAccepted() && rec.GetOutcome() == nil
+	return rec != nil && !rec.GetAccepted() && !rec.GetSaga() && rec.GetOutcome() == nil
 }
 
 // Awaited returns the number of records for which IsAwaited is true.
@@ -83,6 +85,14 @@ func (r *Running) countAwaited(rec *rkcyv1.IdempotencyRecord, delta int) {
 func (r *Running) Find(key string) *rkcyv1.IdempotencyRecord {
 	if one := r.byKey[key]; one != nil {
 		return one.record
+	}
+	return nil
+}
+
+// Of returns the record of a key if it belongs to the given transaction, and otherwise nil.
+func (r *Running) Of(key string, txnID []byte) *rkcyv1.IdempotencyRecord {
+	if rec := r.Find(key); bytes.Equal(rec.GetTxnId(), txnID) {
+		return rec
 	}
 	return nil
 }

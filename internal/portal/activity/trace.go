@@ -335,12 +335,12 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 	case out.GetState() == txnlog.StateAborted:
 		out.Error = t.entry.failure()
 	case out.GetState() == txnlog.StateStuck && t.entry.failure() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(), len(r.GetOriginalTxnId()) > 0:
-		out.Error, undoing = t.entry.failure(), details[errdetail.ReplayError] == ""
+		out.Error, undoing = t.entry.failure(), details[errdetail.Saga] != errdetail.SagaStuck || details[errdetail.CompensationError] != ""
 		if out.Cause = out.GetError().GetMessage(); undoing {
 			out.Cause = details[errdetail.CompensationError]
 		}
 	default: // the stuck response has expired, or the saga has continued since
-		out.Error, out.Cause, undoing = saga.GetUndo(), saga.GetCause(), protocol.Undoing(t.latest)
+		out.Error, out.Cause, undoing = saga.GetUndo(), saga.GetCause(), protocol.Undoing(t.latest) && !saga.GetUndoStep()
 	}
 	calls := t.made()
 	writes := map[instance][]write{}

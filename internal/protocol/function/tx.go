@@ -307,7 +307,7 @@ func (t *tx) callHost(s *rkcyv1.Step) {
 func (t *tx) check(s *rkcyv1.Step) {
 	switch n := len(t.calls); {
 	case t.saga && n > 0 && t.calls[n-1].ignoredError() != nil:
-		t.stop(Failed, t.calls[n-1].ignoredError())
+		t.stop(Ignored, t.calls[n-1].ignoredError())
 	case t.readOnly && s.GetAccess() != rkcyv1.Access_ACCESS_READ:
 		t.invalid("it is read-only, but calls " + protocol.Describe(s))
 	case !t.saga && (s.GetFunction() != "" || s.GetWait() != nil):
@@ -357,9 +357,11 @@ func repeats(s, recorded *rkcyv1.Step, payload proto.Message) bool {
 	if same := bytes.Equal(s.GetPayload(), recorded.GetPayload()); same || payload == nil {
 		return same
 	}
-	// Another build of the program may serialize the same message differently.
+	// Another build of the program may serialize the same message differently, and so may another run if the message
+	// contains an Any.
 	now, then := payload.ProtoReflect().New().Interface(), payload.ProtoReflect().New().Interface()
-	return proto.Unmarshal(s.GetPayload(), now) == nil && proto.Unmarshal(recorded.GetPayload(), then) == nil && proto.Equal(now, then)
+	return proto.Unmarshal(s.GetPayload(), now) == nil && proto.Unmarshal(recorded.GetPayload(), then) == nil &&
+		proto.Equal(txnlimit.Canonical(now), txnlimit.Canonical(then))
 }
 
 func sameTarget(a, b *rkcyv1.Step) bool {
@@ -507,7 +509,9 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 		return Outcome{State: Diverged, Err: t.errMissing(nil)}
 	}
 	for _, c := range t.calls {
-		if err := c.ignoredError(); err != nil {
+		if err := c.ignoredError(); err != nil && t.saga {
+			return Outcome{State: Ignored, Err: err}
+		} else if err != nil {
 			return Outcome{State: Failed, Err: err}
 		}
 	}

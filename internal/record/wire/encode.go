@@ -272,7 +272,7 @@ func (w *Writer) step(s *rkcyv1.Step) {
 	w.Text(6, s.Function)
 	if r := s.Result; r != nil {
 		start := w.Begin(9)
-		if !w.unusual(r, r.Error != nil || r.Uncertain || r.Undone || r.TimeMs != 0) {
+		if !w.unusual(r, r.Error != nil || r.Uncertain || r.Undone || r.TimeMs != 0 || r.OwnVersion != 0) {
 			w.Data(1, r.Value)
 			w.Number(2, r.Version)
 		}

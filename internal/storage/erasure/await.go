@@ -288,10 +288,8 @@ func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
 		}
 		id := txn.ID(t.GetId()) // Restorer.AddState has checked its length
 		switch {
-		case v.GetStuck() && !protocol.Undoing(v.GetVisit()):
-			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is a stuck saga; end it with "txn retry" or "txn cancel" first`, id)
 		case v.GetStuck():
-			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is a stuck saga; end it with "txn retry" first`, id)
+			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is a stuck saga; end it with "txn retry" or "txn cancel --force" first`, id)
 		case v.GetDueMs() > 0:
 			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, and is waiting for a timer; let it end, or end it with "txn cancel"`, id)
 		}

@@ -161,6 +161,7 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if _, err := p.initialState(&rkcyv1.IdempotencyBounds{}, pending); err != nil {
 		return nil, err
 	}
+	pending = resumable(pending)
 	p.Losses, err = findLosses(ctx, cfg.Log, admin, cfg.Platform.Names(), state, p.From, pending)
 	if !p.cfg.Clone {
 		p.Losses.Unknown = append(p.Losses.Unknown, inboxLoss)
@@ -351,7 +352,7 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	if err != nil {
 		return err
 	}
-	if err := p.forgetResponses(ctx, pending); err != nil {
+	if err := p.forgetResponses(ctx, resumable(pending)); err != nil {
 		return err
 	}
 	if err := p.Removal.Apply(ctx); err != nil {
@@ -400,14 +401,21 @@ func (p *Plan) pending(ctx context.Context) ([]*rkcyv1.SuspendedVisit, error) {
 	return pg.ReadPending(ctx, p.cfg.Targets[p.cfg.Platform.Primary().GetName()])
 }
 
+// hasEnded reports whether a pending transaction only has to complete its idempotency record. It does so even if the
+// others are discarded.
+func hasEnded(s *rkcyv1.SuspendedVisit) bool { return s.GetOutcome() != nil }
+
+// resumable returns the pending transactions that have not ended.
+func resumable(pending []*rkcyv1.SuspendedVisit) []*rkcyv1.SuspendedVisit {
+	return slices.DeleteFunc(slices.Clone(pending), hasEnded)
+}
+
 // initialState returns the first records of the new state topics.
 func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.SuspendedVisit) ([]record.Record, error) {
 	r := engine.Recovery{
 		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(), ResponsePartitions: p.config.GetEdgeSlots(), Bounds: bounds,
 	}
-	if !p.discards() {
-		r.Pending = pending
-	}
+	r.Pending = slices.DeleteFunc(slices.Clone(pending), func(s *rkcyv1.SuspendedVisit) bool { return p.discards() && !hasEnded(s) })
 	if err := checkSizes(r.Pending, topology.MessageBytes(p.config)); err != nil {
 		return nil, err
 	}

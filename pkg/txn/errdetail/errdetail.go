@@ -46,7 +46,7 @@ const (
 	Saga = "saga"
 	// CompensationError is the error of the compensation on which a saga is stuck.
 	CompensationError = "compensation_error"
-	// ReplayError describes why the function of a stuck saga cannot be replayed.
+	// ReplayError describes why a stuck saga cannot replay its function, or cannot run its next step.
 	ReplayError = "replay_error"
 	// Step is the 1-based number of the step at which a saga failed.
 	Step = "step"
@@ -79,6 +79,11 @@ func KeptEffects(details map[string]string) bool {
 	return details[Saga] == SagaStuck || details[Kept] != "" || details[Outcome] == OutcomeKept
 }
 
+// Final reports whether an error with the given details is the outcome of its idempotency key, whatever its code. A
+// retry with that key gets the same error, because a saga has kept or undone some of its steps. Running that saga again
+// could repeat a kept step, or mistake a refunded payment for a new one.
+func Final(details map[string]string) bool { return details[Saga] != "" || KeptEffects(details) }
+
 // Plan is the key of a detail that marks an error as the result of txn.WithExplain. Such an error does
 // not report a failure; it describes how the transaction would run.
 const Plan = "plan"
@@ -87,7 +92,7 @@ const Plan = "plan"
 const (
 	// SagaCompensated means that all compensations have run.
 	SagaCompensated = "compensated"
-	// SagaStuck means that a compensation keeps failing, or that the saga's function cannot be replayed. An
-	// operator must intervene.
+	// SagaStuck means that the saga can neither finish nor be undone: a compensation or a replay keeps failing, or
+	// it was stopped after a step that cannot be undone. An operator must intervene.
 	SagaStuck = "stuck"
 )

@@ -173,7 +173,7 @@ func (x *Change) GetOrigin() Origin {
 type Pending struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// The transaction's next visit. Unset if the transaction has ended.
+	// The transaction's next visit. Unset if the transaction has ended, and its idempotency record is complete.
 	Next          *SuspendedVisit `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1093,8 +1093,8 @@ func (x *CommandOptions) GetExternal() *External {
 // External configures a command's external calls. Durations use Go syntax: 90s, 10m.
 type External struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Total time allowed for the step, including retries. The transaction's deadline is extended by
-	// this amount. Defaults to 10m.
+	// Total time allowed for the step, including retries. The caller's deadline does not shorten
+	// it. Defaults to 10m.
 	Within string `protobuf:"bytes,1,opt,name=within,proto3" json:"within,omitempty"`
 	// Timeout for a single call. Defaults to 10s.
 	Timeout string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`

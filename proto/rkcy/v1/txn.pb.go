@@ -277,8 +277,8 @@ const (
 	Disposition_DISPOSITION_ABORTED Disposition = 2
 	// The transaction is a saga whose earlier steps are being undone.
 	Disposition_DISPOSITION_UNDOING Disposition = 3
-	// A saga's compensation failed. It is retried, and the saga becomes stuck if it keeps failing.
-	Disposition_DISPOSITION_COMPENSATING Disposition = 4
+	// The saga has not ended: it tries the step or the compensation again, or is stuck.
+	Disposition_DISPOSITION_UNFINISHED Disposition = 4
 	// A saga failed, and some of its effects remain.
 	Disposition_DISPOSITION_PARTIALLY_UNDONE Disposition = 5
 	// An update about a child could not be applied to its parent.
@@ -296,7 +296,7 @@ var (
 		1: "DISPOSITION_UNREADABLE",
 		2: "DISPOSITION_ABORTED",
 		3: "DISPOSITION_UNDOING",
-		4: "DISPOSITION_COMPENSATING",
+		4: "DISPOSITION_UNFINISHED",
 		5: "DISPOSITION_PARTIALLY_UNDONE",
 		6: "DISPOSITION_PARENT_NOT_UPDATED",
 		7: "DISPOSITION_UNCERTAIN",
@@ -307,7 +307,7 @@ var (
 		"DISPOSITION_UNREADABLE":         1,
 		"DISPOSITION_ABORTED":            2,
 		"DISPOSITION_UNDOING":            3,
-		"DISPOSITION_COMPENSATING":       4,
+		"DISPOSITION_UNFINISHED":         4,
 		"DISPOSITION_PARTIALLY_UNDONE":   5,
 		"DISPOSITION_PARENT_NOT_UPDATED": 6,
 		"DISPOSITION_UNCERTAIN":          7,
@@ -902,7 +902,8 @@ type Transaction struct {
 	Caller string `protobuf:"bytes,15,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Marks accepted work: the submitter does not wait for the outcome and so cannot retry. During an
 	// outage, processors retry the transaction instead of failing it, and deadline_ms limits only a
-	// single attempt. A transaction with not_before_ms is always accepted work.
+	// single attempt. A transaction with not_before_ms is always accepted work. A saga becomes accepted work
+	// when it ends its first step or begins an external call.
 	Accepted bool `protobuf:"varint,16,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	// Set by a processor once it has written a Pending record for the transaction. When the transaction
 	// ends, the processor must then write a Pending tombstone.
@@ -1268,14 +1269,17 @@ type StepResult struct {
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
 	// Version of the instance after the step; 0 if the instance does not exist.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// Set if the step failed. It then had no effect, unless "uncertain" is set.
+	// Set if the step failed. It then had no effect, unless "uncertain" is set and "undone" is not.
 	Error *Error `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	// The step failed, but one of its external calls may have taken effect.
 	Uncertain bool `protobuf:"varint,4,opt,name=uncertain,proto3" json:"uncertain,omitempty"`
 	// For a step that waits, the time at which it ended, in Unix ms.
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The step's compensation has run.
-	Undone        bool `protobuf:"varint,6,opt,name=undone,proto3" json:"undone,omitempty"`
+	Undone bool `protobuf:"varint,6,opt,name=undone,proto3" json:"undone,omitempty"`
+	// If a saga would undo this create by deleting the instance: the version that its later steps have produced,
+	// as long as no other transaction changed the instance in between. It is 0 until they have changed it.
+	OwnVersion    uint64 `protobuf:"varint,7,opt,name=own_version,json=ownVersion,proto3" json:"own_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1350,6 +1354,13 @@ func (x *StepResult) GetUndone() bool {
 		return x.Undone
 	}
 	return false
+}
+
+func (x *StepResult) GetOwnVersion() uint64 {
+	if x != nil {
+		return x.OwnVersion
+	}
+	return 0
 }
 
 // Participant identifies a process partition that takes part in a transaction.
@@ -1605,7 +1616,13 @@ type Saga struct {
 	// The commit markers that completed steps have sent through the log.
 	Commits []*SentMarker `protobuf:"bytes,7,rep,name=commits,proto3" json:"commits,omitempty"`
 	// Why the last try of the current replay or compensation has failed; empty if none has.
-	Cause         string `protobuf:"bytes,8,opt,name=cause,proto3" json:"cause,omitempty"`
+	Cause string `protobuf:"bytes,8,opt,name=cause,proto3" json:"cause,omitempty"`
+	// If "undo" is set, only the current step is compensated. The function then continues, and sees the step's error.
+	UndoStep bool `protobuf:"varint,9,opt,name=undo_step,json=undoStep,proto3" json:"undo_step,omitempty"`
+	// If set, the saga is stuck because it has failed with this code after a step that cannot be undone.
+	Halted Code `protobuf:"varint,10,opt,name=halted,proto3,enum=rkcy.v1.Code" json:"halted,omitempty"`
+	// An operator has retried the saga after it halted, so partitions ignore any Cancel that they remember.
+	Resumed       bool `protobuf:"varint,11,opt,name=resumed,proto3" json:"resumed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1694,6 +1711,27 @@ func (x *Saga) GetCause() string {
 		return x.Cause
 	}
 	return ""
+}
+
+func (x *Saga) GetUndoStep() bool {
+	if x != nil {
+		return x.UndoStep
+	}
+	return false
+}
+
+func (x *Saga) GetHalted() Code {
+	if x != nil {
+		return x.Halted
+	}
+	return Code_CODE_UNSPECIFIED
+}
+
+func (x *Saga) GetResumed() bool {
+	if x != nil {
+		return x.Resumed
+	}
+	return false
 }
 
 // SentMarker is a marker and its destination.
@@ -1806,10 +1844,13 @@ func (x *Cancel) GetExpiresMs() int64 {
 
 // Retry asks a partition to resume a stuck saga.
 type Retry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TxnId         []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	// If not 0, the saga is abandoned instead, provided that it is stuck in this Visit.attempt. What cannot be
+	// undone stays in effect, and the other steps are compensated.
+	AbandonAttempt uint32 `protobuf:"varint,2,opt,name=abandon_attempt,json=abandonAttempt,proto3" json:"abandon_attempt,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Retry) Reset() {
@@ -1847,6 +1888,13 @@ func (x *Retry) GetTxnId() []byte {
 		return x.TxnId
 	}
 	return nil
+}
+
+func (x *Retry) GetAbandonAttempt() uint32 {
+	if x != nil {
+		return x.AbandonAttempt
+	}
+	return 0
 }
 
 // Outcome reports a transaction's response to the coordinator partition of its idempotency key.
@@ -3500,12 +3548,15 @@ type SuspendedVisit struct {
 	// If nonzero, the visit waits for a timer instead of a lock, and resumes at this time, in Unix
 	// ms.
 	DueMs int64 `protobuf:"varint,6,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
-	// The visit belongs to a stuck saga. A compensation resumes only on a Retry. A failed replay is also
-	// tried again by the partition's next owner.
+	// The visit belongs to a stuck saga, which resumes on a Retry. A step or a replay that keeps failing is also
+	// tried again by the partition's next owner, unless Saga.halted is set.
 	Stuck bool `protobuf:"varint,7,opt,name=stuck,proto3" json:"stuck,omitempty"`
 	// Set if the visit's step makes an external call. due_ms is then the start of the last call or of
 	// the next one.
-	Call          *CallState `protobuf:"bytes,8,opt,name=call,proto3" json:"call,omitempty"`
+	Call *CallState `protobuf:"bytes,8,opt,name=call,proto3" json:"call,omitempty"`
+	// Used in Pending records only: the transaction has ended with this response, which is on its way to the
+	// coordinator partition of its idempotency key. The visit then only identifies the transaction and its key.
+	Outcome       *Response `protobuf:"bytes,9,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3592,6 +3643,13 @@ func (x *SuspendedVisit) GetStuck() bool {
 func (x *SuspendedVisit) GetCall() *CallState {
 	if x != nil {
 		return x.Call
+	}
+	return nil
+}
+
+func (x *SuspendedVisit) GetOutcome() *Response {
+	if x != nil {
+		return x.Outcome
 	}
 	return nil
 }
@@ -5339,7 +5397,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	" \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aredrive\"C\n" +
 	"\x0eRedriveAttempt\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x19\n" +
-	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xb1\x01\n" +
+	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xd2\x01\n" +
 	"\n" +
 	"StepResult\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
@@ -5347,7 +5405,9 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05error\x18\x03 \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\x12\x1c\n" +
 	"\tuncertain\x18\x04 \x01(\bR\tuncertain\x12\x17\n" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12\x16\n" +
-	"\x06undone\x18\x06 \x01(\bR\x06undone\"A\n" +
+	"\x06undone\x18\x06 \x01(\bR\x06undone\x12\x1f\n" +
+	"\vown_version\x18\a \x01(\x04R\n" +
+	"ownVersion\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xa6\x04\n" +
@@ -5370,7 +5430,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\areloads\x18\x0e \x01(\rR\areloads\x12\x1e\n" +
 	"\n" +
 	"mismatches\x18\x0f \x01(\rR\n" +
-	"mismatches\"\xf9\x01\n" +
+	"mismatches\"\xd7\x02\n" +
 	"\x04Saga\x12#\n" +
 	"\x05steps\x18\x01 \x03(\v2\r.rkcy.v1.StepR\x05steps\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x18\n" +
@@ -5379,7 +5439,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12-\n" +
 	"\acommits\x18\a \x03(\v2\x13.rkcy.v1.SentMarkerR\acommits\x12\x14\n" +
-	"\x05cause\x18\b \x01(\tR\x05cause\"[\n" +
+	"\x05cause\x18\b \x01(\tR\x05cause\x12\x1b\n" +
+	"\tundo_step\x18\t \x01(\bR\bundoStep\x12%\n" +
+	"\x06halted\x18\n" +
+	" \x01(\x0e2\r.rkcy.v1.CodeR\x06halted\x12\x18\n" +
+	"\aresumed\x18\v \x01(\bR\aresumed\"[\n" +
 	"\n" +
 	"SentMarker\x12$\n" +
 	"\x02to\x18\x01 \x01(\v2\x14.rkcy.v1.ParticipantR\x02to\x12'\n" +
@@ -5387,9 +5451,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Cancel\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x1d\n" +
 	"\n" +
-	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\"\x1e\n" +
+	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\"G\n" +
 	"\x05Retry\x12\x15\n" +
-	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\"J\n" +
+	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12'\n" +
+	"\x0fabandon_attempt\x18\x02 \x01(\rR\x0eabandonAttempt\"J\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
 	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\"\xba\x01\n" +
@@ -5503,7 +5568,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05Event\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"\x84\x02\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"\xb1\x02\n" +
 	"\x0eSuspendedVisit\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12$\n" +
 	"\x05visit\x18\x02 \x01(\v2\x0e.rkcy.v1.VisitR\x05visit\x12\x10\n" +
@@ -5512,7 +5577,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\vplaceholder\x18\x05 \x01(\bR\vplaceholder\x12\x15\n" +
 	"\x06due_ms\x18\x06 \x01(\x03R\x05dueMs\x12\x14\n" +
 	"\x05stuck\x18\a \x01(\bR\x05stuck\x12&\n" +
-	"\x04call\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x04call\"T\n" +
+	"\x04call\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x04call\x12+\n" +
+	"\aoutcome\x18\t \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\"T\n" +
 	"\tCallState\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\rR\x06failed\x12\x14\n" +
@@ -5675,13 +5741,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Origin\x12\x16\n" +
 	"\x12ORIGIN_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eORIGIN_CREATED\x10\x01\x12\x13\n" +
-	"\x0fORIGIN_REPLACED\x10\x02*\x8d\x02\n" +
+	"\x0fORIGIN_REPLACED\x10\x02*\x8b\x02\n" +
 	"\vDisposition\x12\x1b\n" +
 	"\x17DISPOSITION_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16DISPOSITION_UNREADABLE\x10\x01\x12\x17\n" +
 	"\x13DISPOSITION_ABORTED\x10\x02\x12\x17\n" +
-	"\x13DISPOSITION_UNDOING\x10\x03\x12\x1c\n" +
-	"\x18DISPOSITION_COMPENSATING\x10\x04\x12 \n" +
+	"\x13DISPOSITION_UNDOING\x10\x03\x12\x1a\n" +
+	"\x16DISPOSITION_UNFINISHED\x10\x04\x12 \n" +
 	"\x1cDISPOSITION_PARTIALLY_UNDONE\x10\x05\x12\"\n" +
 	"\x1eDISPOSITION_PARENT_NOT_UPDATED\x10\x06\x12\x19\n" +
 	"\x15DISPOSITION_UNCERTAIN\x10\a\x12\x14\n" +
@@ -5795,69 +5861,71 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	6,  // 26: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
 	5,  // 27: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
 	19, // 28: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	16, // 29: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	25, // 30: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	53, // 31: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	24, // 32: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
-	17, // 33: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	25, // 34: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	22, // 35: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	20, // 36: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	21, // 37: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	23, // 38: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
-	28, // 39: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	29, // 40: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	27, // 41: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	11, // 42: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	31, // 43: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	32, // 44: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	34, // 45: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	35, // 46: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	35, // 47: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	35, // 48: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	35, // 49: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	32, // 50: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	38, // 51: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	39, // 52: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	24, // 53: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
-	2,  // 54: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	40, // 55: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	42, // 56: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 57: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	17, // 58: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 59: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	44, // 60: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	53, // 61: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	48, // 62: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	47, // 63: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 64: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	41, // 65: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	43, // 66: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	45, // 67: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	20, // 68: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	23, // 69: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
-	37, // 70: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	36, // 71: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	52, // 72: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	50, // 73: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	47, // 74: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	51, // 75: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 76: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	16, // 77: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	54, // 78: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	25, // 79: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	4,  // 80: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 81: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	56, // 82: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 83: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	14, // 84: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	40, // 85: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	40, // 86: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	87, // [87:87] is the sub-list for method output_type
-	87, // [87:87] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	0,  // 29: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	16, // 30: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	25, // 31: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	53, // 32: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	24, // 33: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
+	17, // 34: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	25, // 35: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	22, // 36: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	20, // 37: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	21, // 38: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	23, // 39: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
+	28, // 40: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	29, // 41: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	27, // 42: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	11, // 43: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	31, // 44: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	32, // 45: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	34, // 46: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	35, // 47: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	35, // 48: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	35, // 49: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	35, // 50: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	32, // 51: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	38, // 52: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	39, // 53: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	24, // 54: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
+	2,  // 55: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	40, // 56: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	42, // 57: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 58: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	17, // 59: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 60: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	44, // 61: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	53, // 62: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	53, // 63: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	48, // 64: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	47, // 65: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 66: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	41, // 67: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	43, // 68: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	45, // 69: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	20, // 70: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	23, // 71: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
+	37, // 72: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	36, // 73: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	52, // 74: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	50, // 75: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	47, // 76: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	51, // 77: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 78: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	16, // 79: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	54, // 80: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	25, // 81: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	4,  // 82: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 83: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	56, // 84: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 85: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	14, // 86: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	40, // 87: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	40, // 88: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	89, // [89:89] is the sub-list for method output_type
+	89, // [89:89] is the sub-list for method input_type
+	89, // [89:89] is the sub-list for extension type_name
+	89, // [89:89] is the sub-list for extension extendee
+	0,  // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }

@@ -216,7 +216,9 @@ type CancelTransactionRequest struct {
 	// Reason to record in the audit log (optional).
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Include each step and its result.
-	Steps         bool `protobuf:"varint,3,opt,name=steps,proto3" json:"steps,omitempty"`
+	Steps bool `protobuf:"varint,3,opt,name=steps,proto3" json:"steps,omitempty"`
+	// Abandon a stuck saga: keep the steps that cannot be undone or whose compensation fails, and undo the others.
+	Force         bool `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -268,6 +270,13 @@ func (x *CancelTransactionRequest) GetReason() string {
 func (x *CancelTransactionRequest) GetSteps() bool {
 	if x != nil {
 		return x.Steps
+	}
+	return false
+}
+
+func (x *CancelTransactionRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -644,11 +653,12 @@ const file_rkcy_admin_v1_admin_proto_rawDesc = "" +
 	"\x05steps\x18\x02 \x01(\bR\x05steps\">\n" +
 	"\x16WaitTransactionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05steps\x18\x02 \x01(\bR\x05steps\"X\n" +
+	"\x05steps\x18\x02 \x01(\bR\x05steps\"n\n" +
 	"\x18CancelTransactionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05steps\x18\x03 \x01(\bR\x05steps\"W\n" +
+	"\x05steps\x18\x03 \x01(\bR\x05steps\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"W\n" +
 	"\x17RetryTransactionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +

@@ -45,9 +45,10 @@ type TransactionServiceClient interface {
 	// Cancel a transaction, and show its outcome.
 	//
 	// A transaction that commits before the cancellation reaches it stays committed. A saga is
-	// undone, however long it has been sleeping or waiting.
+	// undone, however long it has been sleeping or waiting. After a step that cannot be undone, it
+	// becomes stuck instead: retry it to let it finish, or cancel it again with force.
 	CancelTransaction(ctx context.Context, in *CancelTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
-	// Retry the failed compensation or replay of a stuck saga.
+	// Continue a stuck saga from the step or the compensation at which it has stopped.
 	RetryTransaction(ctx context.Context, in *RetryTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
 }
 
@@ -117,9 +118,10 @@ type TransactionServiceServer interface {
 	// Cancel a transaction, and show its outcome.
 	//
 	// A transaction that commits before the cancellation reaches it stays committed. A saga is
-	// undone, however long it has been sleeping or waiting.
+	// undone, however long it has been sleeping or waiting. After a step that cannot be undone, it
+	// becomes stuck instead: retry it to let it finish, or cancel it again with force.
 	CancelTransaction(context.Context, *CancelTransactionRequest) (*TransactionStatus, error)
-	// Retry the failed compensation or replay of a stuck saga.
+	// Continue a stuck saga from the step or the compensation at which it has stopped.
 	RetryTransaction(context.Context, *RetryTransactionRequest) (*TransactionStatus, error)
 	mustEmbedUnimplementedTransactionServiceServer()
 }

@@ -3841,7 +3841,9 @@ func (x *PauseRequest) GetReason() string {
 type PauseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All pauses in effect after the request.
-	Pauses        []*PauseState `protobuf:"bytes,1,rep,name=pauses,proto3" json:"pauses,omitempty"`
+	Pauses []*PauseState `protobuf:"bytes,1,rep,name=pauses,proto3" json:"pauses,omitempty"`
+	// Set if the pause stops, or may stop, the writes to all tables.
+	Warning       string `protobuf:"bytes,2,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3881,6 +3883,13 @@ func (x *PauseResponse) GetPauses() []*PauseState {
 		return x.Pauses
 	}
 	return nil
+}
+
+func (x *PauseResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type PauseState struct {
@@ -5911,9 +5920,10 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"_partition\"R\n" +
 	"\fPauseRequest\x12*\n" +
 	"\x05scope\x18\x01 \x01(\v2\x14.rkcy.admin.v1.ScopeR\x05scope\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"B\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\\\n" +
 	"\rPauseResponse\x121\n" +
-	"\x06pauses\x18\x01 \x03(\v2\x19.rkcy.admin.v1.PauseStateR\x06pauses\"\x83\x01\n" +
+	"\x06pauses\x18\x01 \x03(\v2\x19.rkcy.admin.v1.PauseStateR\x06pauses\x12\x18\n" +
+	"\awarning\x18\x02 \x01(\tR\awarning\"\x83\x01\n" +
 	"\n" +
 	"PauseState\x12*\n" +
 	"\x05scope\x18\x01 \x01(\v2\x14.rkcy.admin.v1.ScopeR\x05scope\x12\x16\n" +

@@ -57,13 +57,13 @@ export function transaction(root, r) {
   function cancel(t) {
     confirm({
       title: 'Cancel this transaction?', action: 'Cancel it', tone: 'danger',
-      text: 'It is aborted and its locks are released. A saga undoes its completed steps. If it commits first, it stays committed.',
+      text: 'It is aborted and its locks are released. A saga undoes its completed steps, or becomes stuck if one of them cannot be undone. If it commits first, it stays committed.',
       run: async (reason) => { const s = await post(`/v1/transactions/${segment(t.txn_id)}:cancel`, { reason }); turn.now(); return `It is ${s.state.replace('STATE_', '').toLowerCase()}`; },
     });
   }
   function retry(t) {
     confirm({
-      title: 'Try again?', action: 'Try again', text: 'The failed compensation or replay runs again, and the saga continues.',
+      title: 'Try again?', action: 'Try again', text: 'The saga continues from the step or the compensation at which it has stopped.',
       run: async (reason) => { const s = await post(`/v1/transactions/${segment(t.txn_id)}:retry`, { reason }); turn.now(); return `It is ${s.state.replace('STATE_', '').toLowerCase()}`; },
     });
   }

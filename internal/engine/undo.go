@@ -1,0 +1,31 @@
+package engine
+
+import (
+	"bytes"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// builtInUndo returns the command to run for a saga's call of c, given the committed instance. That is c itself, unless
+// the call undoes a delete. It returns an error if a built-in compensation would not restore exactly what its step has
+// changed, or would discard the change of another transaction.
+func (s *CommandSet) builtInUndo(v *rkcyv1.Visit, c *Command, call *rkcyv1.Step, committed *rkcyv1.Instance) (*Command, *txn.Error) {
+	undone := protocol.Compensates(v)
+	switch {
+	case call.GetOwner() != "": // the call maintains a constraint or an index
+	case c.Name == txn.CommandDelete && s.Definition.Keep != nil && protocol.HasBuiltInUndo(protocol.Unit(v)):
+		return nil, txn.Errorf(errcode.InvalidArgument,
+			"a saga cannot undo the delete of a %s, because other programs own some of its columns; delete it last, and use WithoutCompensation", s.Definition.Name)
+	case !protocol.HasBuiltInUndo(undone):
+	case c.Name == txn.CommandCreate:
+		return s.restore, nil // ValidateCreate could reject the old value, or replace it with initial values
+	case committed.GetVersion() == 0: // the delete fails by itself
+	case committed.GetVersion() != protocol.OwnVersion(undone) && !bytes.Equal(committed.GetValue(), undone.GetResult().GetValue()):
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"another transaction has changed %s %q since the saga created it, and deleting it would discard that change", s.Definition.Name, call.GetKey())
+	}
+	return c, nil
+}
