@@ -2,13 +2,18 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -25,7 +30,71 @@ func (s *Service) Pause(ctx context.Context, in *adminv1.PauseRequest) (*adminv1
 	if err := s.catalog.checkScope(scope); err != nil {
 		return nil, err
 	}
+	if scope.GetConcern() != "" {
+		return s.pausePartitions(ctx, in.GetReason(), scope)
+	}
 	return s.pause(ctx, in.GetReason(), registry.ActionPause, scope)
+}
+
+// releaseTimeout is how long Pause waits for the processors to release the paused partitions.
+const releaseTimeout = 3 * time.Second
+
+// pausePartitions pauses a Concern or one of its partitions, and warns if that holds back the databases. It does
+// if a partition is released with locks, because a marker for a committed transaction may be waiting in its log.
+func (s *Service) pausePartitions(ctx context.Context, reason string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
+	reader, err := kafka.NewReader(s.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer reader.Close()
+	reports := record.TopicPartition{Topic: s.Router.Names().EpochTopic()}
+	brokers, err := reader.Admin()
+	if err != nil {
+		return nil, err
+	}
+	next, err := brokers.EndOffsets(ctx, []record.TopicPartition{reports})
+	if err != nil {
+		return nil, kafkalog.Unavailable(err)
+	}
+	before, err := s.state(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out, err := s.pause(ctx, reason, registry.ActionPause, scope)
+	if err != nil {
+		return nil, err
+	}
+	served := map[int32]bool{}
+	for i := range s.Router.Partitions(scope.GetConcern()) {
+		if (scope.GetPartition() < 0 || i == scope.GetPartition()) && before.Paused(scope.GetConcern(), i) == nil {
+			served[i] = true
+		}
+	}
+	const consequence = "no database advances, in any table, until it is resumed"
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	if len(served) > 0 {
+		_ = reader.Follow(ctx, reports, next[reports], nil, func(r record.Record) { // served shows whether it has ended early
+			report := &rkcyv1.EpochReport{}
+			_ = proto.Unmarshal(r.Value, report) // a record that is not a report releases nothing
+			for _, p := range report.GetPartitions() {
+				if !p.GetReleased() || p.GetConcern() != scope.GetConcern() || !served[p.GetPartition()] {
+					continue
+				}
+				delete(served, p.GetPartition())
+				if p.GetLocked() {
+					out.Warning = fmt.Sprintf("partition %d of %s has unfinished transactions, so %s; resume it and pause it again", p.GetPartition(), p.GetConcern(), consequence)
+				}
+			}
+			if len(served) == 0 {
+				cancel()
+			}
+		})
+	}
+	if len(served) > 0 && out.GetWarning() == "" {
+		out.Warning = fmt.Sprintf("no processor has confirmed the pause yet; if a paused partition has unfinished transactions, %s, as %s will show", consequence, s.command("status"))
+	}
+	return out, nil
 }
 
 // Resume implements adminv1.PlatformServiceServer. It also accepts a paused scope that has since

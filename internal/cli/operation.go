@@ -299,6 +299,9 @@ func printSummary(out io.Writer, in, response proto.Message) {
 	case changes && audited.GetAuditId() != "":
 		_, _ = terminal.Fprintf(out, "done, audit entry %s\n", audited.GetAuditId())
 	}
+	if paused, ok := response.(*adminv1.PauseResponse); ok && paused.GetWarning() != "" {
+		_, _ = terminal.Fprintf(out, "warning: %s\n", paused.GetWarning())
+	}
 	if more, ok := response.(interface{ GetMore() bool }); ok && more.GetMore() {
 		_, _ = terminal.Fprintf(out, "stopped at --limit or --timeout; run the command again for the rest\n")
 	}

@@ -135,7 +135,7 @@ func (w *world) application(runner *txn.Runner) node.Application {
 			rpgv1.NewPlayer(logic.Player{}),
 			rpgv1.NewCharacter(gate{world: w}).WithMapping(store.CharacterMapping()),
 		},
-		Functions: []txn.Function{charge, w.subscription()},
+		Functions: []txn.Function{charge, gift, w.subscription()},
 		Services: append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) {
 			if runner != nil {
 				*runner = r

@@ -14,7 +14,11 @@ export function pauser(scope, paused, after, small = true) {
   return act(paused ? 'Resume…' : 'Pause…', 'operator', () => confirm({
     title: paused ? `Resume ${what}?` : `Pause ${what}?`, action: paused ? 'Resume' : 'Pause', tone: paused ? 'primary' : 'danger',
     text: paused ? 'Processing continues where it stopped.' : scope.target ? 'It receives no changes until it is resumed. They stay in the change feed.' : scope.schedule ? 'Runs are skipped until it is resumed.' : scope.source ? 'Its records stay in their topic until it is resumed.' : 'Its visits wait in the log, and its locks stay in place. Edges accept requests until half of their in-flight limit is used.',
-    run: async (reason) => { await post(`/v1/platform:${paused ? 'resume' : 'pause'}`, { scope, reason }); after(); return `${what} is ${paused ? 'resumed' : 'paused'}`; },
+    run: async (reason) => {
+      const { warning } = await post(`/v1/platform:${paused ? 'resume' : 'pause'}`, { scope, reason });
+      after();
+      return `${what} is ${paused ? 'resumed' : 'paused'}${warning ? `, but ${warning}` : ''}`;
+    },
   }), { small, icon: icon(paused ? 'play' : 'pause', 14) });
 }
 
