@@ -39,7 +39,7 @@ func (r *run) runWatched() function.Outcome {
 func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 	env := r.x.env
 	d := env.cfg.Watchdog
-	if d == nil || len(r.entries) == 0 || s.GetOwner() != "" {
+	if d == nil || r.unit.GetFunction() == "" || len(r.entries) == 0 || s.GetOwner() != "" {
 		return nil
 	}
 	switch nowMs := d.Now().UnixMilli(); {
