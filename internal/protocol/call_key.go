@@ -41,5 +41,5 @@ func CallKey(v *rkcyv1.Visit) string {
 			n++
 		}
 	}
-	return fmt.Sprintf("%s.%s.%d", txn.ID(v.GetTxn().GetId()), command, n)
+	return fmt.Sprintf("%s.%s.%d", RequestKey(v.GetTxn()), command, n)
 }

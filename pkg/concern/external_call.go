@@ -58,6 +58,10 @@ func (c Call) Step() Context { return c.stepContext }
 
 // IdempotencyKey returns a key with which the external service can recognize a repeated call. The
 // key is unique to the step, and stays the same across retries, crashes and takeovers.
+//
+// It derives from txn.Saga.RequestKey, so it is also the same if the whole request runs again. The service
+// then replays its response to a call that may have had other arguments, or may have been compensated
+// since. Check a replayed response before you rely on it.
 func (c Call) IdempotencyKey() string { return c.key }
 
 // Undoes returns the idempotency key of the step that this call compensates, or "" if it is not a
