@@ -17,6 +17,7 @@ func receipts(mails partner.Client) func(context.Context, platform.Change[*shopv
 			return nil
 		}
 		text := fmt.Sprintf("Thank you! You have paid %d.%02d for order %s.", c.After.GetTotal()/100, c.After.GetTotal()%100, c.Key)
-		return mails.Send(ctx, c.ID, partner.Mail{Order: c.Key, To: c.After.GetEmail(), Text: text})
+		// An order that a recovery has lost is paid again by a retry. Its key is then the same, unlike c.ID.
+		return mails.Send(ctx, c.Key, partner.Mail{Order: c.Key, To: c.After.GetEmail(), Text: text})
 	}
 }

@@ -163,7 +163,7 @@ func (g *game) get(url string) string {
 	return string(raw)
 }
 
-var id = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`)
+var id = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[78][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`)
 
 // answers reports whether a command's actual output matches the output shown in a page. In the
 // page, "…" matches any text, or any number of lines if it is on a line by itself. The first

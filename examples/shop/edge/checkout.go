@@ -8,8 +8,13 @@ import (
 
 // Checkout implements shopv1.ShopServiceHandler. It is a saga, so it holds no locks while the customer pays. If it
 // returns an error, the payment is refunded and the order is canceled.
+//
+// A request can run a second time: after a recovery has lost it, or after its idempotency key has expired. It then
+// has the same order id, and the provider replays its charge. If the order still exists, the first step fails, so the
+// charge is neither used for a second order nor refunded.
 func (s Shop) Checkout(saga txn.Saga, in *shopv1.CheckoutRequest) (*shopv1.Order, error) {
-	place := txn.Invoke[*shopv1.Order](placeOrder, &shopv1.Order{CartId: in.GetCartId(), Email: in.GetEmail()})
+	draft := &shopv1.Order{Id: saga.RequestKey(), CartId: in.GetCartId(), Email: in.GetEmail()}
+	place := txn.Invoke[*shopv1.Order](placeOrder, draft)
 	order, err := txn.Call(saga, place.CompensatedByResult(cancelOrder.Name)).Get()
 	if err != nil {
 		return nil, err
@@ -18,6 +23,12 @@ func (s Shop) Checkout(saga txn.Saga, in *shopv1.CheckoutRequest) (*shopv1.Order
 	payment, err := orders.Pay(order.GetId(), &shopv1.Card{Token: in.GetCard()}).Get()
 	if err != nil {
 		return nil, err
+	}
+	// A replayed charge may have been refunded since, or may be for a cart that has changed.
+	if payment.GetState() == shopv1.PaymentState_REFUNDED ||
+		payment.GetOrderId() != order.GetId() || payment.GetAmount() != order.GetTotal() {
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"an earlier payment for this request was refunded or does not match the order; check out with a new idempotency key")
 	}
 	if payment.GetState() == shopv1.PaymentState_PENDING { // wait for NotifyPayment, unless it has come first
 		order, err = txn.Await(saga, shopv1.OrderRead(order.GetId()), s.PaymentTimeout, func(o *shopv1.Order) bool {
@@ -46,7 +57,7 @@ var placeOrder = txn.NewFunction("shop.PlaceOrder", func(tx txn.Tx, order *shopv
 	if err != nil {
 		return nil, err
 	}
-	order.Id, order.Customer, order.Items = tx.NewKey(), cart.GetCustomer(), cart.GetItems()
+	order.Customer, order.Items = cart.GetCustomer(), cart.GetItems()
 	for _, item := range order.GetItems() {
 		order.Total += item.GetPrice() * item.GetQuantity()
 		shopv1.Products(tx).Reserve(item.GetProductId(), item)

@@ -34,8 +34,8 @@ func (o Order) Pay(ctx concern.Call, order *shopv1.Order, in *shopv1.Card) (*sho
 }
 
 // Refund implements shopv1.OrderHandler. It also runs if the outcome of the charge is unknown.
-func (o Order) Refund(ctx concern.Call, _ *shopv1.Order, _ *shopv1.Card) (*shopv1.Payment, error) {
-	return &shopv1.Payment{}, o.Payments.Refund(ctx, ctx.Undoes())
+func (o Order) Refund(ctx concern.Call, order *shopv1.Order, _ *shopv1.Card) (*shopv1.Payment, error) {
+	return &shopv1.Payment{}, o.Payments.Refund(ctx, ctx.Undoes(), order.GetId())
 }
 
 // RecordPayment implements shopv1.OrderHandler. Webhooks may be repeated, and may arrive in any order.

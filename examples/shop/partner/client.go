@@ -30,24 +30,30 @@ type Charge struct {
 
 // Charge charges a card. If the payment is pending, the provider later calls the shop's webhook. A card that is
 // declined at once fails with errcode.FailedPrecondition; any other error can be retried.
+//
+// If the provider knows the key, it makes no new charge, and Charge returns the earlier one in its current state.
+// The caller must check that its order and amount are the ones that it has asked for.
 func (c Client) Charge(ctx context.Context, key string, in Charge) (*shopv1.Payment, error) {
 	out, err := c.call(ctx, http.MethodPost, "/charges", key, in)
-	return &shopv1.Payment{Id: out.ID, State: out.State}, err
+	if out.Replayed { // the response is the original one, even if the payment has been decided or refunded since
+		return c.Lookup(ctx, out.ID)
+	}
+	return out.payment(), err
 }
 
-// Lookup returns the current state of a payment, and the id of its order. An unknown payment fails with
-// errcode.FailedPrecondition.
-func (c Client) Lookup(ctx context.Context, id string) (order string, _ *shopv1.Payment, err error) {
+// Lookup returns a payment in its current state. An unknown payment fails with errcode.FailedPrecondition.
+func (c Client) Lookup(ctx context.Context, id string) (*shopv1.Payment, error) {
 	out, err := c.call(ctx, http.MethodGet, "/charges?id="+url.QueryEscape(id), rand.Text(), nil)
 	if err != nil && txn.CodeOf(err) != errcode.FailedPrecondition {
 		err = txn.Errorf(errcode.Unavailable, "the payment provider is unavailable; try again later")
 	}
-	return out.Order, &shopv1.Payment{Id: out.ID, State: out.State}, err
+	return out.payment(), err
 }
 
-// Refund refunds the charge made with key. If that charge is pending or has not arrived yet, it will be declined.
-func (c Client) Refund(ctx context.Context, key string) error {
-	_, err := c.call(ctx, http.MethodDelete, "/charges", key, nil)
+// Refund refunds the charge made with key, unless it is for another order. If that charge is pending or has not
+// arrived yet, it will be declined.
+func (c Client) Refund(ctx context.Context, key, order string) error {
+	_, err := c.call(ctx, http.MethodDelete, "/charges", key, Charge{Order: order})
 	return err
 }
 
@@ -68,11 +74,18 @@ func (c Client) Send(ctx context.Context, key string, in Mail) error {
 type answer struct {
 	ID  string `json:"id"`
 	Key string `json:"key"`
-	// Order and State are set for a payment.
-	Order string              `json:"order"`
-	State shopv1.PaymentState `json:"state"`
+	// Order, Amount and State are set for a payment.
+	Order  string              `json:"order"`
+	Amount int64               `json:"amount"`
+	State  shopv1.PaymentState `json:"state"`
+	// Replayed marks a copy of the response to an earlier request with the same key.
+	Replayed bool `json:"replayed"`
 	// Refused, if not empty, is the reason why the request was permanently rejected.
 	Refused string `json:"refused"`
+}
+
+func (a answer) payment() *shopv1.Payment {
+	return &shopv1.Payment{Id: a.ID, State: a.State, OrderId: a.Order, Amount: a.Amount}
 }
 
 // partners is the HTTP client for the partner services. Its timeout abandons requests that hang.

@@ -44,13 +44,16 @@ func (d Done) Paid() bool { return d.State == shopv1.PaymentState_SUCCEEDED && !
 // Fake is a payment provider and mail service that injects faults on demand and records the effect
 // of each request. It is safe for concurrent use.
 //
+// Like a real provider, it responds to a known idempotency key with its original response, whatever has
+// happened to the payment since. Like some, it does not compare the two requests.
+//
 //	PUT /faults {"fail": 0.5}   set the fault probabilities
 //	GET /done                   list effects by service and idempotency key
 //	POST /charges               charge a card; the card "empty" is declined, and "slow" is pending
 //	GET /charges?id=1           look up a payment
 //	POST /decisions {"approve": true, "webhook": URL}
 //	                            decide all pending payments, and call the webhook for each
-//	DELETE /charges             refund a charge, or decline it if it arrives later
+//	DELETE /charges             refund an order's charge, or decline it if it arrives later
 //	POST /mails                 send an email
 type Fake struct {
 	mu     sync.Mutex
@@ -173,7 +176,7 @@ func (f *Fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		f.answer(w, r, func(key string) answer { return f.lookup(key, r.URL.Query().Get("id")) })
 	case !ok:
 		http.NotFound(w, r)
-	case json.NewDecoder(r.Body).Decode(into) != nil:
+	case json.NewDecoder(r.Body).Decode(into) != nil, r.URL.Path == "/charges" && d.Charge == nil:
 		http.Error(w, "invalid JSON body", http.StatusBadRequest)
 	case request == "PUT /faults":
 		f.SetFaults(faults)
@@ -228,34 +231,52 @@ func (f *Fake) do(service, key string, d Done) answer {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	at := service + " " + key
-	before, known := f.done[at]
+	before := f.done[at]
 	switch {
+	case d.Refunded && before.Charge != nil && before.Charge.Order != d.Charge.Order:
+		return answer{Key: key} // this order has nothing to refund
 	case d.Refunded:
 		d.ID, d.Charge, d.State = before.ID, before.Charge, before.State // empty if the charge has not arrived yet
+	case before.ID != "":
+		before.State = initialState(before.Charge)
+		out := before.answer(key)
+		out.Replayed = true
+		return out
 	case before.Refunded || d.Charge != nil && d.Charge.Card == "empty":
 		return answer{Key: key, Refused: "the card was refused"}
-	case known:
-		return answer{Key: key, ID: before.ID, State: before.State}
 	default:
-		d.ID = fmt.Sprint(len(f.done) + 1)
-		if d.Charge != nil && d.Charge.Card != "slow" {
-			d.State = shopv1.PaymentState_SUCCEEDED
-		}
+		d.ID, d.State = fmt.Sprint(len(f.done)+1), initialState(d.Charge)
 	}
 	f.record(at, d)
-	return answer{Key: key, ID: d.ID, State: d.State}
+	return d.answer(key)
 }
 
-// lookup returns the state of a payment. A refunded payment counts as declined.
+// initialState returns the state in which a charge begins. c is nil for a mail.
+func initialState(c *Charge) shopv1.PaymentState {
+	if c == nil || c.Card == "slow" {
+		return shopv1.PaymentState_PENDING
+	}
+	return shopv1.PaymentState_SUCCEEDED
+}
+
+func (d Done) answer(key string) answer {
+	out := answer{Key: key, ID: d.ID, State: d.State}
+	if d.Charge != nil {
+		out.Order, out.Amount = d.Charge.Order, d.Charge.Amount
+	}
+	return out
+}
+
+// lookup returns a payment in its current state.
 func (f *Fake) lookup(key, id string) answer {
 	for _, d := range f.Done() {
 		if d.Charge == nil || d.ID != id {
 			continue
 		}
 		if d.Refunded {
-			d.State = shopv1.PaymentState_DECLINED
+			d.State = shopv1.PaymentState_REFUNDED
 		}
-		return answer{Key: key, ID: id, Order: d.Charge.Order, State: d.State}
+		return d.answer(key)
 	}
 	return answer{Key: key, Refused: "the payment provider does not know this payment"}
 }

@@ -78,6 +78,8 @@ const (
 	PaymentState_PENDING   PaymentState = 0
 	PaymentState_SUCCEEDED PaymentState = 1
 	PaymentState_DECLINED  PaymentState = 2
+	// The charge was refunded, or canceled while it was pending.
+	PaymentState_REFUNDED PaymentState = 3
 )
 
 // Enum value maps for PaymentState.
@@ -86,11 +88,13 @@ var (
 		0: "PENDING",
 		1: "SUCCEEDED",
 		2: "DECLINED",
+		3: "REFUNDED",
 	}
 	PaymentState_value = map[string]int32{
 		"PENDING":   0,
 		"SUCCEEDED": 1,
 		"DECLINED":  2,
+		"REFUNDED":  3,
 	}
 )
 
@@ -325,12 +329,13 @@ func (x *Cart) GetCustomer() string {
 
 // Order is a customer's purchase. Other customers cannot see it. It is deleted if payment fails.
 type Order struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Email  string                 `protobuf:"bytes,2,opt,name=email,proto3" json:"email,omitempty"`
-	Items  []*Item                `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
-	Total  int64                  `protobuf:"varint,4,opt,name=total,proto3" json:"total,omitempty"`
-	Status Status                 `protobuf:"varint,5,opt,name=status,proto3,enum=shop.v1.Status" json:"status,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Derived from the checkout request, so it is the same for all retries of that request.
+	Id     string  `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Email  string  `protobuf:"bytes,2,opt,name=email,proto3" json:"email,omitempty"`
+	Items  []*Item `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
+	Total  int64   `protobuf:"varint,4,opt,name=total,proto3" json:"total,omitempty"`
+	Status Status  `protobuf:"varint,5,opt,name=status,proto3,enum=shop.v1.Status" json:"status,omitempty"`
 	// The payment ID assigned by the provider.
 	PaymentId string `protobuf:"bytes,6,opt,name=payment_id,json=paymentId,proto3" json:"payment_id,omitempty"`
 	// The state of the payment, as last reported by the provider.
@@ -483,9 +488,12 @@ func (x *Card) GetToken() string {
 
 // Payment is a charge at the payment provider.
 type Payment struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	State         PaymentState           `protobuf:"varint,2,opt,name=state,proto3,enum=shop.v1.PaymentState" json:"state,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	State PaymentState           `protobuf:"varint,2,opt,name=state,proto3,enum=shop.v1.PaymentState" json:"state,omitempty"`
+	// The order for which the charge was made.
+	OrderId       string `protobuf:"bytes,3,opt,name=order_id,json=orderId,proto3" json:"order_id,omitempty"`
+	Amount        int64  `protobuf:"varint,4,opt,name=amount,proto3" json:"amount,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -532,6 +540,20 @@ func (x *Payment) GetState() PaymentState {
 		return x.State
 	}
 	return PaymentState_PENDING
+}
+
+func (x *Payment) GetOrderId() string {
+	if x != nil {
+		return x.OrderId
+	}
+	return ""
+}
+
+func (x *Payment) GetAmount() int64 {
+	if x != nil {
+		return x.Amount
+	}
+	return 0
 }
 
 // Report summarizes all orders paid before it was created. It has no visibility rule, so only staff can
@@ -631,10 +653,12 @@ const file_shop_v1_model_proto_rawDesc = "" +
 	"\bcustomer\x18\t \x01(\tR\bcustomer:3\xa2\x86\x19/\x12\x06ordersJ\x0eemail, id descJ\bcustomer\x82\x01\n" +
 	"\x12\bcustomer\"!\n" +
 	"\x04Card\x12\x19\n" +
-	"\x05token\x18\x01 \x01(\tB\x03\x80\x01\x01R\x05token\"F\n" +
+	"\x05token\x18\x01 \x01(\tB\x03\x80\x01\x01R\x05token\"y\n" +
 	"\aPayment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12+\n" +
-	"\x05state\x18\x02 \x01(\x0e2\x15.shop.v1.PaymentStateR\x05state\"X\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x15.shop.v1.PaymentStateR\x05state\x12\x19\n" +
+	"\border_id\x18\x03 \x01(\tR\aorderId\x12\x16\n" +
+	"\x06amount\x18\x04 \x01(\x03R\x06amount\"X\n" +
 	"\x06Report\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x16\n" +
 	"\x06orders\x18\x02 \x01(\x03R\x06orders\x12\x18\n" +
@@ -642,11 +666,12 @@ const file_shop_v1_model_proto_rawDesc = "" +
 	"\x06Status\x12\n" +
 	"\n" +
 	"\x06PAYING\x10\x00\x12\b\n" +
-	"\x04PAID\x10\x01*8\n" +
+	"\x04PAID\x10\x01*F\n" +
 	"\fPaymentState\x12\v\n" +
 	"\aPENDING\x10\x00\x12\r\n" +
 	"\tSUCCEEDED\x10\x01\x12\f\n" +
-	"\bDECLINED\x10\x022x\n" +
+	"\bDECLINED\x10\x02\x12\f\n" +
+	"\bREFUNDED\x10\x032x\n" +
 	"\x0fProductCommands\x12*\n" +
 	"\aReserve\x12\r.shop.v1.Item\x1a\x10.shop.v1.Product\x12*\n" +
 	"\aRestock\x12\r.shop.v1.Item\x1a\x10.shop.v1.Product\x1a\r\xb2\x86\x19\t\n" +

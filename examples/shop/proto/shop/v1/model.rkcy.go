@@ -374,7 +374,7 @@ func OrderPay(id string, in *Card) txn.TypedStep[*Payment] {
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 //
-// Refunds the payment, if there was one, or cancels it if it is pending.
+// Refunds the order's payment, if there was one, or cancels it if it is pending.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
 	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External(txn.DefaultWithin)
 }
@@ -432,7 +432,7 @@ func (c OrderCalls) Pay(id string, in *Card) txn.Future[*Payment] {
 
 // Refund calls the step OrderRefund.
 //
-// Refunds the payment, if there was one, or cancels it if it is pending.
+// Refunds the order's payment, if there was one, or cancels it if it is pending.
 func (c OrderCalls) Refund(id string, in *Card) txn.Future[*Payment] {
 	return txn.Call(c.tx, OrderRefund(id, in))
 }
@@ -465,7 +465,7 @@ type OrderHandler interface {
 	//
 	// Makes external calls: it may block, and is retried if it fails. It must not modify the instance.
 	Pay(ctx concern.Call, o *Order, in *Card) (*Payment, error)
-	// Refunds the payment, if there was one, or cancels it if it is pending.
+	// Refunds the order's payment, if there was one, or cancels it if it is pending.
 	//
 	// Makes external calls: it may block, and is retried if it fails. It must not modify the instance.
 	Refund(ctx concern.Call, o *Order, in *Card) (*Payment, error)
