@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -94,7 +95,7 @@ func definition(name string) concern.Definition {
 	}
 	return concern.Definition{
 		Name: name, New: newMessage, KeyOf: func(m proto.Message) string { return string(m.(*instance).GetValue()) },
-		Commands: []concern.Command{
+		Commands: append([]concern.Command{
 			command(commandEnter, false, func(at, in *instance) (*instance, error) {
 				next := &instance{Paths: append(at.GetPaths(), in.GetPaths()...)}
 				_, sum, err := entries(next)
@@ -140,7 +141,7 @@ func definition(name string) concern.Definition {
 			command(commandHuge, false, func(*instance, *instance) (*instance, error) {
 				return &instance{Value: make([]byte, 5<<20)}, nil
 			}),
-		},
+		}, cardCommands()...),
 	}
 }
 
@@ -225,6 +226,8 @@ func (s service) transfer(ctx context.Context, in *wrapperspb.BytesValue) (*wrap
 // describe registers the service's descriptor, as generated code would.
 func describe() error {
 	bytesValue := proto.String(".google.protobuf.BytesValue")
+	open := &descriptorpb.MethodOptions{}
+	proto.SetExtension(open, edgev1.E_Method, &edgev1.MethodOptions{EndUsers: true})
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
 		Name: proto.String(protoFile), Package: proto.String("rkcy.chaos"), Syntax: proto.String("proto3"),
 		Dependency: []string{"google/protobuf/wrappers.proto"},
@@ -232,7 +235,7 @@ func describe() error {
 			Name: proto.String("Ledger"),
 			Method: []*descriptorpb.MethodDescriptorProto{
 				{Name: proto.String("Run"), InputType: bytesValue, OutputType: bytesValue},
-				{Name: proto.String("Transfer"), InputType: bytesValue, OutputType: bytesValue},
+				{Name: proto.String("Transfer"), InputType: bytesValue, OutputType: bytesValue, Options: open},
 			},
 		}},
 	}, protoregistry.GlobalFiles)

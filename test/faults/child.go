@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -62,6 +63,8 @@ type site struct {
 	Trap string
 	// Clock is the path of a file that contains the process's clock offset.
 	Clock string
+	// TokenKey, if set, is the path of a key for development tokens. Requests without a token then have the admin role.
+	TokenKey string
 	// Embedded is the data directory of an embedded broker. If it is set, the process runs that
 	// broker at the address Bootstrap instead of running a node.
 	Embedded string
@@ -89,6 +92,9 @@ func (s site) platform() platformfile.Config {
 			CacheBytes: new(strconv.FormatInt(cmp.Or(s.CacheBytes, defaults.CacheBytes), 10)),
 		},
 	}}
+	if s.TokenKey != "" {
+		cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*")}} // one end user sends the whole load
+	}
 	for _, c := range concerns {
 		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{Name: new(c), Partitions: new(int32(partitions))})
 	}
@@ -108,6 +114,17 @@ func (s site) prepare(ctx context.Context) error {
 	}
 	_, err = pg.Migrate(ctx, s.DSN, application(s.Release).Migrations, logger)
 	return err
+}
+
+// tokens returns the issuer of the tokens that the edge accepts, or nil.
+func (s site) tokens() (issuer *devtoken.Issuer, err error) {
+	if s.TokenKey != "" {
+		issuer, err = devtoken.Load(s.TokenKey)
+	}
+	if issuer != nil {
+		issuer.Open = true
+	}
+	return issuer, err
 }
 
 // Child checks whether the fault suite started this process as a child. If so, Child runs a node
@@ -134,10 +151,15 @@ func child(s site) error {
 		runtime.MemProfileRate = profileRate
 		profileHeap(ctx, s.Profiles)
 	}
+	tokens, err := s.tokens()
+	if err != nil {
+		return err
+	}
 	n, err := node.New(node.Config{
 		Application: application(s.Release), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
-		Store:  resultcache.StoreConfig{MemoryBytes: s.ResultBytes},
-		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Store:     resultcache.StoreConfig{MemoryBytes: s.ResultBytes},
+		Logger:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		DevTokens: tokens,
 		// A node may start during a broker outage, and no supervisor restarts it if it gives up.
 		StartTimeout: patience,
 	})

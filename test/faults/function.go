@@ -55,6 +55,8 @@ type transfer struct {
 	Gate, Dir string
 	// Fail makes the saga fail after its pause.
 	Fail bool
+	// Purchase, if set, makes the request one for the purchase saga, which uses only Op, From and To besides.
+	Purchase *purchase
 }
 
 // receipt is the response of both functions. It identifies the release whose calls were made.
@@ -74,6 +76,9 @@ func (t transfer) invoke() txn.TypedStep[*wrapperspb.BytesValue] {
 	f := txn.Function{Name: transferFunction}
 	if t.Saga {
 		f = txn.Function{Name: remitSaga, Saga: true}
+	}
+	if t.Purchase != nil {
+		f = txn.Function{Name: purchaseSaga, Saga: true}
 	}
 	return txn.Invoke[*wrapperspb.BytesValue](f, toJSON(t))
 }
@@ -103,7 +108,7 @@ func (r release) functions() []txn.Function {
 	if r == secondRelease {
 		saga.Version = 1
 	}
-	return []txn.Function{txn.NewFunction(transferFunction, withJSON(r.transfer)), saga}
+	return []txn.Function{txn.NewFunction(transferFunction, withJSON(r.transfer)), saga, txn.NewSaga(purchaseSaga, withJSON(buy))}
 }
 
 // transfer is the transaction function. The second release reads both accounts first, and adds an entry to a list.

@@ -38,7 +38,7 @@ import (
 // function and the saga function. Some sagas sleep, wait for an instance or make an external call throughout, and
 // others are in a function step while the processors disagree about that function.
 func functionUpgrade(t *testing.T) {
-	b := openBank(t)
+	b := openBank(t, shared(t))
 	held := b.hold("end", sleeping, awaiting, calling)
 	var crossing []*bankRequest // their function steps cover all pairs of partitions
 	for i := range perConcern {
@@ -103,7 +103,7 @@ func functionUpgrade(t *testing.T) {
 // unversionedUpgrade deploys a release that changes the saga function without increasing its version. The sagas in
 // flight must become stuck without any further effect, name the call that differs, and finish after the rollback.
 func unversionedUpgrade(t *testing.T) {
-	b := openBank(t)
+	b := openBank(t, shared(t))
 	held := b.hold("end", sleeping, awaiting, calling)
 	b.awaitPaused(held)
 	b.replace("processor-1", carelessRelease, (*process).stop)
@@ -166,9 +166,9 @@ type bankRequest struct {
 var bankRoles = map[string]node.Roles{"processor-1": processor, "processor-2": processor, "storage": storer, "edge": edger}
 
 // openBank starts the first release, and creates the instances.
-func openBank(t *testing.T) *bank {
+func openBank(t *testing.T, a *arena) *bank {
 	t.Helper()
-	b := &bank{t: t, dir: t.TempDir(), arena: shared(t), running: map[string]*process{}}
+	b := &bank{t: t, dir: t.TempDir(), arena: a, running: map[string]*process{}}
 	for name, roles := range bankRoles {
 		b.running[name] = b.arena.launch(name, roles)
 	}

@@ -15,6 +15,7 @@ func scenarios() []scenario {
 		{"zombie", zombie},
 		{"shop", shop},
 		{"shop-webhook", shopWebhook},
+		{"sagas", sagas},
 		{"late-append", lateAppend},
 		{"unguarded", unguarded},
 		{"embedded-broker", embeddedBroker},

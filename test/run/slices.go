@@ -152,7 +152,7 @@ var all = []slice{
 	{"faults-processes", "processes are killed and frozen", chaos("all", "-run", processes)},
 	{"faults-members", "processes join, leave and are upgraded, and clocks jump", chaos("all", "-run", members)},
 	{"faults-embedded", "the two previous slices on the embedded broker", chaos("embedded", "-run", processes+"|"+members)},
-	{"faults-functions", "functions change in a rolling upgrade, with and without a version", chaos("all", "-run", functions)},
+	{"faults-functions", "sagas move money through outages, and functions change in a rolling upgrade", chaos("all", "-run", functions)},
 	{"faults-brokers", "brokers fail", chaos("all", "-run", brokers)},
 	{"faults-networks", "networks fail, and records arrive late or twice", chaos("all", "-run", networks)},
 	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
@@ -172,7 +172,7 @@ const (
 	leaders   = "leaders|implicit-ack"
 	processes = "kill|failpoints|zombie|shop|shop-webhook"
 	members   = "standbys|storm|storm-standbys|clocks|upgrade"
-	functions = "function-upgrade|unversioned-upgrade"
+	functions = "sagas|function-upgrade|unversioned-upgrade"
 	brokers   = "brokers|broker-disk-full"
 	networks  = "late-append|networks|duplicates"
 	unguarded = "unguarded"
