@@ -34,6 +34,8 @@ type deadLetter struct {
 
 	// visit is the visit that the dead letter contains, or nil if it contains no valid visit.
 	visit *rkcyv1.Visit
+	// keyUnchecked is true if that visit had yet to pass the check of its idempotency key.
+	keyUnchecked bool
 	// other is the process record that the dead letter contains, if the record is valid and is not
 	// a visit.
 	other *rkcyv1.ProcessRecord
@@ -88,7 +90,7 @@ func (r *deadLetter) decode() {
 	}
 	switch k := pr.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
-		r.visit = k.Visit
+		r.visit, r.keyUnchecked = k.Visit, k.Visit.GetCheckIdempotency()
 		if r.message.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNREADABLE {
 			// A redrive restarts this transaction from the beginning, so keep only the transaction and drop the progress
 			// that the visit records.

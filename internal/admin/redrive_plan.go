@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -147,6 +148,14 @@ func (p redrivePlanner) nextAttempt(r *deadLetter) *rkcyv1.RedriveAttempt {
 		next.SinceMs = p.now.UnixMilli()
 	case r.message.GetTxn() != nil: // the transaction has run, so it held its key until it failed
 		next.SinceMs = r.message.GetTimeMs()
+	case r.keyUnchecked && last == nil:
+		// The request may itself be a retry. Like the coordinator, assume that a key without a timestamp was first
+		// used up to half a window earlier.
+		firstUse, dated := idempotency.Timestamp(t.GetIdempotency().GetKey())
+		if !dated {
+			firstUse = next.GetSinceMs() - topology.IdempotencyWindow(p.router.Config()).Milliseconds()/2
+		}
+		next.SinceMs = min(next.GetSinceMs(), firstUse)
 	}
 	return next
 }

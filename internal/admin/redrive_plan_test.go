@@ -181,6 +181,32 @@ func TestKeyedTransactionRestartsAtCoordinator(t *testing.T) {
 	}
 }
 
+// A request whose key was never checked may itself be a retry, of a request whose record has expired since.
+func TestRedriveOfLateRetryRequiresCheck(t *testing.T) {
+	p := testPlan()
+	dated := func(age time.Duration) string { return RedrivenID("key", 0, p.now.Add(-age).UnixMilli()).String() }
+	for name, c := range map[string]struct {
+		key     string
+		age     time.Duration
+		refused bool
+	}{
+		"an expired UUIDv7":    {dated(25 * time.Hour), time.Minute, true},
+		"a recent UUIDv7":      {dated(13 * time.Hour), 13 * time.Hour, false},
+		"a late undated key":   {"k", 13 * time.Hour, true},
+		"a recent undated key": {"k", time.Minute, false},
+	} {
+		retry := transaction(0, "alpha/a")
+		retry.SubmitTimeMs, retry.Idempotency = p.now.Add(-c.age).UnixMilli(), &rkcyv1.Idempotency{Key: c.key}
+		_, why := p.prepare(newDeadLetter("beta", 9, &rkcyv1.DeadLetter{
+			Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: p.now.UnixMilli(),
+			Value: visitRecord(t, &rkcyv1.Visit{Txn: retry, Attempt: 1, CheckIdempotency: true}),
+		}))
+		if (why != nil) != c.refused || why != nil && !strings.Contains(why.Message, "--checked") {
+			t.Errorf("%s: got %v, want a refusal: %v", name, why, c.refused)
+		}
+	}
+}
+
 func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 	p := testPlan()
 	gone := abortedLetter(transaction(0, "alpha/a", "gamma/g"))
