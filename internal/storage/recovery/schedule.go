@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -60,6 +61,12 @@ func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.
 		}
 	}
 	if len(lost) == registry.MaxRuns && c.GetMissed() == "all" { // earlier runs may be lost too
+		// The calendar does not repeat those from before the schedule was resumed.
+		calendar, err := platformfile.ParseCalendar(c.GetCron(), c.GetTimeZone()) // the platform file has been validated
+		if err == nil && x.GetStartedMs() > cut.UnixMilli() {
+			first := &rkcyv1.ScheduleRun{Schedule: c.GetName(), PlannedMs: calendar.Next(cut).UnixMilli()}
+			p.oblige(registry.RunObligation(first, "may have been lost in a recovery"))
+		}
 		x.SinceMs = max(x.GetStartedMs(), min(x.GetSinceMs(), cut.Add(-longestRun).UnixMilli()))
 		p.Warnings = append(p.Warnings, fmt.Sprintf(`schedule %s has lost more runs than it remembers, and continues after %s; `+
 			`if it or the database was already behind at that time, make up the earlier runs with "schedule run"`,

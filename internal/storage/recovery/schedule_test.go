@@ -29,11 +29,14 @@ func TestScheduleRewindsToFirstLostRun(t *testing.T) {
 		want           time.Time
 		obliged        bool
 	}{
-		"all in the cut":       {runs: ended(1, 4), since: 4, want: hour(4)},
-		"some after the cut":   {runs: ended(1, 7), since: 7, want: before(5)},
-		"unfinished":           {runs: append(ended(1, 3), open), since: 4, want: before(4)},
-		"manual":               {runs: append(ended(1, 3), manual), since: 3, want: hour(3), obliged: true},
-		"paused in between":    {runs: append(ended(4, 5), ended(9, 9)...), since: 9, started: 8, want: before(9), obliged: true},
+		"all in the cut":     {runs: ended(1, 4), since: 4, want: hour(4)},
+		"some after the cut": {runs: ended(1, 7), since: 7, want: before(5)},
+		"unfinished":         {runs: append(ended(1, 3), open), since: 4, want: before(4)},
+		"manual":             {runs: append(ended(1, 3), manual), since: 3, want: hour(3), obliged: true},
+		"paused in between":  {runs: append(ended(4, 5), ended(9, 9)...), since: 9, started: 8, want: before(9), obliged: true},
+		"paused before those remembered": {
+			runs: ended(11, 10+registry.MaxRuns), since: 10 + registry.MaxRuns, started: 10, want: hour(10), obliged: true,
+		},
 		"more than remembered": {runs: ended(11, 10+registry.MaxRuns), since: 10 + registry.MaxRuns, want: hour(4)},
 	} {
 		schedule := &platformv1.Schedule{Name: new("hourly"), Cron: new("@hourly"), Missed: new("all")}
