@@ -14,6 +14,8 @@ func TestUpdateIsNotCheckedAsInsertion(t *testing.T) {
 	for name, change := range map[string]string{
 		"omitted column":           `ALTER TABLE own` + closed + `own ALTER open SET DEFAULT false`,
 		"omitted column, in child": `ALTER TABLE own_word` + closed + `own_word ALTER open SET DEFAULT false`,
+		"omitted column, domain": `CREATE DOMAIN mail AS text NOT NULL;
+ALTER TABLE own ADD mail mail DEFAULT 'a'; ALTER TABLE own ALTER mail DROP DEFAULT`,
 		"trigger": `CREATE FUNCTION closed() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''closed''; END';
 CREATE TRIGGER closed BEFORE INSERT ON own FOR EACH ROW EXECUTE FUNCTION closed()`,
 	} {
