@@ -28,12 +28,25 @@ func (e *effects) add(err error) {
 }
 
 // qualify returns the method's error as an unfinishedError if a transaction has an unknown outcome, or if one has
-// committed and the error invites a retry.
+// committed and the error invites a retry. ResourceExhausted does even without a delay, because it means "no effect".
 func (e *effects) qualify(err error) error {
-	if e.unknown.Load() || e.committed.Load() && repeatable(StatusOf(err)) {
+	st := StatusOf(err)
+	if e.unknown.Load() || e.committed.Load() && (repeatable(st) || st.Code() == codes.ResourceExhausted) {
 		return unfinishedError{err}
 	}
 	return err
+}
+
+// unrecorded returns the error of a read without the transaction ID, by which a client would take it for the outcome
+// of its idempotency key. A retry may read other instances than the first attempt did, for example if its token names
+// another caller, and then fails before it meets the records of that attempt's writes.
+func unrecorded(err error) error {
+	if !outcome.IsRecorded(StatusOf(err)) {
+		return err
+	}
+	e := txn.AsError(err).With(errdetail.TxnID, "") // a copy
+	delete(e.Details, errdetail.TxnID)
+	return e
 }
 
 // unfinishedError is the error of a request that only a retry with the same idempotency key may complete.

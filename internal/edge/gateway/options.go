@@ -45,6 +45,9 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	if o != nil && !step.ReadOnly() && !txnctx.Explaining(ctx) {
 		o.effects.add(err)
 	}
+	if err != nil && step.ReadOnly() && txnctx.RequestOf(ctx) != nil {
+		err = unrecorded(err)
+	}
 	if err != nil {
 		return nil, err
 	}

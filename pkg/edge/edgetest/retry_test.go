@@ -13,6 +13,7 @@ import (
 
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -88,22 +89,53 @@ func TestRetryWithNewTokenCreatesOnce(t *testing.T) {
 	}
 }
 
+// The method reads an instance that depends on its caller before it writes, so the retry fails before it meets the
+// record of the first attempt.
+func TestFailedReadDoesNotSettleEarlierAttempt(t *testing.T) {
+	_, r := start(t, edge.Config{})
+	readFirst := func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		p, _ := auth.PrincipalFrom(ctx)
+		if _, err := (gateway.Runner{Runner: r}).Run(ctx, rpgv1.PlayerRead(p.Name).Step); err != nil {
+			return nil, err
+		}
+		return next(ctx, in)
+	}
+	e := edgetest.Start(t, edgetest.Config{Services: rpgedge.Services(), Runner: r, RequireCredentials: true, Edge: edge.Config{
+		Interceptors: []grpc.UnaryServerInterceptor{readFirst},
+	}})
+	e.Inject(edgetest.Times(1, edgetest.LoseResponse()))
+	name := "anna"
+	c := edgetest.Client(t, client.Config{Backoff: time.Millisecond, Token: func() (string, error) {
+		if goldIn(r) > 10 {
+			name = "bob"
+		}
+		return e.Token(auth.Principal{Name: name, Role: auth.Submitter}), nil
+	}}, e.Clients)
+	_, err := fund(within(t), c, 100)
+	if _, unknown := errors.AsType[*client.UnknownOutcomeError](err); !unknown || status.Code(err) != codes.NotFound || goldIn(r) != 110 {
+		t.Errorf("got %v and %d gold, want NotFound with an unknown outcome, and 110", err, goldIn(r))
+	}
+}
+
 // The method's error is about its last transaction, but the client takes it for the outcome of the request.
 func TestErrorAfterEarlierWriteIsUnknownOutcome(t *testing.T) {
+	overload, missing := txn.Errorf(errcode.ResourceExhausted, "busy"), txn.Errorf(errcode.NotFound, "gone")
+	quota := status.Error(codes.ResourceExhausted, "another service's quota is used up")
 	for name, c := range map[string]struct {
 		fault   edgetest.Fault
-		last    errcode.Code
+		last    error
 		want    codes.Code
 		unknown bool
 	}{
-		"overload after a commit":            {edgetest.Times(0, nil), errcode.ResourceExhausted, codes.Unavailable, true},
-		"rejection after a commit":           {edgetest.Times(0, nil), errcode.NotFound, codes.NotFound, false},
-		"rejection after an unknown outcome": {edgetest.LoseResponse(), errcode.NotFound, codes.NotFound, true},
-		"overload without an effect":         {edgetest.Unavailable(), errcode.ResourceExhausted, codes.ResourceExhausted, false},
+		"overload after a commit":            {edgetest.Times(0, nil), overload, codes.Unavailable, true},
+		"a quota after a commit":             {edgetest.Times(0, nil), quota, codes.ResourceExhausted, true},
+		"rejection after a commit":           {edgetest.Times(0, nil), missing, codes.NotFound, false},
+		"rejection after an unknown outcome": {edgetest.LoseResponse(), missing, codes.NotFound, true},
+		"overload without an effect":         {edgetest.Unavailable(), overload, codes.ResourceExhausted, false},
 	} {
 		failLast := func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			_, _ = next(ctx, in)
-			return nil, txn.Errorf(c.last, "the second transaction has failed")
+			return nil, c.last
 		}
 		e, _ := start(t, edge.Config{Interceptors: []grpc.UnaryServerInterceptor{failLast}})
 		e.Inject(c.fault)
