@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -19,7 +20,7 @@ import (
 // event, Read reflects the transaction.
 func (c *Client) Watch(ctx context.Context, in *edgev1.WatchRequest, fn func(*edgev1.TransactionEvent) error) error {
 	in = proto.CloneOf(in)
-	return follow(ctx, c, edgev1.PushServiceClient.Watch, in, func(e *edgev1.TransactionEvent) error {
+	return follow(ctx, c, edgev1.PushServiceClient.Watch, in, in.GetHeartbeatMs(), func(e *edgev1.TransactionEvent) error {
 		if e.GetKind() == edgev1.TransactionEvent_HEARTBEAT {
 			return nil
 		}
@@ -54,7 +55,7 @@ func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn 
 	in = proto.CloneOf(in)
 	var last *edgev1.InstanceEvent // holds a copy of the last state, because fn may modify its event
 	for {
-		err := follow(ctx, c, edgev1.PushServiceClient.Subscribe, in, func(e *edgev1.InstanceEvent) error {
+		err := follow(ctx, c, edgev1.PushServiceClient.Subscribe, in, in.GetHeartbeatMs(), func(e *edgev1.InstanceEvent) error {
 			if e.GetPosition() != "" {
 				in.After = e.GetPosition()
 			}
@@ -86,7 +87,7 @@ func (c *Client) SubscribeList(ctx context.Context, in *edgev1.SubscribeListRequ
 	if in.After == nil {
 		in.After = map[string]string{}
 	}
-	return follow(ctx, c, edgev1.PushServiceClient.SubscribeList, in, func(e *edgev1.ListEvent) error {
+	return follow(ctx, c, edgev1.PushServiceClient.SubscribeList, in, in.GetHeartbeatMs(), func(e *edgev1.ListEvent) error {
 		switch {
 		case e.GetKind() == edgev1.ListEvent_HEARTBEAT:
 			return nil
@@ -107,31 +108,50 @@ type callbackError struct{ error }
 // streamMethod is a streaming method of the push service.
 type streamMethod[In, Event any] func(edgev1.PushServiceClient, context.Context, *In, ...grpc.CallOption) (grpc.ServerStreamingClient[Event], error)
 
+// errSilent ends a stream whose heartbeats have stopped. Pings do not reveal that: an edge that cannot reach Kafka
+// responds to them, and so does a proxy in front of a frozen edge.
+var errSilent = status.Error(codes.Unavailable, "the stream has no heartbeats")
+
+// silenceLimit returns the time in which an edge sends four heartbeats, if it is asked for the given interval.
+func silenceLimit(heartbeatMs uint32) time.Duration {
+	const least, most = 250, 15_000 // see heartbeat_ms in push.proto
+	return 4 * time.Duration(min(max(cmp.Or(heartbeatMs, most), least), most)) * time.Millisecond
+}
+
 // follow opens a stream, passes its events to the handle function, and reopens the stream after
 // failures. The handle function must store the position from which to resume in the request (in).
-func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, handle func(*Event) error) error {
+func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, heartbeatMs uint32, handle func(*Event) error) error {
 	ctx, leave, err := c.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
+	limit := silenceLimit(heartbeatMs)
 	attempt := func(conn *grpc.ClientConn) (received bool, err error) {
-		stream, err := open(edgev1.NewPushServiceClient(conn), ctx, in)
+		watched, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		stream, err := open(edgev1.NewPushServiceClient(conn), watched, in)
 		if err != nil {
 			return false, err
 		}
+		silence := time.AfterFunc(limit, func() { cancel(errSilent) })
+		defer silence.Stop()
 		for {
 			e, err := stream.Recv()
-			if errors.Is(err, io.EOF) {
+			switch {
+			case errors.Is(err, io.EOF):
 				return received, nil
-			}
-			if err != nil {
+			case err != nil && errors.Is(context.Cause(watched), errSilent):
+				return received, c.failed(ctx, conn, errSilent, true).Err()
+			case err != nil:
 				return received, err
 			}
 			received = true
+			silence.Stop() // a slow callback is not a silent edge
 			if err := handle(e); err != nil {
-				return true, callbackError{err} // the deferred call to leave() cancels the stream
+				return true, callbackError{err}
 			}
+			silence.Reset(limit)
 		}
 	}
 	err = c.withRetries(ctx, true, func(conn *grpc.ClientConn) (progress bool, err error) {

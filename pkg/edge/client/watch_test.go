@@ -1,11 +1,13 @@
 package client_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -92,5 +94,33 @@ func TestListOutlivesItsTokens(t *testing.T) {
 	err := c.SubscribeList(t.Context(), &edgev1.SubscribeListRequest{}, func(*edgev1.ListEvent) error { n++; return nil })
 	if status.Code(err) != codes.Unauthenticated || n != 2 || tokens != 6 {
 		t.Errorf("got %v after %d events and %d calls of Token, want Unauthenticated after 2 and 6", err, n, tokens)
+	}
+}
+
+// An edge that cannot reach Kafka withholds its heartbeats, but still responds to pings.
+func TestListLeavesEdgeWithoutHeartbeats(t *testing.T) {
+	var cutOff atomic.Pointer[game] // the edge at which the client starts
+	newEdge := func() *running {
+		g := &game{}
+		g.list = func(_ *edgev1.SubscribeListRequest, out grpc.ServerStreamingServer[edgev1.ListEvent]) error {
+			cutOff.CompareAndSwap(nil, g)
+			if cutOff.Load() != g {
+				return out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_ADDED})
+			}
+			_ = out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_CAUGHT_UP})
+			<-out.Context().Done()
+			return out.Context().Err()
+		}
+		return serve(t, g)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	var last edgev1.ListEvent_Kind
+	err := connect(t, newEdge(), newEdge()).SubscribeList(ctx, &edgev1.SubscribeListRequest{HeartbeatMs: 1}, func(e *edgev1.ListEvent) error {
+		last = e.GetKind()
+		return nil
+	})
+	if err != nil || last != edgev1.ListEvent_ADDED {
+		t.Errorf("got %v after %v, want the event of the other edge", err, last)
 	}
 }
