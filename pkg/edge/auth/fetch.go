@@ -37,6 +37,18 @@ func checkURL(text string) error {
 	return nil
 }
 
+// checkReferral is like checkURL for a URL to which the one at from has referred. It also keeps a remote issuer from
+// directing the edge to the services on its own machine.
+func checkReferral(from, to string) error {
+	if err := checkURL(to); err != nil {
+		return err
+	}
+	if strings.HasPrefix(from, "https:") && !strings.HasPrefix(to, "https:") {
+		return errors.New("an https URL must not refer to a plain http one")
+	}
+	return nil
+}
+
 // newWebClient returns the client for requests to issuers. transport may be nil.
 func newWebClient(transport http.RoundTripper) *http.Client {
 	if transport == nil {
@@ -47,7 +59,7 @@ func newWebClient(transport http.RoundTripper) *http.Client {
 		if len(via) > maxRedirects {
 			return fmt.Errorf("more than %d redirects", maxRedirects)
 		}
-		return checkURL(r.URL.String())
+		return checkReferral(via[len(via)-1].URL.String(), r.URL.String())
 	}}
 }
 
@@ -95,7 +107,7 @@ func discover(ctx context.Context, web *http.Client, issuer string) (string, err
 	if document.Issuer != issuer {
 		return "", fmt.Errorf("the discovery document is for the issuer %.200q, which must be exactly the configured URL", document.Issuer)
 	}
-	if err := checkURL(document.JWKS); err != nil {
+	if err := checkReferral(issuer, document.JWKS); err != nil {
 		return "", fmt.Errorf("jwks_uri of the discovery document: %w", err)
 	}
 	return document.JWKS, nil

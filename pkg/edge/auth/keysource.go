@@ -21,6 +21,9 @@ const (
 	refreshInterval = time.Minute
 	// failureLogInterval is how often an error is logged while fetches keep failing.
 	failureLogInterval = time.Minute
+	// maxWaiting limits the tokens that wait for one issuer's keys. Anyone can forge such a token, and the edge's own
+	// limits apply only to callers that it has identified.
+	maxWaiting = 256
 )
 
 // keySource keeps the keys of one issuer up to date. Only run fetches them, so neither the deadline nor the
@@ -34,6 +37,7 @@ type keySource struct {
 	logger  *slog.Logger
 
 	started atomic.Uint64 // the number of fetches that have started
+	waiting atomic.Int32  // the number of tokens that wait for a fetch
 	latest  atomic.Pointer[fetchResult]
 	wanted  chan struct{} // has an element if a token is waiting for a fetch
 }
@@ -110,7 +114,7 @@ func (s *keySource) publish(keys keySet, err error) {
 }
 
 // verify checks the signature of a token, and returns the key that made it. If no known key did, it waits for a fetch,
-// unless fetches are failing.
+// unless fetches are failing or too many tokens are waiting.
 func (s *keySource) verify(ctx context.Context, token *jwt.Token) (fingerprint, error) {
 	before := s.started.Load()
 	for {
@@ -124,15 +128,27 @@ func (s *keySource) verify(ctx context.Context, token *jwt.Token) (fingerprint, 
 		case result.number > before:
 			return key, err
 		}
-		select {
-		case s.wanted <- struct{}{}:
-		default:
-		}
-		select {
-		case <-result.replaced:
-		case <-ctx.Done():
+		if !s.awaitNext(ctx, result) {
 			return key, keysUnavailable()
 		}
+	}
+}
+
+// awaitNext asks for a fetch, and waits until there is a newer result than the given one. It returns false if it gives up.
+func (s *keySource) awaitNext(ctx context.Context, result *fetchResult) bool {
+	select {
+	case s.wanted <- struct{}{}:
+	default:
+	}
+	defer s.waiting.Add(-1)
+	if s.waiting.Add(1) > maxWaiting {
+		return false
+	}
+	select {
+	case <-result.replaced:
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }
 

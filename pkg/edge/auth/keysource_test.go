@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -177,6 +178,34 @@ func TestForgedTokensNeitherFloodTheIssuerNorDelayOthers(t *testing.T) {
 	})
 }
 
+func TestForgedTokensCannotPileUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		id, next := newIssuer(t, "k1"), newIssuer(t, "k2")
+		p := newProvider(id.jwk)
+		a, forged := p.open(t), newIssuer(t, "k3").token()
+		var waiting atomic.Int32
+		for range 1000 {
+			waiting.Add(1)
+			go func() {
+				defer waiting.Add(-1)
+				_, _ = a.Authenticate(t.Context(), forged)
+			}()
+		}
+		synctest.Wait()
+		if n := waiting.Load(); n > 256 {
+			t.Errorf("%d requests without valid credentials are held", n)
+		}
+		p.publish(id.jwk, next.jwk)
+		accepted(t, a, id.token())
+		_, err := a.Authenticate(t.Context(), next.token())
+		refused(t, err, "UNAVAILABLE", "try again")
+		time.Sleep(3 * time.Second)
+		accepted(t, a, next.token())
+		_, err = a.Authenticate(t.Context(), forged)
+		refused(t, err, "UNAUTHENTICATED", "not signed with a known key")
+	})
+}
+
 func TestIssuerIsDownAtTheStart(t *testing.T) {
 	for name, fault := range map[string]func(*provider){
 		"refuses": func(p *provider) { p.down = true },
@@ -232,6 +261,8 @@ func TestFaultyProviderIsReported(t *testing.T) {
 		"document: keys from":             {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": "http://keys.example/set"}`, idURL)},
 		"GET keys.example/none: HTTP":     {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": "https://keys.example/none?secret"}`, idURL)},
 		"use https":                       {keysURL, "http://keys.example/set"},
+		"document: an https":              {discoveryURL, fmt.Sprintf(`{"issuer": %q, "jwks_uri": "http://127.0.0.1:9/stop"}`, idURL)},
+		"set: an https":                   {keysURL, "http://localhost:9/stop"},
 		"redirects":                       {keysURL, keysURL},
 		"not a JWK set":                   {keysURL, `{"error": "busy"}`},
 		"no public key":                   {keysURL, keySet(strings.Replace(id.jwk, `"sig"`, `"enc"`, 1), `{"kty": "oct", "k": "AAAA"}`)},
