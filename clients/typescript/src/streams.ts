@@ -84,13 +84,13 @@ export class Streams {
         if (lasted) {
           failures = 0;
         }
-        if (lasted || received) {
+        // Only two rejections in a row are final, because a new token may expire while edges fail for other reasons.
+        if (lasted || received || (sentAt !== undefined && error.code !== Code.Unauthenticated)) {
           refreshed = false;
         }
         if (error.code === Code.DeadlineExceeded || error.code === Code.Unavailable) {
           if (sentAt !== undefined) {
             edges.leave(edge);
-            refreshed = false; // the token may expire before an edge can check it
           }
         } else if (error.code === Code.Unauthenticated && sentAt !== undefined && edges.tokens.reject(token) && !refreshed) {
           refreshed = true;

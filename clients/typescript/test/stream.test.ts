@@ -287,6 +287,18 @@ test("a stream outlives a token that expires before an edge can check it", async
   await result;
 });
 
+test("a stream outlives a token that expires while the edge is overloaded", async (t) => {
+  let issued = 0;
+  const { client, calls } = await setup(t, { token: () => `t${++issued}` });
+  const result = client.outcome("t1");
+  const next = () => Promise.race([calls.next(), result.then(() => assert.fail())]);
+  (await next()).fail({ code: Code.Unauthenticated });
+  (await next()).fail({ code: Code.ResourceExhausted, retryMs: 1 });
+  (await next()).fail({ code: Code.Unauthenticated });
+  (await next()).send(TransactionEventSchema, { kind: Txn.COMMITTED, position: 1n });
+  await result;
+});
+
 test("a slow token function does not make a rejected token look as if it had worked", async (t) => {
   const { client, calls } = await setup(t, { maxBackoffMs: 60_000, token: () => ((now += 120_000), "t") });
   let now = 0;
