@@ -38,9 +38,9 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 	limit := c.env.cfg.waitingBytes
 	// Exempt a delayed transaction from the limit, because it was already counted against the limit
 	// when it was submitted.
-	admitted := isDelayed(v) && !protocol.HasEffects(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs()
-	if p.timers.Bytes() > limit && !protocol.Undoing(v) && !admitted {
-		c.executor.shed(p, v, "more than %d MiB of transactions are waiting for external calls or timers, which is the limit of a partition; try again later", limit>>20)
+	admitted := isDelayed(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs()
+	if p.timers.Bytes() > limit && canShed(v) && !admitted {
+		c.executor.shed(p, v, timersFull, limit>>20)
 		return
 	}
 	_, key := protocol.Instance(v)

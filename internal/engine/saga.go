@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -19,6 +20,10 @@ const (
 	maxSagaPauseMs = 10_000
 )
 
+// timersFull is the format of the error for a saga that is shed. Its argument is the limit in MiB.
+const timersFull = "more than %d MiB of transactions are waiting for external calls or timers, " +
+	"which is the limit of a partition; try again later"
+
 // sagaDriver moves a saga from one step to the next. The executor runs each step as an atomic unit. The saga's
 // function is replayed only when it has no queued step, or when a step has failed. See docs/design/sagas.md.
 type sagaDriver struct {
@@ -31,6 +36,13 @@ type sagaDriver struct {
 func (d *sagaDriver) replay(p *partition, v *rkcyv1.Visit) {
 	x, call := d.executor, v.GetTxn().GetCall()
 	if v.GetSaga() == nil {
+		// The saga may later wait in any partition, and cannot be shed then. Only such sagas can take a partition
+		// this far beyond its limit.
+		limit := 2 * d.env.cfg.waitingBytes
+		if slices.ContainsFunc(d.env.sorted, func(own *partition) bool { return own.timers.Bytes() > limit }) {
+			x.shed(p, v, timersFull, limit>>20)
+			return
+		}
 		v.Saga = &rkcyv1.Saga{}
 		if f := d.env.cfg.Functions.Find(call.GetFunction()); f != nil {
 			v.Saga.Version = uint32(f.Version) //nolint:gosec // NewSet rejects a negative version
@@ -114,8 +126,8 @@ func (d *sagaDriver) endStep(p *partition, v *rkcyv1.Visit, result *rkcyv1.StepR
 
 // beginWait starts the sleep of a saga, or its wait for an instance. From then on, the saga is accepted work.
 func (d *sagaDriver) beginWait(p *partition, v *rkcyv1.Visit) {
-	if limit := d.env.cfg.waitingBytes; p.timers.Bytes() > limit {
-		d.executor.shed(p, v, "more than %d MiB of transactions are waiting for external calls or timers, which is the limit of a partition; try again later", limit>>20)
+	if limit := d.env.cfg.waitingBytes; p.timers.Bytes() > limit && canShed(v) {
+		d.executor.shed(p, v, timersFull, limit>>20)
 		return
 	}
 	wait := protocol.Unit(v).GetWait()

@@ -247,3 +247,45 @@ func TestRecoveryKeepsOutcomeInTransit(t *testing.T) {
 		x.wantPending(0)
 	}
 }
+
+// A saga that has taken money must not wait for the end of unrelated timers, which may be days away.
+func TestFullTimersDoNotHoldUpStartedSaga(t *testing.T) {
+	for name, wait := range map[string]func(txn.Saga, func(string) txn.Future[*list]) error{
+		"sleep": func(s txn.Saga, _ func(string) txn.Future[*list]) error { return s.Sleep(time.Second) },
+		"call":  func(_ txn.Saga, call func(string) txn.Future[*list]) error { call("beta/k0 Pay"); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			x.engines["beta"].engine.env.cfg.waitingBytes = 1
+			x.submitAs(request{notBefore: x.now.Add(week)}, "beta/k0 Append")
+			s := x.submitSaga(request{}, func(s txn.Saga, call func(string) txn.Future[*list]) error {
+				call("alpha/k0 Append")
+				call("beta/k1 Append")
+				return wait(s, call)
+			})
+			for range 3 {
+				x.advance(time.Minute)
+			}
+			wantSaga(t, s, 0, "")
+		})
+	}
+}
+
+// Sagas that have begun may exceed the limit for timers, so new ones must be rejected before their first effect.
+func TestWaitingSagasAreBounded(t *testing.T) {
+	x := newTable(t)
+	x.engines["alpha"].engine.env.cfg.waitingBytes = 1
+	submit := func() *simTxn {
+		defer x.rest()
+		return x.submitSaga(request{}, func(s txn.Saga, call func(string) txn.Future[*list]) error {
+			call("alpha/k0 Append")
+			return s.Sleep(time.Hour)
+		})
+	}
+	first, second := submit(), submit()
+	wantSaga(t, second, errcode.ResourceExhausted, "")
+	x.wantPaths(second, 0, "alpha/k0")
+	x.restAll()
+	wantSaga(t, first, 0, "")
+	x.wantFree()
+}
