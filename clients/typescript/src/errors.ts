@@ -86,13 +86,18 @@ export function attemptError(thrown: unknown, url: string): EdgeError {
   return localError(code, `no response from an edge at ${url}: ${error.rawMessage}`, thrown);
 }
 
+/** isFinal reports whether every retry with the same idempotency key would fail with the error, whatever its code suggests. */
+export function isFinal({ info }: EdgeError): boolean {
+  return ("saga" in info || "kept" in info || info["outcome"] === "kept") && info["outcome"] !== "unknown";
+}
+
 /** leavesDoubt reports whether the attempt that failed with the error may have taken effect. Go's package outcome agrees. */
 export function leavesDoubt(error: EdgeError): boolean {
   if (error.info["outcome"] === "unknown" || error.info["saga"] === "stuck") {
     return true;
   }
   const inconclusive = [Code.Unknown, Code.Internal, Code.Canceled, Code.DataLoss, Code.Unavailable, Code.DeadlineExceeded];
-  return error.retryAfterMs === undefined && inconclusive.includes(error.code);
+  return error.retryAfterMs === undefined && inconclusive.includes(error.code) && !isFinal(error);
 }
 
 /**
@@ -104,7 +109,8 @@ export function isRecorded(error: EdgeError): boolean {
   // ALREADY_EXISTS with original_txn_id means that an earlier attempt ran a different transaction.
   const diverged = error.code === Code.AlreadyExists && "original_txn_id" in error.info;
   const reused = error.info["field"] === "idempotency_key"; // the key's record belongs to another request or caller
-  return kept.includes(error.code) && "txn_id" in error.info && !diverged && !reused && !leavesDoubt(error);
+  const recorded = kept.includes(error.code) ? "txn_id" in error.info && !diverged && !reused : isFinal(error);
+  return recorded && !leavesDoubt(error);
 }
 
 const txnCodes: Record<TxnCode, Code> = {

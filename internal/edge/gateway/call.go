@@ -48,7 +48,7 @@ func repeatable(st *status.Status) bool {
 	}
 	switch st.Code() {
 	case codes.Unavailable, codes.Aborted, codes.Canceled, codes.DeadlineExceeded:
-		return true
+		return !outcome.IsFinal(st)
 	case codes.ResourceExhausted:
 		return retryAfter(st) > 0 // an oversized request has no retry delay
 	default:

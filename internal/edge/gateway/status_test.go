@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 func TestCancelledRequestIsNotLoggedAsError(t *testing.T) {
@@ -26,4 +27,21 @@ func TestCancelledRequestIsNotLoggedAsError(t *testing.T) {
 	check(cancelled, context.Canceled, "DEBUG")
 	check(cancelled, errors.New("no broker"), "ERROR")
 	check(t.Context(), context.Canceled, "ERROR")
+}
+
+// Schedules and sources would get the same error until the key expires, and hold up the records behind it.
+func TestFinalOutcomeIsNotRepeatable(t *testing.T) {
+	for _, code := range []errcode.Code{errcode.Unavailable, errcode.DeadlineExceeded, errcode.Cancelled, errcode.Aborted} {
+		err := txn.Errorf(code, "failed")
+		if !repeatable(StatusOf(err)) {
+			t.Errorf("%v is not repeatable", err)
+		}
+		for _, final := range []*txn.Error{
+			err.With(errdetail.Saga, errdetail.SagaCompensated), err.With(errdetail.Saga, errdetail.SagaStuck), err.With(errdetail.Kept, "1"),
+		} {
+			if repeatable(StatusOf(final)) {
+				t.Errorf("%v is repeatable", final)
+			}
+		}
+	}
 }

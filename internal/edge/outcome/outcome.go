@@ -61,6 +61,12 @@ func IsUnknown(st *status.Status) bool {
 	return Info(st).GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown
 }
 
+// IsFinal reports whether every retry with the same idempotency key would fail with st, whatever its code suggests. See
+// errdetail.Final.
+func IsFinal(st *status.Status) bool {
+	return errdetail.Final(Info(st).GetMetadata()) && !IsUnknown(st)
+}
+
 // LeavesDoubt reports whether an attempt that was sent and has failed with st may have taken effect.
 func LeavesDoubt(st *status.Status) bool {
 	if IsUnknown(st) || Info(st).GetMetadata()[errdetail.Saga] == errdetail.SagaStuck {
@@ -69,7 +75,7 @@ func LeavesDoubt(st *status.Status) bool {
 	switch st.Code() {
 	case codes.Unknown, codes.Internal, codes.Canceled, codes.DataLoss, codes.Unavailable, codes.DeadlineExceeded:
 		_, requested := RetryDelay(st)
-		return !requested
+		return !requested && !IsFinal(st)
 	default:
 		return false
 	}
@@ -85,7 +91,7 @@ func IsRecorded(st *status.Status) bool {
 		reused := details[errdetail.Field] == "idempotency_key" // the key's record belongs to another request or caller
 		return details[errdetail.TxnID] != "" && !diverged && !reused && !LeavesDoubt(st)
 	default:
-		return false
+		return IsFinal(st) && !LeavesDoubt(st)
 	}
 }
 

@@ -124,7 +124,7 @@ func (c *Client) failed(ctx context.Context, conn *grpc.ClientConn, err error, s
 		return status.Convert(errClosed())
 	}
 	st := outcome.OfAttempt(ctx, status.Convert(err), strings.TrimPrefix(conn.Target(), scheme), sent)
-	if st.Code() != codes.Unavailable && (st.Code() != codes.DeadlineExceeded || outcome.Info(st) != nil) {
+	if outcome.IsFinal(st) || st.Code() != codes.Unavailable && (st.Code() != codes.DeadlineExceeded || outcome.Info(st) != nil) {
 		return st
 	}
 	c.mu.Lock()
@@ -170,7 +170,7 @@ func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc
 			continue // the callback has consumed the backlog, so reopen the stream at once
 		}
 		wait, requested := outcome.RetryDelay(st)
-		unavailable := st.Code() == codes.Unavailable
+		unavailable := st.Code() == codes.Unavailable && !outcome.IsFinal(st)
 		if c.life.Err() != nil {
 			return errClosed()
 		}
