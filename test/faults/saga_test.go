@@ -2,6 +2,7 @@ package faults
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -75,8 +76,10 @@ type market struct {
 	token    string // of the end user
 	// acknowledged counts the successful responses.
 	acknowledged atomic.Int64
-	cancels      sync.WaitGroup
-	orders       []*order // guarded by bank.mu while clients run
+	// lastError is the latest error of a request with an ordinary deadline.
+	lastError atomic.Pointer[error]
+	cancels   sync.WaitGroup
+	orders    []*order // guarded by bank.mu while clients run
 }
 
 // order is a purchase, and what its client knows about it.
@@ -208,6 +211,8 @@ func (m *market) send(o *order, timeout time.Duration) error {
 	if err == nil {
 		o.acknowledged = true
 		m.acknowledged.Add(1)
+	} else if timeout >= opTimeout {
+		m.lastError.Store(&err)
 	}
 	return err
 }
@@ -263,7 +268,7 @@ func (m *market) startClients() (stop func()) {
 	for i := range uint64(clients / 4) {
 		wg.Go(func() {
 			for rng := source(i + 1); ctx.Err() == nil; time.Sleep(rest) {
-				o, timeout := m.add(randomPurchase(rng), rng.IntN(2) == 0), time.Second
+				o, timeout := m.add(randomPurchase(rng), rng.IntN(2) == 0), opTimeout
 				if i%2 == 0 {
 					o.hostile, timeout = true, hostileTimeout(rng)
 				}
@@ -299,7 +304,7 @@ func (m *market) progress() {
 	want := m.acknowledged.Load() + 20
 	eventually(m.t, "purchases succeed", func() error {
 		if got := m.acknowledged.Load(); got < want {
-			return fmt.Errorf("%d of %d have succeeded", got, want)
+			return errors.Join(fmt.Errorf("%d of %d have succeeded", got, want), *cmp.Or(m.lastError.Load(), new(error)))
 		}
 		return nil
 	})
