@@ -23,7 +23,9 @@ import (
 	"github.com/google/uuid"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
@@ -32,6 +34,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -112,8 +115,21 @@ func openMarket(t *testing.T) *market {
 	t.Cleanup(server.Close)
 	m.url, m.bank = server.URL, openBank(t, a)
 	t.Cleanup(m.cancels.Wait)
+	var accounts []step // rich enough for a run of any length
+	for i := range perConcern {
+		accounts = append(accounts, step{Concern: left, Key: buyer(i), Command: txn.CommandCreate, Entry: entry{0, 1 << 40}.String()})
+	}
+	eventually(t, "the buyers have accounts", func() error {
+		_, err := call(t.Context(), m.running["edge"].connect(), accounts)
+		if status.Code(err) == codes.AlreadyExists {
+			return nil
+		}
+		return err
+	})
 	return m
 }
+
+func buyer(i int) string { return "buyer-" + key(i) }
 
 // cardProvider is the shop's fake provider, with the cards lostCard and deadCard.
 type cardProvider struct {
@@ -184,7 +200,7 @@ func (m *market) add(p purchase, keyed bool) *order {
 	defer m.mu.Unlock()
 	n := len(m.orders)
 	p.Provider = m.url
-	o := &order{transfer: transfer{Op: int64(n + 1), From: key(n % perConcern), To: key(n / perConcern % perConcern), Purchase: &p}}
+	o := &order{transfer: transfer{Op: int64(n + 1), From: buyer(n % perConcern), To: key(n / perConcern % perConcern), Purchase: &p}}
 	if keyed {
 		o.key = uuid.Must(uuid.NewV7()).String()
 	}
@@ -440,7 +456,7 @@ func (m *market) awaitAudit() (n tally) {
 // audit checks the books of every purchase, the total, and that the status reports the stuck sagas.
 func (m *market) audit() (n tally, err error) {
 	ctx := m.t.Context()
-	status, err := m.admin.GetStatus(ctx, &adminv1.GetStatusRequest{})
+	report, err := m.admin.GetStatus(ctx, &adminv1.GetStatusRequest{})
 	if err != nil {
 		return n, err
 	}
@@ -467,7 +483,7 @@ func (m *market) audit() (n tally, err error) {
 	if surplus != -n.owed {
 		errs = append(errs, fmt.Errorf("the total has changed by %d, but the stuck sagas account for %d", surplus, -n.owed))
 	}
-	problems, waiting := status.GetProblems(), status.GetWaiting()
+	problems, waiting := report.GetProblems(), report.GetWaiting()
 	reported := len(problems) == 1 && strings.Contains(problems[0], "stuck")
 	if !reported || len(waiting) != 1 || waiting[txnlog.StateStuck] != int64(n.stuck) {
 		errs = append(errs, fmt.Errorf("the status has the problems %q and the waiting transactions %v; want only %d stuck sagas",
