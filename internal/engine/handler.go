@@ -36,11 +36,11 @@ func (s *CommandSet) reconcile(c *Command, stored *rkcyv1.Instance, given, resul
 	}
 	before, _ := s.decode(stored, "") // cannot fail: given was decoded from it
 	name, modified := s.Definition.Name, !proto.Equal(given, before)
-	switch key := s.Definition.KeyOf(result); {
-	case !modified && key == s.Definition.KeyOf(s.Definition.New()):
+	switch isCopy := s.Definition.KeyOf(result) == s.Definition.KeyOf(before); {
+	case !isCopy && !modified:
 		return nil, nil, txn.Errorf(errcode.Internal,
-			"the handler of %s returned a new %s without a key, which cannot be stored; set the key, or modify the instance and return it", c.Name, name)
-	case key != s.Definition.KeyOf(before): // it is not a copy of this instance
+			"the handler of %s changed nothing, and returned a %s without the key of its instance, which cannot be stored; keep the key, or modify the instance", c.Name, name)
+	case !isCopy: // the result is only a response
 	case !modified:
 		after = proto.Clone(result) // the handler may share the message, or parts of it
 		return after, after, nil

@@ -76,7 +76,10 @@ func TestChangeOfHandlerIsStoredOrFails(t *testing.T) {
 		}, failure: "returned a copy with other changes"},
 		"returns a copy without the key": {run: func(concern.Context, *list) (proto.Message, error) {
 			return with(nil, "copy"), nil
-		}, failure: "without a key"},
+		}, failure: "without the key"},
+		"returns a copy with another key": {run: func(concern.Context, *list) (proto.Message, error) {
+			return &list{Value: []byte("k1"), Paths: []string{"changed"}}, nil
+		}, failure: "without the key"},
 		"is read-only and modifies its instance": {readOnly: true, run: func(_ concern.Context, l *list) (proto.Message, error) {
 			l.Paths = []string{"own"}
 			return l, nil

@@ -462,6 +462,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 	def.Commands = append(def.Commands, concern.Command{
 		Name: "Large", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(_ concern.Context, m, p proto.Message) (proto.Message, error) {
+			m.(*list).Paths = append(m.(*list).Paths, "large")
 			return &list{Value: []byte("result"), Paths: []string{strings.Repeat("x", txnlimit.MaxRecordBytes/2-2000)}}, nil
 		},
 	}, newTable(t).unappend())
