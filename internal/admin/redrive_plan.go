@@ -87,7 +87,7 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 	switch r.message.GetDisposition() {
 	case rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_UNREADABLE:
 	case rkcyv1.Disposition_DISPOSITION_UNDOING:
-		return reject("the saga's steps were undone; to run them again, resend the request")
+		return reject("the saga's steps were undone; to run them again, send a new request with a new idempotency key")
 	case rkcyv1.Disposition_DISPOSITION_UNFINISHED:
 		return reject("the saga has not ended, and tries the step again by itself; if it is stuck, use \"txn retry\"")
 	case rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE:

@@ -135,7 +135,7 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 func supersedes(want *rkcyv1.Idempotency, rec *rkcyv1.IdempotencyRecord) bool {
 	failure := rec.GetOutcome().GetError()
 	return want.GetRedrive().GetNumber() > rec.GetRedrive() && !want.GetProbe() && failure != nil &&
-		!errdetail.KeptEffects(failure.GetDetails()) && failure.GetDetails()[errdetail.Outcome] != errdetail.OutcomeUnknown
+		!errdetail.Final(failure.GetDetails()) && failure.GetDetails()[errdetail.Outcome] != errdetail.OutcomeUnknown
 }
 
 // begin records a new key and returns the first visit of its transaction, or nil if it is rejected.

@@ -63,7 +63,8 @@ func TestRedriveDoesNotSupersedePossibleEffects(t *testing.T) {
 		detail, value string
 		runs          bool
 	}{
-		{errdetail.Saga, errdetail.SagaCompensated, true},
+		{errdetail.Field, "amount", true},
+		{errdetail.Saga, errdetail.SagaCompensated, false}, // the provider would replay its refunded payment
 		{errdetail.Saga, errdetail.SagaStuck, false},
 		{errdetail.Kept, "1", false},
 		{errdetail.Outcome, errdetail.OutcomeKept, false},

@@ -18,11 +18,7 @@ func RequestKey(t *rkcyv1.Transaction) string {
 		return txn.ID(t.GetId()).String()
 	}
 	data := append(binary.AppendUvarint(nil, uint64(len(key))), key...)
-	data = append(data, t.GetIdempotency().GetFingerprint()...)
-	if n := t.GetIdempotency().GetRedrive().GetNumber(); n > 0 { // the calls of earlier runs may have been refunded
-		data = binary.BigEndian.AppendUint32(data, n)
-	}
-	sum := sha256.Sum256(data)
+	sum := sha256.Sum256(append(data, t.GetIdempotency().GetFingerprint()...))
 	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80 // a UUIDv8, which no transaction id can equal
 	return txn.ID(sum[:16]).String()
 }

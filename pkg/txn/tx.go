@@ -60,8 +60,7 @@ type Saga interface {
 	// and the request's fingerprint, so unlike ID and NewKey, it is the same if the request runs again: after a
 	// recovery has lost the saga, or after the idempotency window. The keys of the saga's external calls derive
 	// from it. Use it as the key of an instance that those calls refer to, such as an order. If the request has no
-	// idempotency key, RequestKey returns the transaction's id. A redrive gets a new value, because the calls of the
-	// failed run may have been compensated.
+	// idempotency key, RequestKey returns the transaction's id.
 	RequestKey() string
 	// Sleep suspends the saga for the given duration. The function must return any error, as after Future.Get.
 	Sleep(time.Duration) error

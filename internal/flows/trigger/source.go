@@ -463,6 +463,8 @@ func dispositionOf(err error, txnIDs string) rkcyv1.Disposition {
 			return rkcyv1.Disposition_DISPOSITION_UNCERTAIN
 		case ok && errdetail.KeptEffects(info.GetMetadata()):
 			return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
+		case ok && errdetail.Final(info.GetMetadata()) && txnIDs == "":
+			return rkcyv1.Disposition_DISPOSITION_UNDOING
 		}
 	}
 	if txnIDs != "" {

@@ -23,6 +23,7 @@ func TestRejectionAfterUnknownOutcomeIsUncertain(t *testing.T) {
 	for want, last := range map[rkcyv1.Disposition]error{
 		rkcyv1.Disposition_DISPOSITION_UNCERTAIN: rejection(),
 		rkcyv1.Disposition_DISPOSITION_ABORTED:   rejection().With(errdetail.TxnID, "t1"), // the recorded outcome
+		rkcyv1.Disposition_DISPOSITION_UNDOING:   rejection().With(errdetail.TxnID, "t1").With(errdetail.Saga, errdetail.SagaCompensated),
 	} {
 		errs := make(chan error, 2)
 		errs <- txn.Errorf(errcode.Unavailable, "lost").With(errdetail.Outcome, errdetail.OutcomeUnknown)
