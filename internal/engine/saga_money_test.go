@@ -198,11 +198,20 @@ func TestSagaCannotDeleteSharedRow(t *testing.T) {
 	wantCode(t, last, 0)
 }
 
+// Deleting the account would destroy the credit, although the saga would report it as kept.
+func TestUndoOfCreateKeepsIrreversibleStep(t *testing.T) {
+	x := newTable(t)
+	s := x.submitAs(request{saga: true}, "alpha/n0 create", "alpha/n0 Append noundo", "beta/k0 Refuse")
+	x.restAll()
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
+	x.wantPaths(s, 2, "alpha/n0")
+}
+
 // Undoing a create discards the saga's own later changes, but never those of another transaction.
 func TestUndoOfCreateKeepsOtherChanges(t *testing.T) {
 	for _, other := range [][]string{nil, {"alpha/n0 Append"}, {"alpha/n0 delete", "alpha/n0 create"}} {
 		x := newTable(t)
-		s := x.submitAs(request{saga: true}, "alpha/n0 create", "beta/k0 Append", "alpha/n0 Append noundo", "alpha/n0 Append", "beta/k0 Refuse")
+		s := x.submitAs(request{saga: true}, "alpha/n0 create", "beta/k0 Append", "alpha/n0 Append", "alpha/n0 Append", "beta/k0 Refuse")
 		x.work("alpha")
 		var last *simTxn
 		for _, line := range other {
@@ -217,7 +226,7 @@ func TestUndoOfCreateKeepsOtherChanges(t *testing.T) {
 		wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
 		x.abandon(s)
 		wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
-		wantKept(t, s, "1,3")
+		wantKept(t, s, "1")
 		x.wantPaths(last, 1, "alpha/n0")
 		x.wantFree()
 	}

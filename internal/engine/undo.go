@@ -25,7 +25,7 @@ func (s *CommandSet) builtInUndo(v *rkcyv1.Visit, c *Command, call *rkcyv1.Step,
 	case committed.GetVersion() == 0: // the delete fails by itself
 	case committed.GetVersion() != protocol.OwnVersion(undone) && !bytes.Equal(committed.GetValue(), undone.GetResult().GetValue()):
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"another transaction has changed %s %q since the saga created it, and deleting it would discard that change", s.Definition.Name, call.GetKey())
+			"another transaction, or a step without a compensation, has changed %s %q since the saga created it; deleting it would discard that change", s.Definition.Name, call.GetKey())
 	}
 	return c, nil
 }

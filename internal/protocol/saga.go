@@ -130,7 +130,13 @@ func OwnVersion(s *rkcyv1.Step) uint64 {
 
 // TrackOwnVersions advances OwnVersion for the instances that a saga has created and its unit has just changed. Call
 // it when that unit commits. A commit increases a version by 1, so a larger gap is another transaction's change.
+//
+// A step without a compensation counts as another transaction, because deleting the instance would discard a credit
+// that the saga reports as kept. The exception is a plain update, for which no built-in compensation exists.
 func TrackOwnVersions(v *rkcyv1.Visit) {
+	if unit := sagaStep(v); unit.GetCompensation() == "" && unit.GetCommand() != txn.CommandUpdate {
+		return
+	}
 	for _, s := range v.GetSaga().GetSteps() {
 		if s.GetCommand() != txn.CommandCreate || !HasBuiltInUndo(s) || !tookEffect(s) {
 			continue
