@@ -52,7 +52,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 		x.reject(p, v, errCancelled(v))
 	case protocol.DeadlineMs(v) < env.nowMs:
 		x.rejectOrRetry(p, v, errDeadline(v))
-	case mayWrite && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !correctsUnflushed(p, v):
+	case mayWrite && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
 	case x.loads.awaitInstances(p, v):
 	case !protocol.UsesInstance(v), env.cfg.locksOff:
@@ -66,11 +66,11 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 // under load wastes no work.
 func canShed(v *rkcyv1.Visit) bool { return len(v.GetParticipants()) == 0 && !protocol.HasEffects(v) }
 
-// correctsUnflushed reports whether v deletes or repairs an instance that is waiting for the database. That pins no further
+// deletesUnflushed reports whether v deletes an instance that is waiting for the database. That pins no further
 // instance, and ends the wait if the database is stalled because it rejects the instance's row.
-func correctsUnflushed(p *partition, v *rkcyv1.Visit) bool {
+func deletesUnflushed(p *partition, v *rkcyv1.Visit) bool {
 	s := protocol.Target(v)
-	return protocol.IsCommand(v) && (s.GetCommand() == txn.CommandDelete || s.GetCommand() == protocol.CommandRepair) &&
+	return protocol.IsCommand(v) && s.GetCommand() == txn.CommandDelete &&
 		p.instances.Peek(s.GetKey()) != nil && p.instances.Flushed(s.GetKey()) == nil
 }
 
