@@ -20,7 +20,7 @@ type effects struct {
 
 // add notes the result of a write transaction.
 func (e *effects) add(err error) {
-	if err == nil {
+	if err == nil || errdetail.KeptEffects(txn.AsError(err).Details) {
 		e.committed.Store(true)
 	} else if txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown {
 		e.unknown.Store(true)
@@ -31,7 +31,8 @@ func (e *effects) add(err error) {
 // committed and the error invites a retry. ResourceExhausted does even without a delay, because it means "no effect".
 func (e *effects) qualify(err error) error {
 	st := StatusOf(err)
-	if e.unknown.Load() || e.committed.Load() && (repeatable(st) || st.Code() == codes.ResourceExhausted) {
+	invitesRetry := repeatable(st) || st.Code() == codes.ResourceExhausted && !errdetail.Final(txn.AsError(err).Details)
+	if e.unknown.Load() || e.committed.Load() && invitesRetry {
 		return unfinishedError{err}
 	}
 	return err
