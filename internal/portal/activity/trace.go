@@ -130,6 +130,8 @@ type change struct {
 	at            txnlog.Location
 	before, after *rkcyv1.Instance
 	unknown       bool
+	// created is true if no instance had the key before.
+	created bool
 	// number is the sequence number of the change record.
 	number  uint64
 	attempt uint32
@@ -202,6 +204,7 @@ func (t *tracer) take(topic txnlog.Topic, r *record.Record) {
 		t.outcome.Add(e.Response, e.Time)
 	case e.Change != nil:
 		own := &change{at: e.Location, after: e.Change.GetAfter(), number: r.Sequence, attempt: e.Change.GetAttempt()}
+		own.created = e.Change.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED
 		key := instance{topic.Concern, e.Change.GetKey()}
 		if !slices.ContainsFunc(t.changes[key], func(c *change) bool { return c.attempt == own.attempt }) { // a record may be written twice
 			t.changes[key] = append(t.changes[key], own)
@@ -266,8 +269,8 @@ func (t *tracer) findBefore(ctx context.Context) error {
 }
 
 func (c *change) findBefore(ctx context.Context, reader *kafka.Reader, key string) error {
-	if c.after.GetVersion() == 1 {
-		return nil // the change created the instance
+	if c.created || c.after.GetVersion() == 1 {
+		return nil
 	}
 	end := c.at.Offset
 	if c.number != 0 {
