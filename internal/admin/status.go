@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -83,11 +85,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 			out.OldestOpen = w
 		}
 	}
-	if n := out.GetWaiting()[txnlog.StateStuck]; n > 0 {
-		out.Problems = append(out.Problems, Problem(count(int(n), "saga")+" can neither finish nor be undone",
-			s.command("txn list --state stuck")+" shows why a saga is stuck; fix that and run "+s.command("txn retry ID")+
-				", or abandon the saga with "+s.command("txn cancel ID --force")))
-	}
+	out.Problems = append(out.Problems, s.sagaProblems(l.waiting, time.Now())...)
 	out.Problems = append(out.Problems, s.scheduleProblems(l.state)...)
 	owners := l.workers(out)
 	out.Advice = s.advise(p, out)
@@ -112,6 +110,31 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		out.Databases, out.Problems = append(out.Databases, d.status), append(out.Problems, d.problems...)
 	}
 	return out, nil
+}
+
+// sagaProblems reports the sagas that are stuck, and those whose compensation keeps calling a service that fails. The
+// latter never give up, so they would otherwise hold their effects unnoticed.
+func (s *Service) sagaProblems(waiting []*adminv1.WaitingTransaction, now time.Time) (problems []string) {
+	var stuck, calling int
+	for _, w := range waiting {
+		switch since := w.GetCallingSinceMs(); {
+		case w.GetState() == txnlog.StateStuck:
+			stuck++
+		case w.GetReason() != "" && since > 0 && now.Sub(time.UnixMilli(since)) > txn.DefaultWithin:
+			calling++
+		}
+	}
+	if stuck > 0 {
+		problems = append(problems, Problem(count(stuck, "saga")+" can neither finish nor be undone",
+			s.command("txn list --state stuck")+" shows why a saga is stuck; fix that and run "+s.command("txn retry ID")+
+				", or abandon the saga with "+s.command("txn cancel ID --force")))
+	}
+	if calling > 0 {
+		problems = append(problems, Problem(
+			fmt.Sprintf("the compensation of %s has been calling another service for more than %v", count(calling, "saga"), txn.DefaultWithin),
+			s.command("txn list --state calling")+" shows the last error; fix the service or the handler"))
+	}
+	return problems
 }
 
 // workers adds the members of the processor group to s, and returns the owner of each partition.

@@ -47,7 +47,19 @@ type ResponseCache interface {
 // GetTransaction implements adminv1.TransactionServiceServer. It consults the cache, the log and the
 // history, in that order.
 func (s *TransactionService) GetTransaction(ctx context.Context, in *adminv1.GetTransactionRequest) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in, func(id txn.ID) (*txnlog.Transaction, error) { return s.find(ctx, id) })
+	return s.serve(ctx, in, throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) { return s.find(ctx, id) }))
+}
+
+// throughStuckRepeat makes find return the original saga for a repeat whose response says that the saga is stuck. The
+// repeat gets no further response when an operator lets the saga continue.
+func throughStuckRepeat(find func(txn.ID) (*txnlog.Transaction, error)) func(txn.ID) (*txnlog.Transaction, error) {
+	return func(id txn.ID) (*txnlog.Transaction, error) {
+		t, err := find(id)
+		if err != nil || t.Outcome.Rank() != txnlog.RankStuck || len(t.Outcome.Response.GetOriginalTxnId()) != len(id) {
+			return t, err
+		}
+		return find(txn.ID(t.Outcome.Response.GetOriginalTxnId()))
+	}
 }
 
 func (s *TransactionService) find(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
@@ -61,7 +73,7 @@ func (s *TransactionService) find(ctx context.Context, id txn.ID) (*txnlog.Trans
 
 // WaitTransaction implements adminv1.TransactionServiceServer. It does not consult the history.
 func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.WaitTransactionRequest) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in, func(id txn.ID) (t *txnlog.Transaction, err error) {
+	return s.serve(ctx, in, throughStuckRepeat(func(id txn.ID) (t *txnlog.Transaction, err error) {
 		if s.Cache == nil {
 			return s.withLog(ctx, id, (*platformLog).await)
 		}
@@ -73,7 +85,7 @@ func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.Wa
 			return endedWith(id, response), nil
 		}
 		return t, err
-	})
+	}))
 }
 
 // CancelTransaction implements adminv1.TransactionServiceServer.

@@ -106,6 +106,7 @@ func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 		suspended, v := k.SuspendedVisit, k.SuspendedVisit.GetVisit()
 		out.Key, out.Access, out.SubmittedMs, out.Attempt = suspended.GetKey(), accessText(suspended.GetAccess()), v.GetTxn().GetSubmitTimeMs(), v.GetAttempt()
 		out.DueMs, out.Reason, out.Calls = suspended.GetDueMs(), v.GetSaga().GetUndo().GetMessage(), CallsText(suspended)
+		out.CallingSinceMs = suspended.GetCall().GetSinceMs()
 		if protocol.IsSaga(v.GetTxn()) { // its attempt number counts steps too
 			out.Attempt = 1
 		}

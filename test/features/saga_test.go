@@ -96,7 +96,15 @@ func TestCancelledSagaIsStuckAfterIrreversibleStep(t *testing.T) {
 	p := w.start(node.AllRoles())
 	w.cast(p)
 	o, ctx := p.operator(t), t.Context()
-	submitted, err := txn.Submit(ctx, p.runner, txn.Invoke[*rpgv1.Funds](gift, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}}))
+	give := txn.Invoke[*rpgv1.Funds](gift, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}})
+	once := func() context.Context {
+		keyed, err := txn.WithIdempotency(ctx, "gift", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return keyed
+	}
+	submitted, err := txn.Submit(once(), p.runner, give)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,9 +126,18 @@ func TestCancelledSagaIsStuckAfterIrreversibleStep(t *testing.T) {
 	if !slices.ContainsFunc(s.GetProblems(), func(p string) bool { return strings.Contains(p, "1 saga can neither finish nor be undone") }) {
 		t.Errorf("the problems are %q (%v)", s.GetProblems(), err)
 	}
+	_, err = txn.Do(once(), p.runner, give)
+	repeat := txn.AsError(err).Details[errdetail.TxnID]
+	if txn.AsError(err).Details[errdetail.Saga] != errdetail.SagaStuck || repeat == id {
+		t.Fatalf("the repeat of the request got %v", err)
+	}
 	at, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Force: true})
 	if err != nil || at.GetState() != adminv1.TransactionStatus_STATE_ABORTED || at.GetError().GetDetails()[errdetail.Kept] != "2" {
 		t.Errorf("%v, %v", at, err)
+	}
+	at, err = p.txns.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: repeat})
+	if err != nil || at.GetState() != adminv1.TransactionStatus_STATE_ABORTED {
+		t.Errorf("the repeat is %v, %v", at, err)
 	}
 	w.wantGold(p, 100, 140)
 }
