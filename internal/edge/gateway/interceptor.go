@@ -78,7 +78,9 @@ func chain(list []grpc.StreamServerInterceptor, info *grpc.StreamServerInfo, end
 // unary adapts a unary method to a stream handler, and wraps it in the interceptors that need the
 // decoded request.
 func (c *calls) unary(m *method) grpc.StreamHandler {
-	list := []grpc.UnaryServerInterceptor{c.requestOptions}
+	list := []grpc.UnaryServerInterceptor{func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		return c.requestOptions(ctx, m, in, next)
+	}}
 	if !m.appliesRules {
 		list = append(list, c.filterResponse)
 	}

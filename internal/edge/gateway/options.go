@@ -131,8 +131,7 @@ type requestOptionsKey struct{}
 
 // requestOptions is the interceptor that parses the request's options from its metadata and sets
 // the matching response headers.
-func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-	m := c.methods[info.FullMethod]
+func (c *calls) requestOptions(ctx context.Context, m *method, in any, next grpc.UnaryHandler) (any, error) {
 	ctx, err := withIdempotency(ctx, m, in)
 	if err != nil {
 		return nil, err
@@ -152,7 +151,7 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 		defer release()
 		ctx = o.method
 	}
-	ctx = txnctx.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
+	ctx = txnctx.WithRequest(ctx, m.name[strings.LastIndexByte(m.name, '/')+1:], callerOf(ctx))
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnclient.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
