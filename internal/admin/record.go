@@ -170,6 +170,8 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 	case *rkcyv1.PlatformRecord_ReaderStart:
 		e.What, e.Key = "reader_start", k.ReaderStart.GetGroup()
 		e.Text = fmt.Sprintf("has committed offsets in partitions %v of %s", k.ReaderStart.GetPartitions(), k.ReaderStart.GetTopic())
+	case *rkcyv1.PlatformRecord_Obligation:
+		e.What, e.Key, e.Text = "obligation", k.Obligation.GetId(), k.Obligation.GetCause()
 	case *rkcyv1.PlatformRecord_Run:
 		e.What, e.Key, e.Text = "run", k.Run.GetSchedule(), fmt.Sprintf("%s, attempt %d", k.Run.GetId(), k.Run.GetAttempt())
 		if k.Run.GetEndedMs() > 0 {
