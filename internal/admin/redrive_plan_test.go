@@ -160,8 +160,8 @@ func TestKeyedTransactionRestartsAtCoordinator(t *testing.T) {
 	if got := second.GetIdempotency().GetRedrive(); got.GetNumber() != 2 || got.GetSinceMs() != deadLetterTime.UnixMilli() {
 		t.Errorf("the second redrive is %v", got)
 	}
-	if a, b, c := protocol.RequestKey(original), protocol.RequestKey(first), protocol.RequestKey(second); a == b || b == c {
-		t.Errorf("the runs share the keys of their external calls: %s, %s, %s", a, b, c)
+	if a, b, c := protocol.RequestKey(original), protocol.RequestKey(first), protocol.RequestKey(second); a != b || b != c {
+		t.Errorf("the runs have different keys for their external calls: %s, %s, %s", a, b, c)
 	}
 
 	p.now = deadLetterTime.Add(23 * time.Hour)

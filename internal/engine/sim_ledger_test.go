@@ -256,9 +256,10 @@ func TestSimulationLedger(t *testing.T) {
 		s, err := runSeed(t, seed, func(s *sim) {
 			s.verbose = *simSeed != 0
 			s.runLedger()
-			if seed%3 == 1 {
+			switch seed % 3 {
+			case 1:
 				s.move()
-			} else if seed%3 == 2 {
+			case 2:
 				s.longRun(true)
 			}
 		})

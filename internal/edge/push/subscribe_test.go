@@ -146,6 +146,7 @@ func TestSubscribe(t *testing.T) {
 	w.want("CHANGED 1")
 	position := w.last.GetPosition()
 	brief := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", Content: edgev1.SubscribeRequest_VERSION, After: position})
+	brief.want("HEARTBEAT 0")
 	log.change(t, "k", 2)
 	brief.want("CHANGED 2")
 	w.want("CHANGED 2")

@@ -45,7 +45,7 @@ type attempt struct {
 	Status  int
 	Code    codes.Code
 	Details map[string]string
-	RetryMs time.Duration
+	RetryMs int
 }
 
 // arrival is an attempt that has reached a scripted edge.
@@ -123,7 +123,7 @@ func respond(_ any, stream grpc.ServerStream) error {
 		st, _ = st.WithDetails(&errdetails.ErrorInfo{Reason: "REJECTED", Metadata: a.Details})
 	}
 	if a.RetryMs > 0 {
-		st, _ = st.WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(a.RetryMs * time.Millisecond)})
+		st, _ = st.WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Duration(a.RetryMs) * time.Millisecond)})
 	}
 	return st.Err()
 }

@@ -152,7 +152,7 @@ func TestClockNeedsNoCredentials(t *testing.T) {
 	e := edgetest.Start(t, edgetest.Config{Runner: r, Services: rpgedge.Services(), RequireCredentials: true, Edge: edge.Config{
 		Clock: func() time.Time { return time.UnixMilli(4711) },
 	}})
-	for _, conn := range []grpc.ClientConnInterface{e.GRPC(), e.Clients.Connect()} {
+	for _, conn := range []grpc.ClientConnInterface{e.GRPC(), e.Connect()} {
 		if got, err := edgev1.NewClockServiceClient(conn).GetTime(within(t), &edgev1.GetTimeRequest{}); got.GetUnixMs() != 4711 {
 			t.Errorf("got %v, %v", got, err)
 		}
