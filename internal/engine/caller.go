@@ -212,8 +212,8 @@ func (c *caller) fail(p *partition, t *timers.Timer, err *txn.Error) {
 	p.timers.Save(t)
 }
 
-// reject fails the saga. The step counts as completed if a call may have
-// had an effect. result is the call's result, or nil if that is unknown.
+// reject fails the saga. The step counts as completed if a call may have had an effect. result is the call's result,
+// or nil if that is unknown.
 func (c *caller) reject(p *partition, t *timers.Timer, err *txn.Error, result *rkcyv1.StepResult) {
 	c.end(p, t)
 	c.recordUncertain(t, result)

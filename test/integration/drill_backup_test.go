@@ -596,8 +596,8 @@ func TestDrillBackupOfDatabaseThatIsBehind(t *testing.T) {
 	d, p := newDrill(t, "")
 	d.command("pause", "player", "--reason", "drill").want(t, 0)
 	d.backup() // a paused partition without locks holds nothing back
-	d.command("resume", "player", "--reason", "drill").want(t, 0)
 	d.command("pause", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("resume", "player", "--reason", "drill").want(t, 0)
 	d.ledger.trade(p)
 	dir := filepath.Join(t.TempDir(), "backup")
 	d.command("backup", dir, "--wait", "5s").want(t, 4, "--wait 0")
@@ -611,7 +611,10 @@ func TestDrillBackupOfDatabaseThatIsBehind(t *testing.T) {
 
 	d.startBroker("")
 	d.loseDatabase()
-	d.runRecover("--backup", dir, "--yes")
+	// The players were resumed while the target was paused, so its copy of the pauses usually still has theirs.
+	if r := d.runRecover("--backup", dir, "--yes"); strings.Contains(r.stdout+r.stderr, "paused until you resume it") {
+		d.command("resume", "player", "--reason", "drill").want(t, 0)
+	}
 	d.checkRecovered(d.ledger)
 }
 
