@@ -291,13 +291,16 @@ func headersHideFields(t *testing.T, w *world) {
 	t.Helper()
 	const path = officev1.Office_ShowProfile_FullMethodName
 	ref, tags := &officev1.Ref{Id: newKey()}, map[string][]string{}
-	for _, salary := range []string{"1", "2"} { // both instances have version 1
+	for _, salary := range []string{"1", "2"} {
 		profile := newProfile(ref.GetId())
 		profile.Salary = salary
 		run(w, officev1.ProfileCreate(profile))
 		for _, who := range []caller{w.owner, w.other} {
 			c, _ := w.grpc(t, who, path, ref)
-			tags[who.Name] = append(tags[who.Name], c.header.Get("etag")...)
+			for _, tag := range c.header.Get("etag") {
+				_, hash, _ := strings.Cut(tag, "-") // the version before it is public, and never repeats
+				tags[who.Name] = append(tags[who.Name], hash)
+			}
 		}
 		run(w, officev1.ProfileDelete(ref.GetId()))
 	}

@@ -138,7 +138,8 @@ func definition(name string) concern.Definition {
 				os.Exit(3)
 				return &instance{}, nil
 			}),
-			command(commandHuge, false, func(*instance, *instance) (*instance, error) {
+			command(commandHuge, false, func(at, _ *instance) (*instance, error) {
+				at.Paths = append(at.Paths, entry{0, 1}.String()) // must not take effect
 				return &instance{Value: make([]byte, 5<<20)}, nil
 			}),
 		}, cardCommands()...),
