@@ -218,7 +218,7 @@ function isOutcome(event: TransactionEvent): boolean {
   return event.kind === TransactionEvent_Kind.COMMITTED || event.kind === TransactionEvent_Kind.ABORTED;
 }
 
-/** sameState also compares the values, because versions start again when an instance is deleted and created. */
+/** sameState also compares the values, because a version can repeat after a recovery has lost changes. */
 function sameState(a: InstanceEvent, b: InstanceEvent): boolean {
   return a.version === b.version && (a.instance && b.instance ? equals(AnySchema, a.instance, b.instance) : a.instance === b.instance);
 }

@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"context"
 	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -18,11 +20,13 @@ type effects struct {
 	unknown   atomic.Bool
 }
 
-// add notes the result of a write transaction.
-func (e *effects) add(err error) {
-	if err == nil || errdetail.KeptEffects(txn.AsError(err).Details) {
+// add notes the result of a transaction, unless it cannot have written.
+func (e *effects) add(ctx context.Context, step txn.Step, err error) {
+	switch {
+	case step.ReadOnly(), txnctx.Explaining(ctx):
+	case err == nil, errdetail.KeptEffects(txn.AsError(err).Details):
 		e.committed.Store(true)
-	} else if txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown {
+	case txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
 		e.unknown.Store(true)
 	}
 }

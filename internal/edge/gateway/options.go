@@ -42,8 +42,8 @@ func (r Runner) Unwrap() txn.Runner { return r.Runner }
 func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
 	result, err := r.run(ctx, o, step)
-	if o != nil && !step.ReadOnly() && !txnctx.Explaining(ctx) {
-		o.effects.add(err)
+	if o != nil {
+		o.effects.add(ctx, step, err)
 	}
 	if err != nil && step.ReadOnly() && txnctx.RequestOf(ctx) != nil {
 		err = unrecorded(err)
@@ -98,9 +98,7 @@ func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (
 	ctx, cancel := o.contextFor(ctx, step)
 	defer cancel()
 	result, id, err := async.RunFor(ctx, step, wait)
-	if !step.ReadOnly() && !txnctx.Explaining(ctx) {
-		o.effects.add(err)
-	}
+	o.effects.add(ctx, step, err)
 	return result, id, err
 }
 

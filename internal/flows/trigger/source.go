@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -20,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -455,20 +455,16 @@ func (r *Runner) deadLetterConcern() string {
 // dispositionOf returns the disposition for the dead letter of a failed request, which says whether
 // the request may have taken effect. A request may have run several transactions.
 func dispositionOf(err error, txnIDs string) rkcyv1.Disposition {
-	for _, d := range status.Convert(err).Details() {
-		info, ok := d.(*errdetails.ErrorInfo)
-		switch {
-		case ok && (info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown ||
-			info.GetMetadata()[errdetail.Field] == "idempotency_key"): // the key was first used when the source called a different method
-			return rkcyv1.Disposition_DISPOSITION_UNCERTAIN
-		case ok && errdetail.KeptEffects(info.GetMetadata()):
-			return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
-		case ok && errdetail.Final(info.GetMetadata()) && txnIDs == "":
-			return rkcyv1.Disposition_DISPOSITION_UNDOING
-		}
-	}
-	if txnIDs != "" {
+	details := outcome.Info(status.Convert(err)).GetMetadata()
+	switch {
+	case details[errdetail.Outcome] == errdetail.OutcomeUnknown,
+		details[errdetail.Field] == "idempotency_key": // the key was first used when the source called a different method
+		return rkcyv1.Disposition_DISPOSITION_UNCERTAIN
+	case errdetail.KeptEffects(details), txnIDs != "":
 		return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
+	case errdetail.Final(details):
+		return rkcyv1.Disposition_DISPOSITION_UNDOING
+	default:
+		return rkcyv1.Disposition_DISPOSITION_ABORTED
 	}
-	return rkcyv1.Disposition_DISPOSITION_ABORTED
 }

@@ -63,7 +63,7 @@ func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn 
 			case kind == edgev1.InstanceEvent_HEARTBEAT:
 				return nil
 			case kind != edgev1.InstanceEvent_GAP && in.GetContent() == edgev1.SubscribeRequest_STATE:
-				// The version is not enough, because it starts again when an instance is deleted and created.
+				// The version is not enough, because it can repeat after a recovery has lost changes.
 				state := &edgev1.InstanceEvent{Version: e.GetVersion(), Instance: proto.CloneOf(e.GetInstance())}
 				if kind == edgev1.InstanceEvent_CURRENT && proto.Equal(state, last) {
 					return nil
