@@ -13,8 +13,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// platformTables lists the tables created by the platform's migrations.
-var platformTables = []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, deletedTable, changedTable, inboxTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable}
+// The tables that the platform's migrations create.
+var (
+	// positionTables record how far the database has applied the log. Their rows are never deleted.
+	positionTables = []string{positionTable, appliedOffsetTable}
+	// stateTables hold the platform's own state, which is valid only together with the log.
+	stateTables = []string{
+		rejectedTable, instanceTable, deletedTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable,
+	}
+	// platformTables adds the two tables in which other programs leave work for the platform.
+	platformTables = slices.Concat(positionTables, stateTables, []string{inboxTable, changedTable})
+)
 
 // found describes a column that exists in the database.
 type found struct {

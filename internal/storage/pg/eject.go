@@ -3,6 +3,7 @@ package pg
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -118,7 +119,7 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 // transaction. Use it when discarding a platform: its topics restart at offset 0, so old applied
 // offsets would cause new records to be skipped. Imported tables keep their rows.
 func (t *Target) Empty(ctx context.Context) error {
-	names := []string{positionTable, appliedOffsetTable, rejectedTable, instanceTable, deletedTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable}
+	names := slices.Concat(positionTables, stateTables)
 	for _, m := range t.cfg.Mappings {
 		if m.Existing {
 			continue

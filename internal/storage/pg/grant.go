@@ -3,6 +3,7 @@ package pg
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -40,16 +41,12 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 			tables[pgtype.Quote(c.Table)] = true
 		}
 	}
-	names := make([]string, 0, len(tables))
-	for name := range tables {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	written := strings.Join(append(names, rejectedTable, instanceTable, deletedTable, inboxTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable), ", ")
+	written := strings.Join(slices.Concat(slices.Sorted(maps.Keys(tables)), stateTables, []string{inboxTable}), ", ")
+	position := strings.Join(positionTables, ", ")
 	return []string{
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),
-		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s, %s TO %s", positionTable, appliedOffsetTable, role(r.Storage)),
-		fmt.Sprintf("GRANT SELECT ON %s, %s, %s, %s TO %s", written, positionTable, appliedOffsetTable, changedTable, role(r.Read)),
+		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s TO %s", position, role(r.Storage)),
+		fmt.Sprintf("GRANT SELECT ON %s, %s, %s TO %s", written, position, changedTable, role(r.Read)),
 	}
 }
 
