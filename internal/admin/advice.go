@@ -87,7 +87,7 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []s
 	advice := func(cause, remedy string) []string { return []string{Problem(cause, remedy)} }
 	// A single worker also reports crossing transactions while it restores a partition.
 	distributed := len(loads) > 1 && crossing/rate >= manyCrossing
-	switch forecast, known := WouldCross(loads, len(loads)+1); {
+	switch {
 	case distributed && conflicts/rate >= manyConflicts:
 		cause := fmt.Sprintf("%s, and there are %.1f lock conflicts per transaction", crossed, conflicts/rate)
 		if hottest != nil {
@@ -96,17 +96,17 @@ func (c *Config) advise(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus) []s
 		return advice(cause, single)
 	case distributed && busy < saturatedWorker:
 		return advice(crossed+", although one worker could run them all", single)
-	case busiest.GetBusy() < saturatedWorker || !known:
+	case busiest.GetBusy() < saturatedWorker:
 		return nil
-	case forecast >= manyCrossing:
-		return advice(fmt.Sprintf("%s, but %.0f%% of the transactions would cross workers with one more", full, 100*forecast), "make the handlers cheaper, or "+colocate)
+	case distributed:
+		return advice(full+", and "+crossed, "make the handlers cheaper, or "+colocate)
 	case len(busiest.GetHottest()) > 0 && busiest.GetHottest()[0].GetVisitsPerSecond() > busiest.GetTransactionsPerSecond()/2:
 		own := busiest.GetHottest()[0]
 		return advice(fmt.Sprintf("%s, and most transactions visit %s %q", full, own.GetConcern(), own.GetKey()),
 			"make its handlers cheaper, or split the instance; only one worker can own it")
 	default:
-		return advice(fmt.Sprintf("%s, and only %.0f%% of the transactions would cross workers with one more", full, 100*forecast),
-			"if it has a core to itself, "+addWorker(p, s, update))
+		return advice(full, "if it has a core to itself, "+addWorker(p, s, update)+
+			"; if many transactions then cross workers, "+colocate)
 	}
 }
 
@@ -129,20 +129,4 @@ func addWorker(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus, update strin
 	default:
 		return fmt.Sprintf("start another processor, set active_processors to %d, %s", processors+1, update)
 	}
-}
-
-// WouldCross returns the share of the workers' transactions that would cross workers if n processors were active. It
-// reports false if there are no transactions, or if the workers have no forecast for n.
-func WouldCross(loads []*adminv1.WorkerLoad, n int) (share float64, known bool) {
-	var rate float64
-	for _, l := range loads {
-		if n >= 2 && n-2 < len(l.GetWouldCross()) {
-			rate += l.GetTransactionsPerSecond()
-			share += l.GetTransactionsPerSecond() * l.GetWouldCross()[n-2]
-		}
-	}
-	if rate == 0 {
-		return 0, false
-	}
-	return share / rate, true
 }

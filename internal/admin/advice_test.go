@@ -28,18 +28,21 @@ func TestAdviceFollowsLoad(t *testing.T) {
 	}{
 		"no reports":     {nil, ""},
 		"almost idle":    {[]*load{{TransactionsPerSecond: 2, Crossing: 1, LockWaitsPerSecond: 2}}, ""},
-		"spare capacity": {[]*load{{TransactionsPerSecond: 1000, Busy: 0.5, WouldCross: []float64{0}}}, ""},
+		"spare capacity": {[]*load{{TransactionsPerSecond: 1000, Busy: 0.5}}, ""},
 		"co-located":     {[]*load{{TransactionsPerSecond: 1000, Busy: 0.3, Crossing: 0.1}, {TransactionsPerSecond: 1000, Busy: 0.3, Crossing: 0.1}}, ""},
 		"contended": {
 			[]*load{{TransactionsPerSecond: 100, Busy: 0.9, Crossing: 0.5, LockWaitsPerSecond: 90, Hottest: hot}, {TransactionsPerSecond: 100, Crossing: 0.5}},
 			`the hottest instance is account "bank"; remedy: use one active processor`,
 		},
 		"needlessly distributed": {[]*load{{TransactionsPerSecond: 100, Busy: 0.1, Crossing: 0.5}, {TransactionsPerSecond: 100, Crossing: 0.5}}, "one worker could run them all"},
-		"can scale":              {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, WouldCross: []float64{0.1, 0.9}}}, "set active_processors to 2"},
-		"needs a partition key":  {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, WouldCross: []float64{0.5, 0}}}, "50% of the transactions would cross"},
-		"one hot instance":       {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, WouldCross: []float64{0}, Hottest: hot}}, `most transactions visit account "bank"`},
+		"can scale":              {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9}}, "set active_processors to 2"},
+		"needs a partition key": {
+			[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, Crossing: 0.5}, {TransactionsPerSecond: 1000, Busy: 0.9, Crossing: 0.5}},
+			"50% of the transactions cross workers; remedy: make the handlers cheaper",
+		},
+		"one hot instance": {[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, Hottest: hot}}, `most transactions visit account "bank"`},
 		"hot instance of another worker": {
-			[]*load{{TransactionsPerSecond: 1000, Busy: 0.9, WouldCross: []float64{0, 0}}, {TransactionsPerSecond: 1000, Busy: 0.1, Hottest: hot}}, "set active_processors to 3",
+			[]*load{{TransactionsPerSecond: 1000, Busy: 0.9}, {TransactionsPerSecond: 1000, Busy: 0.1, Hottest: hot}}, "set active_processors to 3",
 		},
 		"one worker that restores": {[]*load{{TransactionsPerSecond: 100, Busy: 0.1, Crossing: 0.5}}, ""},
 	} {
@@ -55,7 +58,7 @@ func TestAdviceFollowsLoad(t *testing.T) {
 }
 
 func TestAdviceAddsWorkerThatWouldOwnPartitions(t *testing.T) {
-	load := &adminv1.WorkerLoad{TransactionsPerSecond: 1000, Busy: 0.9, WouldCross: make([]float64, 7)}
+	load := &adminv1.WorkerLoad{TransactionsPerSecond: 1000, Busy: 0.9}
 	active, standby := &adminv1.Worker{Loads: []*adminv1.WorkerLoad{load, load, load}}, &adminv1.Worker{Standby: true}
 	for _, c := range []struct {
 		active, partitions int32
@@ -64,12 +67,12 @@ func TestAdviceAddsWorkerThatWouldOwnPartitions(t *testing.T) {
 	}{
 		{1, 8, []*adminv1.Worker{active, standby}, "itself, set active_processors to 2,"},
 		{1, 8, []*adminv1.Worker{active}, "itself, start another processor, set active_processors to 2,"},
-		{2, 8, []*adminv1.Worker{active}, "itself, start another processor$"},
-		{topology.AllProcessors, 8, []*adminv1.Worker{active}, "itself, start another processor$"},
+		{2, 8, []*adminv1.Worker{active}, "itself, start another processor;"},
+		{topology.AllProcessors, 8, []*adminv1.Worker{active}, "itself, start another processor;"},
 		{1, 3, []*adminv1.Worker{active, standby}, "itself, add partitions"},
 	} {
 		got := (&Config{}).advise(platformWith(c.active, c.partitions), &adminv1.PlatformStatus{Workers: c.processors})
-		if len(got) != 1 || !strings.Contains(got[0]+"$", c.want) {
+		if len(got) != 1 || !strings.Contains(got[0], c.want) {
 			t.Errorf("%d processors, %d active, %d partitions: got %q, want %q", len(c.processors), c.active, c.partitions, got, c.want)
 		}
 	}

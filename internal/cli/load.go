@@ -20,16 +20,11 @@ func printLoad(w io.Writer, loads []*adminv1.WorkerLoad) {
 	if len(loads) == 0 {
 		return
 	}
-	more := len(loads) + 1
-	p("LOAD OF\tBUSY\tTXN/S\tLOCK WAITS/S\tRESTARTS/S\tCROSSING\tWITH %d ACTIVE", more)
+	p("LOAD OF\tBUSY\tTXN/S\tLOCK WAITS/S\tRESTARTS/S\tCROSSING")
 	var hottest []*adminv1.HotInstance
-	for i, l := range loads {
-		forecast := "-"
-		if share, known := admin.WouldCross(loads[i:i+1], more); known {
-			forecast = percent(share)
-		}
-		p("%s\t%s\t%.0f\t%.0f\t%.0f\t%s\t%s", l.GetWorker(), percent(l.GetBusy()), l.GetTransactionsPerSecond(),
-			l.GetLockWaitsPerSecond(), l.GetRestartsPerSecond(), percent(l.GetCrossing()), forecast)
+	for _, l := range loads {
+		p("%s\t%s\t%.0f\t%.0f\t%.0f\t%s", l.GetWorker(), percent(l.GetBusy()), l.GetTransactionsPerSecond(),
+			l.GetLockWaitsPerSecond(), l.GetRestartsPerSecond(), percent(l.GetCrossing()))
 		hottest = append(hottest, l.GetHottest()...)
 	}
 	if p(""); len(hottest) == 0 {

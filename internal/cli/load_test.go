@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// Every trade is between a character of each partition. One processor forecasts that, and two report it.
+// Every trade is between a character of each partition. It crosses workers once there are two.
 func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	// The advice needs ten trades per second. When other tests keep the Go scheduler busy, a trade
 	// across workers takes most of a second, so the full test runs alone, and -short omits the advice.
@@ -43,14 +43,20 @@ func TestStatusReportsLoadAndRecommendsOneProcessor(t *testing.T) {
 	}
 	eventually(t, "one worker reports its load", func() error {
 		r := s.game(t.Context(), "status", "-f", s.file)
-		if !regexp.MustCompile(`(?s)WITH 2 ACTIVE\n[^\n]* 0% +(9\d|100)%\n.*HOT INSTANCE.*character "brock"`).MatchString(r.out) {
+		if !regexp.MustCompile(`(?s)CROSSING\n[^\n]* 0%\n.*HOT INSTANCE.*character "brock"`).MatchString(r.out) {
 			return fmt.Errorf("status:\n%s%s", r.out, r.err)
 		}
 		return nil
 	})
 
 	s.node(t, node.Roles{Processor: true})
-	s.shows(t, "WITH 3 ACTIVE", "status")
+	eventually(t, "two workers report their load", func() error {
+		r := s.game(t.Context(), "status", "-f", s.file)
+		if !regexp.MustCompile(`CROSSING\n(.*%\n){2}`).MatchString(r.out) {
+			return fmt.Errorf("status:\n%s%s", r.out, r.err)
+		}
+		return nil
+	})
 	if testing.Short() {
 		return
 	}

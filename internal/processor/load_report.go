@@ -59,9 +59,6 @@ func (m *loadMeter) measure(now loadSample, visited *hotkeys.Sketch) *adminv1.Wo
 		LockWaitsPerSecond: float64(to.LockWaits-from.LockWaits) / seconds, RestartsPerSecond: float64(to.Restarts-from.Restarts) / seconds,
 		Crossing: float64(to.Traffic.Crossed-from.Traffic.Crossed) / max(commits, 1),
 	}
-	for i, n := range to.Traffic.WouldCross {
-		load.WouldCross = append(load.WouldCross, float64(n-from.Traffic.WouldCross[i])/max(commits, 1))
-	}
 	visits := float64(to.Visits - from.Visits)
 	for _, e := range visited.Top(maxHotInstances) {
 		if share := float64(e.Count) / float64(visited.Total()); share >= minHotShare && e.Count >= minHotVisits && visits > 0 {

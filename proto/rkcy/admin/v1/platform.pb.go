@@ -1265,12 +1265,10 @@ type WorkerLoad struct {
 	RestartsPerSecond float64 `protobuf:"fixed64,5,opt,name=restarts_per_second,json=restartsPerSecond,proto3" json:"restarts_per_second,omitempty"`
 	// The share of the transactions that used instances of other workers, from 0 to 1.
 	Crossing float64 `protobuf:"fixed64,6,opt,name=crossing,proto3" json:"crossing,omitempty"`
-	// Entry i is the share that would cross workers with i+2 active processors, up to 8.
-	WouldCross []float64 `protobuf:"fixed64,7,rep,packed,name=would_cross,json=wouldCross,proto3" json:"would_cross,omitempty"`
 	// The instances that transactions visit most, in descending order; at most 5.
-	Hottest []*HotInstance `protobuf:"bytes,8,rep,name=hottest,proto3" json:"hottest,omitempty"`
+	Hottest []*HotInstance `protobuf:"bytes,7,rep,name=hottest,proto3" json:"hottest,omitempty"`
 	// The client ID of the processor. If that has several workers, "#" and the worker's number follow.
-	Worker        string `protobuf:"bytes,9,opt,name=worker,proto3" json:"worker,omitempty"`
+	Worker        string `protobuf:"bytes,8,opt,name=worker,proto3" json:"worker,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1345,13 +1343,6 @@ func (x *WorkerLoad) GetCrossing() float64 {
 		return x.Crossing
 	}
 	return 0
-}
-
-func (x *WorkerLoad) GetWouldCross() []float64 {
-	if x != nil {
-		return x.WouldCross
-	}
-	return nil
 }
 
 func (x *WorkerLoad) GetHottest() []*HotInstance {
@@ -5702,7 +5693,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"partitions\x18\x03 \x01(\x05R\n" +
 	"partitions\x12\x18\n" +
 	"\astandby\x18\x04 \x01(\bR\astandby\x12/\n" +
-	"\x05loads\x18\x05 \x03(\v2\x19.rkcy.admin.v1.WorkerLoadR\x05loads\"\xdf\x02\n" +
+	"\x05loads\x18\x05 \x03(\v2\x19.rkcy.admin.v1.WorkerLoadR\x05loads\"\xbe\x02\n" +
 	"\n" +
 	"WorkerLoad\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x12\n" +
@@ -5710,11 +5701,9 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x17transactions_per_second\x18\x03 \x01(\x01R\x15transactionsPerSecond\x121\n" +
 	"\x15lock_waits_per_second\x18\x04 \x01(\x01R\x12lockWaitsPerSecond\x12.\n" +
 	"\x13restarts_per_second\x18\x05 \x01(\x01R\x11restartsPerSecond\x12\x1a\n" +
-	"\bcrossing\x18\x06 \x01(\x01R\bcrossing\x12\x1f\n" +
-	"\vwould_cross\x18\a \x03(\x01R\n" +
-	"wouldCross\x124\n" +
-	"\ahottest\x18\b \x03(\v2\x1a.rkcy.admin.v1.HotInstanceR\ahottest\x12\x16\n" +
-	"\x06worker\x18\t \x01(\tR\x06worker\"e\n" +
+	"\bcrossing\x18\x06 \x01(\x01R\bcrossing\x124\n" +
+	"\ahottest\x18\a \x03(\v2\x1a.rkcy.admin.v1.HotInstanceR\ahottest\x12\x16\n" +
+	"\x06worker\x18\b \x01(\tR\x06worker\"e\n" +
 	"\vHotInstance\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12*\n" +

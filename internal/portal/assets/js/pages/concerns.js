@@ -40,10 +40,9 @@ const percent = (share) => `${Math.round(100 * share)}%`;
 
 // workers shows the load of each worker, and its hottest instances.
 function workers(list) {
-  const more = list.flatMap((w) => w.loads).length + 1;
-  const figures = ['Busy', 'Transactions/s', 'Lock waits/s', 'Crossing', `Crossing with ${more} active`];
-  const values = (load) => (load ? [percent(load.busy), num(Math.round(load.transactions_per_second)), num(Math.round(load.lock_waits_per_second)), percent(load.crossing),
-    more - 2 < load.would_cross.length ? percent(load.would_cross[more - 2]) : '—'] : figures.map(() => '—'));
+  const figures = ['Busy', 'Transactions/s', 'Lock waits/s', 'Crossing'];
+  const values = (load) => (load ? [percent(load.busy), num(Math.round(load.transactions_per_second)), num(Math.round(load.lock_waits_per_second)), percent(load.crossing)]
+    : figures.map(() => '—'));
   const row = (w, load) => h('tr', null, h('td', null, h('span', { class: 'mono' }, load?.worker ?? w.client), w.standby ? [' ', chip('standby')] : null),
     values(load).map((v) => h('td', { class: 'num mono' }, v)),
     h('td', null, (load?.hottest ?? []).map((i) => h('div', { class: 'mono small' }, `${i.concern} ${i.key} `, h('span', { class: 'muted' }, `${num(Math.round(i.visits_per_second))}/s`)))));
