@@ -90,7 +90,7 @@ bench-compare: ## compare the last "make bench" with the recorded run, and fail 
 
 .PHONY: portal-screenshots
 portal-screenshots: ## regenerate the screenshots in docs/portal (needs Chromium)
-	$(GO) test -C test ./portal -run 'TestPages|TestRoles|TestHistoryFindsTradeByPlayerName' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal
+	$(GO) test -C test ./platform -run 'TestPages|TestRoles|TestHistoryFindsTradeByPlayerName' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal
 
 .PHONY: generate
 generate: ## generate code from the .proto files

@@ -51,23 +51,20 @@ var platformPackages = []string{
 // package at a time on two cores, so each package that takes long has its own. The first calls
 // include some that start no platform, because even an idle platform uses CPU time.
 var push = slice{"push", "every package once", once(
+	short("test/platform"),
 	short("internal/cli"),
 	short("internal/storage/pg"),
-	short("internal/node"),
 	// The engine starts no goroutines, so it needs no race detector.
 	short("internal/engine/..."),
 	short("internal/storage/..."),
 	short("internal/control/..."),
 	short("internal/tool/..."),
 	short("test/integration"),
-	short("test/features"),
-	short("test/portal"),
 	short("pkg/platform/...", "pkg/storage/..."),
 	short("examples/rpg/..."),
 	call{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
 	call{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
 	short("pkg/edge"),
-	short("test/indexes"),
 	short("test/guide"),
 	short("test/isolation"),
 	short("test/..."),
@@ -116,23 +113,27 @@ var lessGC = []string{"GOGC=400"}
 var all = []slice{
 	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/engine/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "pkg/service", "internal/edge/...")},
-	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
+	{"race-platform", "command line and portal, with the race detector", raced(platformPackages...)},
+	{"race-nodes", "platforms that run in the process of the test, with the race detector", raced("test/platform")},
 	{"race-other", "the other packages of the main module, with the race detector", []call{{
 		packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages),
 		flags: []string{"-race"},
 	}}},
 	{"race-suites", "the guides and the other suites in test/, with the race detector", []call{{
-		packages: []string{"test/..."}, but: []string{"test/access", "test/integration"}, flags: []string{"-race"},
+		packages: []string{"test/..."}, but: []string{"test/access", "test/integration", "test/platform"}, flags: []string{"-race"},
 	}}},
 	{"race-programs", "the example programs, with the race detector", []call{{packages: []string{"test/integration"}, choice: []string{"-skip", drills}, flags: []string{"-race"}}}},
 	{"race-drill", "the drills, with the race detector", []call{{packages: []string{"test/integration"}, choice: []string{"-run", drills}, flags: []string{"-race"}}}},
 	{"kafka-core", "the packages that use a broker, on Apache Kafka", []call{{
 		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
 		flags:    []string{"-race"}, kafka: true,
-	}, {packages: []string{"test/isolation/...", "test/features/..."}, flags: []string{"-race"}, kafka: true}}},
-	{"kafka-programs", "nodes and programs, on Apache Kafka", []call{
+	}, {packages: []string{"test/isolation/..."}, flags: []string{"-race"}, kafka: true}}},
+	{"kafka-nodes", "platforms that run in the process of the test, on Apache Kafka", []call{
+		{packages: []string{"test/platform"}, flags: []string{"-race"}, kafka: true},
+	}},
+	{"kafka-programs", "the example programs, on Apache Kafka", []call{
 		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"}, flags: []string{"-race"}, kafka: true, alone: true},
-		{packages: []string{"internal/node", "examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
+		{packages: []string{"examples/rpg/sim"}, flags: []string{"-race"}, kafka: true},
 		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestOutcomesSurviveEdgeFailures$"}, flags: []string{"-race"}, kafka: true},
 	}},
 	{"oldest", "the tests that depend on the servers, on their oldest supported versions", slices.Concat(oldest.calls(), oldest.backups())},

@@ -1,0 +1,16 @@
+package node
+
+// Advertise makes the node claim in its gossip that it owns the given partitions, which are listed
+// by topic.
+func (n Probe) Advertise(partitions map[string][]int32) { n.peers.Cluster().Own(partitions) }
+
+// ClusterHits returns the numbers of reads and of transaction outcomes that did not need the log.
+func (n Probe) ClusterHits() (reads, results uint64) {
+	return n.reads.RemoteReads(), n.results.Hits()
+}
+
+// CloseTunnel closes the node's tunnel without telling the other nodes.
+func (n Probe) CloseTunnel() { n.peers.CloseTunnel() }
+
+// ID returns the node's ID in the cluster.
+func (n Probe) ID() string { return n.peers.Cluster().Self().ID }

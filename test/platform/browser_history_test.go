@@ -1,0 +1,73 @@
+package platform
+
+import (
+	"testing"
+
+	"github.com/chromedp/chromedp/kb"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
+)
+
+// Support staff can find a trade from the player's name alone. In this scenario, a player reports
+// that a sword has been missing since yesterday.
+func TestHistoryFindsTradeByPlayerName(t *testing.T) {
+	w := newSite(t, false)
+	heroes := ids(10)
+	w.characters(heroes...)
+	if _, err := audit.Call(t.Context(), w.game.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "0199f3a0", Username: "siegfried"}}); err != nil {
+		t.Fatal(err)
+	}
+	own := "0199f3a1"
+	if _, err := audit.Call(t.Context(), w.game.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+		Id: own, PlayerId: "0199f3a0", Fullname: "Siegfried", Currency: coins(100), Items: []*rpgv1.Item{{Id: "i7", Description: "Balmung, a sword"}, {Id: "i8", Description: "a horn"}},
+	}}); err != nil {
+		t.Fatal(err)
+	}
+	w.load(200, append(heroes, own)...)
+	if _, err := w.game.Trade(t.Context(), &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: own, Items: []*rpgv1.Item{{Id: "i7"}}}, Rhs: &rpgv1.TradeSide{CharacterId: heroes[3], Currency: coins(1)},
+	}); err != nil {
+		t.Fatal(err)
+	}
+	w.load(200, append(heroes, own)...)
+
+	p := w.open(t)
+	p.shows("Transactions")
+	p.key("g")
+	p.key("h")
+	// The history lags by a few seconds, and the page does not refresh by itself.
+	p.await("the history is loaded", `(() => {
+		if (document.querySelector('.page.history tbody tr')) return true;
+		if (!document.querySelector('[aria-busy]')) document.querySelector('.page.history .search-form')?.requestSubmit();
+		return false;
+	})()`)
+	p.accessible("history")
+	p.narrow("history")
+	p.await("all of the character's transfers are found", `(() => {
+		const form = document.querySelector('.search-form');
+		if (document.querySelectorAll('.page.history tbody tr .badge').length === 1) return true;
+		if (!document.querySelector('[aria-busy]')) {
+			for (const [name, value] of Object.entries({key: 'siegfried', text: 'balmung', command: 'DebitFunds', hours: '48'})) {
+				const e = form.querySelector('[name=' + name + ']') ?? form.querySelector('[aria-label=Ended]');
+				e.value = value;
+				e.dispatchEvent(new Event('input'));
+				e.dispatchEvent(new Event('change'));
+			}
+			form.requestSubmit();
+		}
+		return false;
+	})()`)
+	p.shows("siegfried matches", own, "Trade", "hero-03")
+	p.picture("history")
+	p.key("j")
+	p.press(kb.Enter)
+	p.shows("Trade, requested by 127.0.0.1, took effect on 2 instances.", "DebitFunds", "done")
+	p.await("it shows who has the sword", "[...document.querySelectorAll('.diff td.is')].some((td) => td.innerText.includes('Balmung'))")
+	p.accessible("what happened")
+	// Navigate to the instance, and from there to its transactions.
+	p.visit("#/instances/character/" + own + "/history")
+	p.await("the change is shown", "[...document.querySelectorAll('.changes .diff td.was')].some((td) => td.innerText.includes('Balmung'))")
+	eval[string](p, "[...document.querySelectorAll('main a')].find((a) => a.textContent.includes('Its transactions')).click(); ''")
+	p.await("all of them are listed", "location.hash.startsWith('#/history') && document.querySelectorAll('tbody tr').length > 10")
+}

@@ -1,0 +1,439 @@
+package platform
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// Every page shows its data, is accessible in light and dark mode, and has working buttons.
+func TestPages(t *testing.T) {
+	w := newSite(t, false)
+	heroes := ids(12)
+	w.characters(heroes...)
+	w.load(400, heroes...)
+	if *screenshots != "" { // generate traffic for the charts
+		for i := range 40 {
+			w.load(60+30*(i%7), heroes...)
+			time.Sleep(time.Second)
+		}
+	}
+	if err := w.trade(heroes[0], heroes[1], 42); err != nil {
+		t.Fatal(err)
+	}
+	w.broken.Store(true)
+	if err := w.fund(heroes[2], 7); err == nil {
+		t.Fatal("a handler that panics answered")
+	}
+	w.broken.Store(false)
+	// Expect errors for a missing instance and an invalid platform file.
+	p := w.open(t, "status of 404", "status of 400")
+	p.scheme("light")
+
+	p.shows("Transactions", "Committed", "Aborted", "Trade")
+	p.await("all transactions are counted", "[...document.querySelectorAll('.pill')].some((b) => b.textContent.startsWith('Aborted') && parseInt(b.querySelector('.count').textContent.replace(',', '')) >= 100)")
+	p.accessible("transactions")
+	p.picture("transactions")
+
+	p.visit("#/transactions?state=aborted&error=has")
+	p.shows("gold, not 1000000", "match")
+	p.accessible("refused transactions")
+	p.picture("transactions-aborted")
+	p.visit("#/transactions?key=nobody")
+	p.shows("Nothing matches")
+	p.button("main", "Clear the filter")
+	p.shows("Trade")
+
+	// Inspect the trade of 42 gold.
+	p.visit("#/instances/character/" + heroes[1] + "/history")
+	p.await("changes are listed, the newest first", "document.querySelector('.changes > li .diff td.is')")
+	trade := eval[string](p, "document.querySelector('.changes > li a').textContent")
+	p.accessible("history")
+	p.picture("instance-history")
+	p.visit("#/transactions/" + trade)
+	p.shows("rpg.v1.RpgService.Trade", "request", "Steps", "DebitFunds", "currency.gold", "Timeline", "visit", "change", "response", "process character[")
+	p.await("the instances are shown before and after", "document.querySelectorAll('.diff td.was').length >= 2 && document.querySelectorAll('.diff td.is').length >= 2")
+	p.accessible("transaction")
+	p.picture("transaction")
+	p.key("j")
+	p.press(kb.Enter)
+	p.await("its first record is decoded", "document.querySelector('.timeline details[open] .tree')?.innerText.includes('txn')")
+	eval[string](p, "document.querySelector('.timeline').scrollIntoView(); ''")
+	p.picture("transaction-timeline")
+	p.press(kb.Escape)
+	p.await("Esc goes back", "location.hash.startsWith('#/transactions') && document.querySelector('.vrow')")
+
+	p.visit("#/instances?concern=character&order_by=currency.gold")
+	p.await("there is a list", "document.querySelectorAll('tbody tr').length >= 5")
+	p.accessible("a list of instances")
+	p.narrow("a list of instances")
+	p.picture("instances-list")
+	p.await("the order can be reversed", `(() => {
+		document.querySelector('th a[title="Sort by currency.gold"]')?.click();
+		return location.hash.endsWith('desc') && document.querySelectorAll('tbody tr').length >= 5;
+	})()`)
+	p.visit("#/instances?concern=character&filter=currency.golt > 1")
+	p.shows("Invalid list query", `did you mean "gold"`)
+	eval[string](p, `(() => {
+		const filter = document.querySelector('[name=filter]');
+		filter.value = 'id = "`+heroes[2]+`"';
+		filter.dispatchEvent(new Event('input'));
+		filter.form.requestSubmit();
+		return '';
+	})()`)
+	p.await("one is left", "document.querySelectorAll('tbody tr').length === 1")
+	p.key("j")
+	p.press(kb.Enter)
+	p.shows("Committed", "In the databases")
+
+	p.visit("#/instances")
+	p.shows("Recently used", heroes[2])
+	p.accessible("instances")
+	p.picture("instances")
+	p.key("/")
+	p.press(heroes[3])
+	eval[string](p, "document.querySelector('.finder select').value = 'character'; ''")
+	p.press(kb.Enter)
+	p.shows("Committed", "a rusty sword", "In the databases", "equal")
+	p.accessible("instance")
+	p.picture("instance")
+	p.visit("#/instances/character/nobody")
+	p.shows("Not found", `"nobody" does not exist`)
+
+	p.visit("#/concerns")
+	p.shows("player_username", "4 partitions", "address:127.0.0.1", "Members", "alive")
+	p.await("all partitions have an owner", "document.querySelectorAll('tbody tr').length >= 8 && !document.querySelector('main').innerText.includes('no owner')")
+	p.accessible("Concerns")
+	p.picture("concerns")
+	p.visit("#/storage")
+	p.await("the target is up to date", "document.querySelector('main').innerText.includes('up to date')")
+	p.accessible("storage")
+	p.picture("storage")
+
+	p.visit("#/flows")
+	p.shows("salary", "waiting", "No runs yet")
+	p.button("main", "Run now")
+	p.press("it is late")
+	p.press(kb.Enter)
+	p.await("it has run", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('failed') && document.querySelector('tbody tr')")
+	p.accessible("flows")
+
+	p.visit("#/dead-letters")
+	p.shows("the purse has a hole", "aborted", heroes[2])
+	p.accessible("dead-letters")
+	p.picture("dead-letters")
+	eval[string](p, "document.querySelector('tbody input').click(); ''")
+	p.button("main", "Redrive")
+	p.await("the dialog previews the outcome", "document.querySelector('dialog .outcomes')")
+	p.picture("dead-letters-redrive")
+	p.press("the purse is fixed")
+	p.press(kb.Enter)
+	p.await("it is redriven", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('redriven')")
+	p.key("j")
+	p.press(kb.Enter)
+	p.shows("It was redriven", "Record", "Fund")
+	p.accessible("error")
+
+	p.visit("#/platform")
+	p.shows("idempotency keys", "As published", "7 d")
+	p.accessible("platform")
+	p.picture("platform")
+	p.visit("#/platform/change")
+	p.shows("A new platform file")
+	eval[string](p, "document.querySelector('textarea').value = 'name: other'; ''")
+	p.button("main", "Preview changes")
+	p.shows("The file would be rejected")
+	file := fmt.Sprintf("name: %s\nenvironment: %s\nconcerns:\n  - {name: player, partitions: 2}\n  - {name: character, partitions: 4, retention: {process: 48h}}\n"+
+		"storage: {targets: [{name: main, role: primary}]}\n"+
+		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n", w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
+	eval[string](p, "document.querySelector('textarea').value = "+quote(file)+"; ''")
+	p.button("main", "Preview changes")
+	p.shows("Planned actions", "publish version 2")
+	p.accessible("a change")
+	p.picture("platform-change")
+	p.button("main", "Publish")
+	p.reason("two days are enough")
+	p.await("it is published", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('Version 2')")
+	p.visit("#/platform/history")
+	p.shows("version 2", "two days are enough", "Compare")
+	p.await("the versions are compared", "[...document.querySelectorAll('.diff th')].some((th) => th.textContent.includes('character.process_retention_ms'))")
+	p.accessible("history of the platform")
+	p.picture("platform-history")
+	p.visit("#/platform/audit")
+	p.shows("redrive", "the purse is fixed", "two days are enough")
+	p.accessible("audit log")
+	p.picture("platform-audit")
+
+	p.visit("#/messages?since=")
+	p.button("main", "Show the last hour") // load older records, because nothing is being written right now
+	p.await("records are shown", "document.querySelectorAll('.vrow b').length > 3")
+	if _, err := w.game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
+		t.Fatal(err)
+	}
+	written := "[...document.querySelectorAll('.vrow')].find((r) => r.innerText.includes('visit') && r.innerText.includes('late'))"
+	p.await("a record that is written appears", written)
+	// Look up the row again on each attempt, because newer records may have moved it.
+	p.await("it is decoded", "("+written+"?.click(), document.querySelector('.detail .tree'))")
+	p.accessible("messages")
+	p.picture("messages")
+
+	p.scheme("dark")
+	for hash, name := range map[string]string{
+		"#/transactions": "transactions-dark", "#/concerns": "concerns-dark", "#/transactions/" + trade: "transaction-dark", "#/messages?since=3600000": "", "#/dead-letters": "", "#/platform/history": "", "#/storage": "", "#/flows": "", "#/instances": "",
+	} {
+		p.visit(hash)
+		p.await("it is loaded", "!document.querySelector('[aria-busy]') && !document.querySelector('.vrow.waiting') && document.querySelector('.vrow, .card')")
+		p.accessible("dark " + hash)
+		if name != "" {
+			p.picture(name)
+		}
+		p.narrow(hash)
+	}
+
+	// A purge shows a preview, and then deletes the old records.
+	p.scheme("light")
+	p.visit("#/platform")
+	p.button("main", "Purge")
+	p.await("nothing is old yet", "document.querySelector('dialog .callout')?.innerText.includes('No records are old enough')")
+	p.accessible("a purge")
+	eval[string](p, "(() => { const s = document.querySelector('dialog select'); s.add(new Option('1 ms', '1')); s.value = '1'; s.dispatchEvent(new Event('change')); })(); ''")
+	p.await("the dialog previews the deletion", "document.querySelector('dialog .callout.warn')?.innerText.includes('dead-letter')")
+	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
+	p.press("they were looked at")
+	p.press(kb.Enter)
+	p.await("it is deleted", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('purged')")
+	p.visit("#/dead-letters")
+	p.shows("No dead letters")
+	p.visit("#/platform/audit")
+	p.shows("purge", "they were looked at")
+}
+
+// The list scrolls through ten thousand transactions while rendering only a few rows.
+func TestListScrollsTenThousandTransactions(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs ten thousand transactions")
+	}
+	const n = 10_000
+	w := newSite(t, false)
+	heroes := ids(50)
+	w.characters(heroes...)
+	w.load(n, heroes...)
+	p := w.open(t)
+	rows := "document.querySelectorAll('.vrow').length"
+	total := func(least int) string {
+		return fmt.Sprintf("Number(document.querySelector('[role=table]')?.getAttribute('aria-rowcount')) >= %d", least)
+	}
+	p.await("all transactions are listed", total(n+60))
+	p.await("the first ones are drawn", rows+" > 10 && !document.querySelector('.vrow.waiting')")
+	first := eval[int](p, "Number(document.querySelector('[role=table]').getAttribute('aria-rowcount'))")
+
+	// Scroll to the end and back. Visible rows are loaded, and others are not rendered.
+	for _, at := range []string{"1", "0.5", "0.83", "1"} {
+		eval[string](p, "{ const s = document.querySelector('.vscroll'); s.scrollTop = (s.scrollHeight - s.clientHeight) * "+at+"; } ''")
+		p.await("the rows at "+at+" are loaded", fmt.Sprintf(
+			"(() => { const s = document.querySelector('.vscroll'), first = Math.floor(s.scrollTop / 40) + 2; const row = [...document.querySelectorAll('.vrow')].find((r) => Number(r.getAttribute('aria-rowindex')) === first); return row && !row.classList.contains('waiting') && %s < 80; })()", rows))
+	}
+	p.await("the oldest transaction is the last row", fmt.Sprintf("[...document.querySelectorAll('.vrow')].at(-1) && [...document.querySelectorAll('.vrow')].some((r) => Number(r.getAttribute('aria-rowindex')) === %d && r.innerText.includes('CreatePlayer'))", first))
+
+	// New transactions do not shift the visible rows.
+	seen := eval[string](p, "[...document.querySelectorAll('.vrow')].map((r) => r.innerText).join('|')")
+	if err := w.fund(heroes[0], 1); err != nil {
+		t.Fatal(err)
+	}
+	p.await("there is a new one", "!document.querySelector('.newer').hidden && document.querySelector('.newer').textContent.includes('new')")
+	if now := eval[string](p, "[...document.querySelectorAll('.vrow')].map((r) => r.innerText).join('|')"); now != seen {
+		t.Error("the rows moved while they were read")
+	}
+	eval[string](p, "document.querySelector('.newer').click(); ''")
+	p.await("it is on top", total(first+1)+" && document.querySelector('.vscroll').scrollTop === 0 && document.querySelector('.newer').hidden")
+
+	// A filter applies to all transactions, not only the rendered ones.
+	p.key("/")
+	p.press(heroes[7])
+	p.await("a key is found", "document.querySelector('.page-head').innerText.includes('match') && !document.querySelector('.vrow.waiting') && "+
+		"[...document.querySelectorAll('.vrow')].length > 5 && [...document.querySelectorAll('.vrow .keys')].every((r) => r.title.includes("+quote(heroes[7])+"))")
+	p.await("it is in the address", "location.hash.includes('key="+heroes[7]+"')")
+}
+
+// Every page can be used with the keyboard.
+func TestKeyboard(t *testing.T) {
+	w := newSite(t, false)
+	heroes := ids(4)
+	w.characters(heroes...)
+	w.load(60, heroes...)
+	p := w.open(t)
+	p.await("transactions are listed", "document.querySelectorAll('.vrow .badge').length > 10")
+	chosen := func(row int) string {
+		return fmt.Sprintf("document.querySelector('.vrow.chosen')?.getAttribute('aria-rowindex') === '%d' && document.querySelector('.vscroll').getAttribute('aria-activedescendant') === document.querySelector('.vrow.chosen').id", row)
+	}
+	p.key(" ") // pause live updates
+	p.await("it is stopped", "document.querySelector('main').innerText.includes('Stopped')")
+	p.key("j")
+	p.await("j chooses the first row", chosen(1))
+	p.key("j")
+	p.key("j")
+	p.await("and the next ones", chosen(3))
+	p.key("k")
+	p.await("k the one before", chosen(2))
+	p.press(kb.ArrowDown)
+	p.await("as arrows do", chosen(3))
+	id := eval[string](p, "document.querySelector('.vrow.chosen').innerText")
+	p.press(kb.Enter)
+	p.await("Enter opens it", "/^#\\/transactions\\/[0-9a-f-]{36}$/.test(location.hash)")
+	if end := eval[string](p, "location.hash.slice(-12)"); !strings.Contains(id, end) {
+		t.Errorf("it opened %s, chosen was %q", end, id)
+	}
+	p.press(kb.Escape)
+	p.await("Esc goes back, and the row is still chosen", "location.hash === '#/transactions' && document.querySelector('.vrow.chosen')")
+	for key, page := range map[string]string{"i": "instances", "c": "concerns", "s": "storage", "f": "flows", "e": "dead-letters", "p": "platform", "m": "messages", "t": "transactions"} {
+		p.key("g")
+		p.key(key)
+		p.await("g "+key+" goes to "+page, fmt.Sprintf("location.hash === '#/%s' && document.querySelector('.page.%s h1')", page, page))
+	}
+	p.key("g")
+	p.key("c")
+	p.await("that page has no search", "location.hash === '#/concerns' && document.querySelector('.page.concerns h1')")
+	p.key("?")
+	p.await("? helps", "document.querySelector('dialog')?.innerText.includes('Keyboard')")
+	p.press(kb.Escape)
+	p.await("Esc closes that", "!document.querySelector('dialog')")
+	p.key("/")
+	p.await("/ goes to the search", "document.activeElement.matches('[data-search]')")
+	p.press("j")
+	p.await("shortcuts are off in the search field", "document.activeElement.value === 'j'")
+	p.press(kb.Escape)
+	p.await("Esc leaves it", "!document.activeElement.matches('input')")
+}
+
+// The theme follows the system until the user chooses one, which is then remembered.
+func TestTheme(t *testing.T) {
+	if testing.Short() {
+		t.Skip("with -short, TestPages covers both themes")
+	}
+	w := newSite(t, false)
+	p := w.open(t)
+	dark := "(() => { const [r, g, b] = getComputedStyle(document.body).backgroundColor.match(/\\d+/g).map(Number); return r + g + b < 150; })()"
+	p.shows("No transactions yet")
+	p.scheme("dark")
+	p.await("it is dark as the system", dark)
+	p.scheme("light")
+	p.await("it is light as the system", "!"+dark)
+	p.button("aside .theme", "")
+	eval[string](p, "document.querySelector('[aria-label=Dark]').click(); ''")
+	p.await("dark was chosen", dark+" && document.querySelector('[aria-label=Dark]').getAttribute('aria-pressed') === 'true'")
+	p.do(chromedp.Navigate(w.url()))
+	p.shows("Transactions")
+	p.await("it stays dark", dark)
+	p.key("d")
+	p.await("d is light", "!"+dark)
+}
+
+// A viewer can see everything but change nothing, either through the buttons or through the API. An
+// operator must give a reason for each action.
+func TestRoles(t *testing.T) {
+	w := newSite(t, true)
+	heroes := ids(2)
+	w.characters(heroes...)
+	p := w.open(t, "status of 401", "status of 403")
+	p.await("the page asks for credentials", "document.querySelector('.signin #token')")
+	p.picture("sign-in")
+	signIn := func(key string) {
+		eval[string](p, "document.querySelector('#token').value = "+quote(key)+"; document.querySelector('.signin').requestSubmit(); ''")
+	}
+	signIn("rkcy_guessed")
+	p.await("a wrong key is refused", "document.querySelector('.signin .problem')?.textContent.length > 5")
+	signIn(w.keys[auth.Viewer])
+	p.shows("Transactions", "CreateCharacter")
+	p.await("the caller's name and role are shown", "document.querySelector('.who').innerText.includes('kim-viewer') && document.querySelector('.who').innerText.includes('viewer')")
+	for _, hash := range []string{"#/transactions", "#/concerns", "#/storage", "#/dead-letters", "#/platform", "#/platform/change"} {
+		p.visit(hash)
+		p.await("there are actions on "+hash, "document.querySelector('main [data-role]')")
+		if n := eval[int](p, "[...document.querySelectorAll('main [data-role]')].filter((b) => b.getAttribute('aria-disabled') !== 'true').length"); n > 0 {
+			t.Errorf("%s: %d actions are not disabled", hash, n)
+		}
+		eval[string](p, "document.querySelectorAll('main [data-role]').forEach((b) => b.click()); ''")
+		if eval[bool](p, "Boolean(document.querySelector('dialog'))") {
+			t.Errorf("%s: a button works", hash)
+		}
+	}
+	p.visit("#/concerns")
+	p.await("the disabled action names the required role", "document.querySelector('main [data-role]')?.title.includes('operator')")
+	p.picture("viewer")
+	ask := func(path string, body string) int {
+		return eval[int](p, fmt.Sprintf(`fetch(%q, {method: 'POST', body: %s, headers: {'Content-Type': 'application/json', Authorization: 'Bearer ' + sessionStorage.token}}).then((r) => r.status)`, path, quote(body)))
+	}
+	for path, body := range map[string]string{
+		"/v1/platform:pause": `{"scope":{"concern":"character"},"reason":"why not"}`, "/v1/platform:rollback": `{"version":"1","reason":"why not"}`,
+		"/v1/platform/transactions:cancel": `{"filter":{},"reason":"why not"}`, "/v1/platform/dead-letters:redrive": `{"reason":"why not"}`,
+		"/v1/platform/transactions:retry": `{"filter":{},"reason":"why not"}`, "/v1/platform:purge": `{"reason":"why not"}`,
+	} {
+		if code := ask(path, body); code != http.StatusForbidden {
+			t.Errorf("%s by a viewer: %d", path, code)
+		}
+	}
+
+	eval[string](p, "document.querySelector('[aria-label=\"Sign out\"]').click(); ''")
+	p.await("signing out works", "document.querySelector('.signin #token')")
+	signIn(w.keys[auth.Operator])
+	p.visit("#/storage")
+	p.button("main", "Pause")
+	p.await("it asks for a reason", "document.querySelector('dialog #reason')")
+	p.picture("pause")
+	p.press("the database moves")
+	p.press(kb.Enter)
+	p.await("it is paused", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('the database moves') && document.querySelector('main .callout.warn').innerText.includes('kim-operator')")
+	p.button("main", "Resume")
+	p.await("it asks again", "document.querySelector('dialog #reason')")
+	p.press("it has moved")
+	p.press(kb.Enter)
+	p.await("the Concern is resumed", "!document.querySelector('dialog') && !document.querySelector('main .callout.warn') && document.querySelector('main').innerText.includes('Pause')")
+	if code := ask("/v1/platform:rollback", `{"version":"1","reason":"why not"}`); code != http.StatusForbidden {
+		t.Errorf("a rollback by an operator: %d", code)
+	}
+
+	// A filter that matches no cancellable state must not cancel everything.
+	for _, query := range []string{"state=aborted", "age=n600000"} {
+		p.visit("#/transactions?" + query)
+		p.button("main", "Cancel many")
+		p.await("the action is rejected with the filter "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not possible with this filter') && !document.querySelector('dialog #reason')")
+		p.press(kb.Escape)
+	}
+	// Cancelling a single transaction also requires a reason.
+	ended := w.later(heroes[0], 5)
+	p.visit("#/transactions?state=delayed")
+	p.await("it waits", "document.querySelector('.vrow .commands')")
+	p.key("j")
+	p.press(kb.Enter)
+	p.await("it is shown", "location.hash.startsWith('#/transactions/0') && document.querySelector('main [data-role]')")
+	p.button("main", "Cancel…")
+	p.reason("a wrong amount")
+	p.await("it is cancelled", "!document.querySelector('dialog') && document.querySelector('main .badge').innerText.includes('aborted')")
+	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
+		t.Errorf("it ended with %v", err)
+	}
+	// A bulk cancel first shows the matching transactions.
+	ended = w.later(heroes[1], 5)
+	p.visit("#/transactions?state=delayed")
+	p.await("it waits", "document.querySelector('.vrow .commands')")
+	p.button("main", "Cancel many")
+	p.await("it is shown", "document.querySelector('dialog .callout.warn')?.innerText.includes('1 transaction')")
+	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
+	p.press("all of them")
+	p.press(kb.Enter)
+	p.await("they are cancelled", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('1 transaction cancelled')")
+	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
+		t.Errorf("it ended with %v", err)
+	}
+	p.visit("#/platform/audit")
+	p.shows("the database moves", "it has moved", "kim-operator", "cancel", "all of them", "a wrong amount", "it is aborted")
+}

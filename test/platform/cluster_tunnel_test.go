@@ -1,0 +1,376 @@
+package platform
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// people creates a player, and characters with 100 gold each.
+func people(t *testing.T, c rpgv1.RpgServiceClient, ids ...string) {
+	t.Helper()
+	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range ids {
+		if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
+			Id: id, PlayerId: "p", Fullname: id, Currency: &rpgv1.Currency{Gold: 100},
+		}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// give transfers one gold and returns the transaction ID.
+func give(ctx context.Context, c rpgv1.RpgServiceClient, from, to string) (string, error) {
+	var header metadata.MD
+	_, err := c.Trade(ctx, &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: from, Currency: &rpgv1.Currency{Gold: 1}}, Rhs: &rpgv1.TradeSide{CharacterId: to},
+	}, grpc.Header(&header))
+	if err != nil || len(header.Get("rkcy-txn-id")) != 1 {
+		return "", fmt.Errorf("%v, %w", header, err)
+	}
+	return header.Get("rkcy-txn-id")[0], nil
+}
+
+// goldOf sends a read request for characters, and returns their gold and the response.
+func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequest) (gold []int64, out *edgev1.ReadResponse, err error) {
+	if out, err = c.Read(ctx, in); err != nil {
+		return nil, nil, err
+	}
+	for _, a := range out.GetResults() {
+		character := &rpgv1.Character{}
+		if a.GetError() != nil {
+			return nil, out, fmt.Errorf("%v", a.GetError())
+		}
+		if err := a.GetInstance().UnmarshalTo(character); err != nil {
+			return nil, out, err
+		}
+		gold = append(gold, character.GetCurrency().GetGold())
+	}
+	return gold, out, nil
+}
+
+// An edge without a processor reads from the owner's cache and sees the session's writes. If the
+// advertised owner is stale or unreachable, it gets the correct value through the log.
+func TestRemoteReadsFallBackToLog(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	owner, stopOwner := w.start(t, node.AllRoles())
+	defer stopOwner()
+	edge, stopEdge := w.start(t, node.Roles{Edge: true})
+	defer stopEdge()
+	c, reads := client(t, edge), readClient(t, edge)
+	people(t, c, "c1", "c2")
+	in := &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL}
+	becomes(t, func(ctx context.Context) string {
+		_, out, err := goldOf(ctx, reads, in)
+		if err != nil || out.GetResults()[0].GetNode() != owner.Probe().ID() || out.GetResults()[0].GetThroughLog() {
+			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
+		}
+		return ""
+	})
+	remote, traded := 0, 0
+	trade := func() {
+		t.Helper()
+		id, err := give(t.Context(), c, "c1", "c2")
+		if err != nil {
+			t.Fatal(err)
+		}
+		traded++
+		gold, out, err := goldOf(t.Context(), reads, &edgev1.ReadRequest{
+			Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: []string{id},
+		})
+		if err != nil || gold[0] != int64(100-traded) || gold[1] != int64(100+traded) {
+			t.Fatalf("after trade %d: %v, %v", traded, gold, err)
+		}
+		for _, a := range out.GetResults() {
+			if a.GetNode() == owner.Probe().ID() && !a.GetThroughLog() {
+				remote++
+			}
+		}
+	}
+	for range 20 {
+		trade()
+	}
+	if remote == 0 {
+		t.Error("no read of a session was remote")
+	}
+	if spared, _ := edge.Probe().ClusterHits(); spared < uint64(remote) {
+		t.Errorf("%d reads are counted", spared)
+	}
+	// A client can request a redirect to the owner.
+	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true})
+	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.Probe().ID() || d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
+		t.Errorf("%v, %v", out, err)
+	}
+	// Make a node advertise partitions that it does not own, as a former owner might.
+	liar, stopLiar := w.start(t, node.Roles{Edge: true})
+	defer stopLiar()
+	topic := w.cfg.Names().ProcessTopic("character")
+	liar.Probe().Advertise(map[string][]int32{topic: {0, 1}})
+	who := clusterClient(t, edge)
+	becomes(t, func(ctx context.Context) string {
+		out, err := who.ListOwners(ctx, &adminv1.ListOwnersRequest{Concern: "character"})
+		if err != nil || out.GetPartitions()[0].GetOwner().GetId() != liar.Probe().ID() {
+			return "the lie does not spread"
+		}
+		return ""
+	})
+	before := remote
+	for range 3 {
+		trade()
+	}
+	if remote != before {
+		t.Error("an edge without peers read from the owner")
+	}
+	liar.Probe().Advertise(nil)
+	becomes(t, func(ctx context.Context) string {
+		_, out, err := goldOf(ctx, reads, in)
+		if err != nil || out.GetResults()[0].GetNode() != owner.Probe().ID() {
+			return "the owner is not found again"
+		}
+		return ""
+	})
+	// Close the owner's tunnel while gossip still advertises it. Reads must fall back to the log.
+	owner.Probe().CloseTunnel()
+	before = remote
+	for range 3 {
+		trade()
+	}
+	if remote != before {
+		t.Error("a dead tunnel answered")
+	}
+}
+
+// While partitions move between processors, no read fails or returns an older value, and reads
+// reach the new owners.
+func TestRemoteReadsWhileOwnersMove(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	first, stopFirst := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopFirst()
+	edge, stopEdge := w.start(t, node.Roles{Edge: true})
+	defer stopEdge()
+	c, reads := client(t, edge), readClient(t, edge)
+	people(t, c, "c1", "c2")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var busy sync.WaitGroup
+	nodes, errs := map[string]int{}, make(chan error, 1)
+	var mu sync.Mutex
+	busy.Go(func() {
+		for n := int64(1); ctx.Err() == nil; n++ {
+			pace()
+			call, done := context.WithTimeout(t.Context(), time.Minute)
+			id, err := give(call, c, "c1", "c2")
+			var gold []int64
+			var out *edgev1.ReadResponse
+			if err == nil {
+				gold, out, err = goldOf(call, reads, &edgev1.ReadRequest{
+					Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: []string{id},
+				})
+			}
+			if err == nil && (gold[0] != 100-n || gold[1] != 100+n) {
+				err = fmt.Errorf("after trade %d: %v", n, gold)
+			}
+			done()
+			if n == 99 { // give the gold back before c1 runs out
+				n = -100
+				_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
+					Lhs: &rpgv1.TradeSide{CharacterId: "c2", Currency: &rpgv1.Currency{Gold: 199}}, Rhs: &rpgv1.TradeSide{CharacterId: "c1"},
+				})
+			}
+			if err != nil {
+				errs <- err
+				return
+			}
+			mu.Lock()
+			for _, a := range out.GetResults() {
+				nodes[a.GetNode()]++
+			}
+			mu.Unlock()
+		}
+	})
+	asked := func(what string, n *node.Node) {
+		t.Helper()
+		mu.Lock()
+		before := nodes[n.Probe().ID()]
+		mu.Unlock()
+		becomes(t, func(context.Context) string {
+			select {
+			case err := <-errs:
+				t.Fatal(err)
+			default:
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if nodes[n.Probe().ID()] > before+3 {
+				return ""
+			}
+			return what
+		})
+	}
+	asked("the first owner is not asked", first)
+	second, stopSecond := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopSecond()
+	stopFirst()
+	asked("the new owner is not asked", second)
+	cancel()
+	busy.Wait()
+}
+
+// A client asks one edge for the outcome of a transaction that another edge submitted. The outcome
+// comes from the submitting edge or, if that edge is unreachable, from the log.
+func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	_, stopOwner := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopOwner()
+	one, stopOne := w.start(t, node.Roles{Edge: true})
+	defer stopOne()
+	two, stopTwo := w.start(t, node.Roles{Edge: true})
+	defer stopTwo()
+	c := client(t, one)
+	people(t, c, "c1", "c2")
+	conn, err := grpc.NewClient(two.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	asked := adminv1.NewTransactionServiceClient(conn)
+	becomes(t, func(ctx context.Context) string {
+		out, err := clusterClient(t, two).ListNodes(ctx, &adminv1.ListNodesRequest{ReplicaSet: "edge/default"})
+		if err != nil || len(out.GetNodes()) != 2 {
+			return "the edges do not know each other"
+		}
+		return ""
+	})
+	check := func() (near uint64) {
+		t.Helper()
+		id, err := give(t.Context(), c, "c1", "c2")
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, before := two.Probe().ClusterHits()
+		seen, err := asked.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
+		if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || !seen.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
+			t.Errorf("%v, %v", seen, err)
+		}
+		again, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
+		if err != nil || again.String() != seen.String() {
+			t.Errorf("%v, %v", again, err)
+		}
+		_, after := two.Probe().ClusterHits()
+		return after - before
+	}
+	// Retry, because the outcome is read from the log whenever the submitting edge responds too
+	// slowly.
+	becomes(t, func(context.Context) string {
+		if near := check(); near != 2 {
+			return fmt.Sprintf("%d of 2 outcomes came from the edge", near)
+		}
+		return ""
+	})
+	_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: "c1", Currency: &rpgv1.Currency{Gold: 1000}}, Rhs: &rpgv1.TradeSide{CharacterId: "c2"},
+	})
+	id := ""
+	for _, d := range status.Convert(err).Details() {
+		if info, ok := d.(*errdetails.ErrorInfo); ok {
+			id = info.GetMetadata()[errdetail.TxnID]
+		}
+	}
+	refused, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
+	if err != nil || refused.GetState() != adminv1.TransactionStatus_STATE_ABORTED || refused.GetError() == nil {
+		t.Errorf("%v, %v", refused, err)
+	}
+	one.Probe().CloseTunnel()
+	if near := check(); near != 0 {
+		t.Errorf("%d outcomes came from an unreachable edge", near)
+	}
+}
+
+// An edge that restarts with its on-disk result cache still knows the outcomes of its transactions.
+// If the cache is damaged, the edge reads the log instead. If another edge is using the cache, it
+// does not start.
+func TestResultCacheSurvivesRestart(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	_, stopOwner := w.start(t, node.Roles{Processor: true, Storage: true})
+	defer stopOwner()
+	dir := t.TempDir()
+	edge := func() (*node.Node, func(), adminv1.TransactionServiceClient) {
+		n, stop := startNode(t, node.Config{
+			Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: resultcache.StoreConfig{Dir: dir, MaxBytes: 1 << 20},
+		})
+		conn, err := grpc.NewClient(n.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		return n, stop, adminv1.NewTransactionServiceClient(conn)
+	}
+	check := func(n *node.Node, c adminv1.TransactionServiceClient, id string, want uint64) {
+		t.Helper()
+		_, before := n.Probe().ClusterHits()
+		seen, err := c.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
+		if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || !seen.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
+			t.Errorf("%v, %v", seen, err)
+		}
+		if _, after := n.Probe().ClusterHits(); after != before+want {
+			t.Errorf("%d came from the store, want %d", after-before, want)
+		}
+	}
+	one, stopOne, _ := edge()
+	c := client(t, one)
+	people(t, c, "c1", "c2")
+	id, err := give(t.Context(), c, "c1", "c2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	stopOne()
+	two, stopTwo, asked := edge()
+	check(two, asked, id, 1)
+	stopTwo()
+	tables, err := filepath.Glob(filepath.Join(dir, "data-1", "*"))
+	if err != nil || len(tables) == 0 {
+		t.Fatalf("%v, %v", tables, err)
+	}
+	for _, file := range tables {
+		if err := os.WriteFile(file, []byte("damaged"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	three, stopThree, asked := edge()
+	defer stopThree()
+	check(three, asked, id, 0)
+	second, err := node.New(node.Config{
+		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: resultcache.StoreConfig{Dir: dir},
+	})
+	if err == nil {
+		err = second.Run(t.Context())
+	}
+	if txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("a store that another edge has: %v", err)
+	}
+}

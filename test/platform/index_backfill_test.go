@@ -1,0 +1,314 @@
+package platform
+
+import (
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// depot is a platform whose nodes can run different programs.
+type depot struct {
+	t    *testing.T
+	log  kafka.Config
+	file platformfile.Config
+	dsn  string
+}
+
+// newDepot creates the tables of an application, and publishes it. The default Concerns are those of depotApplication.
+func newDepot(t *testing.T, app platform.Application, concerns ...*platformv1.Concern) *depot {
+	t.Helper()
+	if concerns == nil {
+		concerns = []*platformv1.Concern{partitioned("shipment", 2), partitioned("ticket", 1)}
+	}
+	w := &depot{t: t, log: kafkatest.Config(t)}
+	w.file = newFile(t, w.log, app.Migrations, concerns...)
+	w.dsn = w.file.GetStorage().GetTargets()[0].GetDsn()
+	w.must(w.publish(app))
+	return w
+}
+
+func (w *depot) must(err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *depot) wantError(err error, text string) {
+	w.t.Helper()
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), text) {
+		w.t.Errorf("got %v, want FAILED_PRECONDITION with %q", err, text)
+	}
+}
+
+func (w *depot) publish(app platform.Application) error {
+	_, err := tryPublish(w.t.Context(), w.log, node.Application(app).Complete(w.file), "test")
+	return err
+}
+
+func (w *depot) exec(sql string) {
+	w.t.Helper()
+	conn, err := pgx.Connect(w.t.Context(), w.dsn)
+	w.must(err)
+	defer func() { _ = conn.Close(w.t.Context()) }()
+	_, err = conn.Exec(w.t.Context(), "SET rkcy.writer = 'on'; "+sql)
+	w.must(err)
+}
+
+// process is a running node.
+type process struct {
+	txn.Runner // nil without the edge role
+	stop       func()
+
+	mu  sync.Mutex
+	log strings.Builder
+}
+
+// Write receives the node's log.
+func (p *process) Write(line []byte) (int, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.log.Write(line)
+}
+
+func (p *process) hasLogged(text string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return strings.Contains(p.log.String(), text)
+}
+
+// try starts a node, and waits until it is ready.
+func (w *depot) try(app platform.Application, roles node.Roles, concerns ...string) (*process, error) {
+	p := &process{}
+	app.Services = []node.Service{{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { p.Runner = r }}}
+	_, stop, _, err := launchNode(w.t, node.Config{
+		Application: node.Application(app), Platform: node.Application(app).Complete(w.file), Roles: roles, Concerns: concerns,
+		Logger: slog.New(slog.NewTextHandler(io.MultiWriter(p, w.t.Output()), &slog.HandlerOptions{Level: slog.LevelWarn})),
+	})
+	p.stop = stop
+	return p, err
+}
+
+func (w *depot) start(app platform.Application, roles node.Roles, concerns ...string) *process {
+	w.t.Helper()
+	p, err := w.try(app, roles, concerns...)
+	w.must(err)
+	return p
+}
+
+// The rows of an imported table are indexed at the first start, and again if the database loses the backfill. Lists
+// that the log has changed meanwhile agree with the rows.
+func TestExistingRowsAreBackfilled(t *testing.T) {
+	app := depotApplication("INSERT INTO shipment SELECT 1, i, 'c' || i % 1000, CASE WHEN i < 9 THEN 0 END FROM generate_series(2500, 1, -1) AS i")
+	w := newDepot(t, app)
+	p := w.start(app, node.AllRoles())
+	wantList(t, p, "c2", 2, 1002, 2002)
+	for _, want := range []string{"1/9", "1/10"} {
+		if sent, err := txn.Do(t.Context(), p, txn.Invoke[*indexed.Shipment](send(), wrapperspb.Int32(1))); err != nil || sent.GetId() != want {
+			t.Errorf("the first unsent shipment is %v, %v; want %s", sent, err, want)
+		}
+	}
+	_, err := txn.Do(t.Context(), p, indexed.ShipmentUpdate(shipment(1002, "c3"), "customer"))
+	w.must(err)
+	p.stop()
+
+	w.exec("DELETE FROM rkcy_applied_offset WHERE partition = -1; DELETE FROM rkcy_shipment_by_customer WHERE value NOT IN ('1/c2', '1/c3')")
+	p = w.start(app, node.AllRoles())
+	wantList(t, p, "c2", 2, 2002)
+	wantList(t, p, "c3", 3, 1002, 1003, 2003)
+	wantList(t, p, "c4", 4, 1004, 2004)
+}
+
+func TestBackfillRefusesListThatIsTooLong(t *testing.T) {
+	app := depotApplication("INSERT INTO shipment SELECT 1, i, 'ann' FROM generate_series(1, 90000) AS i")
+	w := newDepot(t, app)
+	_, err := w.try(app, node.AllRoles())
+	w.wantError(err, `index shipment_by_customer would list 90000 keys for the value "1/ann"`)
+}
+
+// A function sees its own writes in an index even if it runs in a processor that does not serve that index.
+func TestScanFromProcessorOfAnotherConcern(t *testing.T) {
+	app := depotApplication()
+	w := newDepot(t, app)
+	w.start(app, node.Roles{Processor: true}, indexed.ShipmentConcern)
+	p := w.start(app, node.AllRoles(), indexed.TicketConcern)
+	wantList(t, p, "ann")
+	got, err := txn.Do(t.Context(), p, txn.Invoke[*rkcyv1.IndexKeys](bookBetweenTickets(), shipment(1, "ann")))
+	if err != nil || !slices.Equal(got.GetKeys(), []string{"1/1"}) {
+		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+// An index that is added while an older processor still writes cannot be read until it has all changes of that
+// processor. The older processor cannot take back a partition.
+func TestIndexIsAddedInRollingUpgrade(t *testing.T) {
+	if testing.Short() {
+		t.Skip("replaces the nodes of a platform one by one")
+	}
+	older, newer := depotApplication(), depotApplication()
+	older.Concerns[0].Indexes = nil
+	// Most partitions are those of shipment, so that a joining processor must take one of them from the older one.
+	w := newDepot(t, older, &platformv1.Concern{Name: new("shipment"), Partitions: new(int32(6))}, &platformv1.Concern{Name: new("ticket"), Partitions: new(int32(1))})
+	old := w.start(older, node.Roles{Processor: true})
+	oldEdge := w.start(older, node.Roles{Edge: true})
+	var ids []int64
+	create := func(n int64) {
+		for range n {
+			id := int64(len(ids))
+			retry(t, func() error { // the backfills of the three indexes complete one at a time
+				_, err := txn.Do(t.Context(), oldEdge, indexed.ShipmentCreate(shipment(id, "ann")))
+				return err
+			})
+			ids = append(ids, id)
+		}
+	}
+	create(5)
+	listConcerns := []string{"shipment_by_customer", "shipment_by_carrier", "shipment_unsent"}
+	for _, name := range listConcerns {
+		w.file.Concerns = append(w.file.Concerns, &platformv1.Concern{Name: &name, Partitions: new(int32(1))})
+	}
+	w.must(w.publish(newer))
+	front := w.start(newer, node.Roles{Edge: true, Storage: true})
+	// This processor serves only the lists, so the older one keeps all shipments.
+	lists := w.start(newer, node.Roles{Processor: true}, listConcerns...)
+	for range 6 { // the storage worker checks for backfills once a second
+		create(2)
+		if keys, err := list(t.Context(), front, "ann"); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "shipment_by_customer is being built") ||
+			!lists.hasLogged("shipment_by_customer is not complete") {
+			t.Fatalf("a scan while the older processor writes: %v, %v", keys, err)
+		}
+		time.Sleep(500 * time.Millisecond)
+	}
+
+	first := w.start(newer, node.Roles{Processor: true})
+	first.stop()
+	retry(t, func() error {
+		if !old.hasLogged("a program with newer indexes of shipment") {
+			return txn.Errorf(errcode.Unavailable, "the older processor has not refused the partition of the newer one")
+		}
+		return nil
+	})
+	old.stop()
+	w.start(newer, node.Roles{Processor: true})
+	wantList(t, front, "ann", ids...)
+	create(2)
+	wantList(t, front, "ann", ids...)
+}
+
+// While the only active processor is older than an index, the partitions of that index have no owner. That must
+// not keep the changes of the other Concerns from the database.
+func TestIndexIsAddedWithStandby(t *testing.T) {
+	older, newer := depotApplication(), depotApplication()
+	older.Concerns[0].Indexes = nil
+	w := newDepot(t, older)
+	w.file.ActiveProcessors = nil
+	w.must(w.publish(older))
+	old := w.start(older, node.Roles{Processor: true, Edge: true})
+	w.must(w.publish(newer))
+	standby := w.start(newer, node.AllRoles())
+	_, err := txn.Do(t.Context(), old, indexed.ShipmentCreate(shipment(1, "ann")))
+	w.must(err)
+	conn, err := pgx.Connect(t.Context(), w.dsn)
+	w.must(err)
+	defer func() { _ = conn.Close(t.Context()) }()
+	retry(t, func() error {
+		var rows int
+		if w.must(conn.QueryRow(t.Context(), "SELECT count(*) FROM "+newer.Concerns[0].Mapping.Table).Scan(&rows)); rows != 1 {
+			return txn.Errorf(errcode.Unavailable, "the table has %d rows", rows)
+		}
+		return nil
+	})
+	old.stop()
+	wantList(t, standby, "ann", 1)
+}
+
+func TestPublishedIndexCanOnlyBeRetired(t *testing.T) {
+	app, changed, removed, retired := depotApplication(), depotApplication(), depotApplication(), depotApplication()
+	changed.Concerns[0].Indexes[1].Layout += "changed"
+	removed.Concerns[0].Indexes = removed.Concerns[0].Indexes[:2]
+	retired.Concerns[0].Indexes[1].Retired = true
+	w := newDepot(t, app)
+	p := w.start(app, node.AllRoles())
+	w.wantError(w.publish(changed), "the definition of index shipment_by_carrier cannot be changed")
+	w.wantError(w.publish(removed), "mark it as retired")
+	w.wantError(w.publish(retired), "stop all processors first")
+	_, err := w.try(changed, node.AllRoles())
+	w.wantError(err, "another definition of index shipment_by_carrier")
+
+	// The database remembers the definition too, in case it is used with another log.
+	db, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: changed.Mappings()})
+	w.must(err)
+	defer db.Close()
+	_, err = db.Load(t.Context(), "shipment_by_carrier", []string{"0"})
+	w.wantError(err, "was built for another definition")
+
+	p.stop()
+	w.must(w.publish(retired))
+	w.wantError(w.publish(app), "cannot be changed")
+	p = w.start(retired, node.AllRoles())
+	_, err = p.Run(t.Context(), indexed.ShipmentCreate(shipment(1, "ann")).Step)
+	w.must(err)
+	wantList(t, p, "ann", 1)
+	if keys, err := txn.Do(t.Context(), p, concern.Scan("shipment_by_carrier", "%null", 0, false)); err != nil || len(keys.GetKeys()) > 0 {
+		t.Errorf("the retired index lists %v, %v", keys, err)
+	}
+}
+
+// A program that lacks a published unique field would have a lower index revision, or the same one if it has another
+// unique field instead. It is refused before it serves anything, and the remedy works.
+func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
+	unique := func(field string, value func(*indexed.Ticket) string) platform.Application {
+		app := depotApplication(pg.Schema(storage.UniqueMapping("ticket_type", nil)))
+		app.Concerns[1].Unique = []concern.Unique{{Field: field, Index: "ticket_" + field, Value: func(m proto.Message) string { return value(m.(*indexed.Ticket)) }}}
+		return app
+	}
+	const remedy = `keep the "unique" option`
+	app, exchanged := unique("type", (*indexed.Ticket).GetType), unique("owner", (*indexed.Ticket).GetOwner)
+	w := newDepot(t, app)
+	create := func(p *process, id string) error {
+		_, err := txn.Do(t.Context(), p, indexed.TicketCreate(&indexed.Ticket{Id: id, Type: "bug"}))
+		return err
+	}
+	p := w.start(app, node.AllRoles())
+	retry(t, func() error { return create(p, "a") })
+	if err := create(p, "b"); txn.CodeOf(err) != errcode.AlreadyExists {
+		t.Fatalf("a duplicate: %v", err)
+	}
+	p.stop()
+
+	// This program satisfies the published platform with an ordinary Concern that has the name of the index.
+	disguised := depotApplication()
+	disguised.Concerns = append(disguised.Concerns, app.Concerns[1].Unique[0].Definition().WithMapping(storage.UniqueMapping("ticket_type", nil)))
+	w.wantError(w.publish(depotApplication()), remedy)
+	w.wantError(w.publish(exchanged), remedy)
+	for _, other := range []platform.Application{depotApplication(), exchanged, disguised} {
+		_, err := w.try(other, node.AllRoles())
+		w.wantError(err, remedy)
+	}
+
+	p = w.start(unique("type", func(*indexed.Ticket) string { return "" }), node.AllRoles())
+	retry(t, func() error { return create(p, "b") })
+}
