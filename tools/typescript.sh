@@ -56,7 +56,7 @@ if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -e $page/pl
 	rm -f node_modules/.built
 	"${GO:-go}" build -o "$out/protogen" ./internal/tool/protogen
 	imports=(rkcy/{edge/v1,v1}/options.proto google/api/{annotations,http}.proto)
-	types clients/typescript/src/gen rkcy/edge/v1/{clock,envelope,push,read}.proto rkcy/v1/txn.proto google/rpc/{error_details,status}.proto "${imports[@]}"
+	types clients/typescript/src/gen rkcy/edge/v1/{clock,envelope,push,read}.proto rkcy/admin/v1/admin.proto rkcy/v1/txn.proto google/rpc/{error_details,status}.proto "${imports[@]}"
 	types examples/rpg/web/src/gen -I examples/rpg/proto rpg/v1/{edge,model}.proto "${imports[@]}"
 	types clients/typescript/test/gen -I clients/typescript/test test.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
 	npm run --silent build --workspace clients/typescript

@@ -74,13 +74,14 @@ type Database struct {
 	Check func(ctx context.Context, published *rkcyv1.PlatformConfig) (storage.Position, []string, error)
 }
 
-// Service implements adminv1.PlatformServiceServer. It is safe for concurrent use. Each call opens
-// its own connections.
+// Service implements adminv1.PlatformServiceServer. It is safe for concurrent use. It holds
+// connections only while it serves a call.
 type Service struct {
 	adminv1.UnimplementedPlatformServiceServer
 	Config
 	catalog catalog
 	feed    changeFeed
+	shared  sharedLog
 }
 
 // New returns a Service. It does not connect to anything.

@@ -7,11 +7,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -20,34 +21,15 @@ type TransactionService struct {
 	adminv1.UnimplementedTransactionServiceServer
 	// Platform provides the configuration and the audit log.
 	Platform *Service
-	// Cache, if not nil, is consulted before the log.
-	Cache ResponseCache
-	// Steps, if not nil, returns the steps of a committed transaction with their results, or nil if
-	// they are no longer in the log.
-	Steps func(context.Context, txn.ID) ([]*edgev1.EventStep, error)
 	// Rules decides what end users see of a response.
 	Rules *access.Rules
-	// Submitted, if not nil, reports whether the process and response topics show that the end user in the context
-	// has submitted a transaction.
-	Submitted func(context.Context, txn.ID) (bool, error)
-
-	endUsers endUserLookups
 }
 
-// ResponseCache finds the final response of a transaction without reading the log.
-type ResponseCache interface {
-	// Find returns nil if the response is not cached.
-	Find(ctx context.Context, id txn.ID) *rkcyv1.Response
-	// Wait waits for the response to arrive in the cache. It may call fallback as another way to
-	// wait. If fallback returns first, Wait returns a nil response and fallback's error. Wait never
-	// returns while fallback is still running.
-	Wait(ctx context.Context, id txn.ID, fallback func(context.Context) error) (*rkcyv1.Response, error)
-}
-
-// GetTransaction implements adminv1.TransactionServiceServer. It consults the cache, the log and the
-// history, in that order.
+// GetTransaction implements adminv1.TransactionServiceServer.
 func (s *TransactionService) GetTransaction(ctx context.Context, in *adminv1.GetTransactionRequest) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in, throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) { return s.find(ctx, id) }))
+	return s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) {
+		return s.Platform.withLog(ctx, id, (*platformLog).find)
+	}))
 }
 
 // throughStuckRepeat makes find return the original saga for a repeat whose response says that the saga is stuck. The
@@ -62,35 +44,22 @@ func throughStuckRepeat(find func(txn.ID) (*txnlog.Transaction, error)) func(txn
 	}
 }
 
-func (s *TransactionService) find(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
-	if s.Cache != nil {
-		if response := s.Cache.Find(ctx, id); response != nil {
-			return endedWith(id, response), nil
-		}
-	}
-	return s.withLog(ctx, id, (*platformLog).find)
-}
-
-// WaitTransaction implements adminv1.TransactionServiceServer. It does not consult the history.
+// WaitTransaction implements adminv1.TransactionServiceServer.
 func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.WaitTransactionRequest) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in, throughStuckRepeat(func(id txn.ID) (t *txnlog.Transaction, err error) {
-		if s.Cache == nil {
-			return s.withLog(ctx, id, (*platformLog).await)
-		}
-		response, err := s.Cache.Wait(ctx, id, func(ctx context.Context) (err error) {
-			t, err = s.withLog(ctx, id, (*platformLog).await)
-			return err
-		})
-		if response != nil {
-			return endedWith(id, response), nil
-		}
-		return t, err
+	out, err := s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) {
+		return s.Platform.withLog(ctx, id, (*platformLog).await)
 	}))
+	// Clients repeat the call while the transaction is unknown, so tell them when to stop.
+	if id, _ := txn.ParseID(in.GetId()); out.GetState() == adminv1.TransactionStatus_STATE_UNKNOWN && mayHaveExpired(id) {
+		return nil, txn.Errorf(errcode.NotFound, "transaction %s was not found, and its ID is more than %v old: its outcome has expired, "+
+			"it has not started yet, or it was never submitted; read its instances to see whether it took effect", id, outcomeRetention)
+	}
+	return out, err
 }
 
 // CancelTransaction implements adminv1.TransactionServiceServer.
 func (s *TransactionService) CancelTransaction(ctx context.Context, in *adminv1.CancelTransactionRequest) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in, func(id txn.ID) (*txnlog.Transaction, error) {
+	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
 		if in.GetForce() {
 			return s.audited(ctx, id, in, "abandon", (*platformLog).abandon)
 		}
@@ -100,21 +69,14 @@ func (s *TransactionService) CancelTransaction(ctx context.Context, in *adminv1.
 
 // RetryTransaction implements adminv1.TransactionServiceServer.
 func (s *TransactionService) RetryTransaction(ctx context.Context, in *adminv1.RetryTransactionRequest) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in, func(id txn.ID) (*txnlog.Transaction, error) {
+	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
 		return s.audited(ctx, id, in, "retry", (*platformLog).retry)
 	})
 }
 
-// transactionRequest is any request of the TransactionService.
-type transactionRequest interface {
-	GetId() string
-	GetSteps() bool
-}
-
-// serve calls find with the request's transaction ID, and converts the result to a status. If the
-// request asks for the steps but they are unavailable, the status omits them.
-func (s *TransactionService) serve(ctx context.Context, in transactionRequest, find func(txn.ID) (*txnlog.Transaction, error)) (*adminv1.TransactionStatus, error) {
-	id, err := txn.ParseID(in.GetId())
+// serve calls find with the request's transaction ID, and converts the result to a status.
+func (s *TransactionService) serve(ctx context.Context, rawID string, find func(txn.ID) (*txnlog.Transaction, error)) (*adminv1.TransactionStatus, error) {
+	id, err := txn.ParseID(rawID)
 	if err != nil {
 		return nil, err
 	}
@@ -123,14 +85,14 @@ func (s *TransactionService) serve(ctx context.Context, in transactionRequest, f
 		return nil, err
 	}
 	if access.CallerFrom(ctx).EndUser {
-		return s.endUserStatus(ctx, id, t)
+		return s.endUserStatus(access.CallerFrom(ctx), id, t), nil
 	}
 	response := t.Outcome.Response
 	out := &adminv1.TransactionStatus{
 		Id: id.String(), State: statusState(t.State()), Error: response.GetError(), Attempts: response.GetAttempts(),
 		At: s.Platform.Types.describeWaits(slices.Collect(maps.Values(t.Waits))),
 	}
-	out.Function = response.GetFunction()
+	out.Function, out.OriginalTxnId = response.GetFunction(), originalOf(response)
 	for _, w := range t.Waits {
 		out.Function = cmp.Or(out.GetFunction(), w.Record.GetSuspendedVisit().GetVisit().GetTxn().GetCall().GetFunction())
 	}
@@ -140,9 +102,6 @@ func (s *TransactionService) serve(ctx context.Context, in transactionRequest, f
 	switch out.GetState() {
 	case adminv1.TransactionStatus_STATE_COMMITTED:
 		out.Response, out.Version = txnlog.Typed(s.Platform.Types.ResultName(txnlog.CallOf(response)), response.GetValue()), response.GetVersion()
-		if in.GetSteps() && s.Steps != nil {
-			out.Steps, _ = s.Steps(ctx, id) // the outcome is useful without them
-		}
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
 		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
 		out.Error = nil // the saga was stuck, but has continued
@@ -151,22 +110,24 @@ func (s *TransactionService) serve(ctx context.Context, in transactionRequest, f
 	return out, nil
 }
 
+// originalOf returns the ID of the transaction whose idempotency key the transaction of r has repeated, or "".
+func originalOf(r *rkcyv1.Response) string {
+	if id, err := protocol.IDFromBytes(r.GetOriginalTxnId()); err == nil {
+		return id.String()
+	}
+	return ""
+}
+
 // transactionFunc looks up or acts on a transaction, and returns its state afterwards.
 type transactionFunc func(*platformLog, context.Context, txn.ID) (*txnlog.Transaction, error)
 
-func (s *TransactionService) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*txnlog.Transaction, error) {
-	if access.CallerFrom(ctx).EndUser {
-		leave, err := s.endUsers.enter(ctx)
-		if err != nil {
-			return nil, err
-		}
-		defer leave()
-	}
-	log, err := s.Platform.openLog()
+// withLog calls fn with the shared log.
+func (s *Service) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*txnlog.Transaction, error) {
+	log, release, err := s.shared.acquire(&s.Config)
 	if err != nil {
 		return nil, err
 	}
-	defer log.close()
+	defer release()
 	return fn(log, ctx, id)
 }
 
@@ -179,19 +140,12 @@ func (s *TransactionService) audited(ctx context.Context, id txn.ID, in interfac
 	if err != nil {
 		return nil, err
 	}
-	t, err := s.withLog(ctx, id, fn)
+	t, err := s.Platform.withLog(ctx, id, fn)
 	if err != nil {
 		_ = s.Platform.End(ctx, op, err.Error()) // return the original error, even if End fails too
 		return nil, err
 	}
 	return t, s.Platform.End(ctx, op, "it is "+StateText(statusState(t.State())))
-}
-
-// endedWith builds a finished transaction from its final response alone.
-func endedWith(id txn.ID, response *rkcyv1.Response) *txnlog.Transaction {
-	t := &txnlog.Transaction{ID: id}
-	t.Apply(&txnlog.Entry{ID: id, Response: response})
-	return t
 }
 
 // statusState converts the state of a transaction or a wait to the coarser states of a

@@ -13,6 +13,8 @@ import (
 )
 
 const (
+	// outcomeRetention is the time for which an outcome can be looked up even without the history.
+	outcomeRetention = time.Hour
 	// stateReadReserve is the part of a caller's timeout that is reserved for a last read of the
 	// state topics, which can take seconds on a busy machine.
 	stateReadReserve = 10 * time.Second
@@ -52,10 +54,18 @@ func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction
 	if err != nil {
 		return nil, err
 	}
+	if mayHaveExpired(id) {
+		if t, err := l.current(ctx, id, lookup); err != nil || t.Ended() || t.State() == txnlog.StateStuck {
+			return t, err
+		}
+	}
 	wait, cancel := waitContext(ctx)
 	defer cancel()
 	return awaitEnd(ctx, wait, lookup)
 }
+
+// mayHaveExpired reports whether a transaction is so old that only the history may have its outcome.
+func mayHaveExpired(id txn.ID) bool { return time.Since(id.Time()) > outcomeRetention }
 
 // waitContext returns a context that expires before ctx, leaving enough time to read the state
 // topics afterward.
@@ -75,7 +85,7 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 			return nil, err
 		}
 	}
-	for {
+	for pause := pollInterval; ; pause = min(2*pause, time.Second) {
 		last := wait.Err() != nil
 		t, err := lookup.Transaction(ctx)
 		if err != nil || last || t.Ended() || t.State() == txnlog.StateStuck {
@@ -85,7 +95,7 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 		// is being retried or its state record has not been written yet, so check again shortly.
 		select {
 		case <-wait.Done():
-		case <-time.After(pollInterval):
+		case <-time.After(pause):
 		}
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 )
 
@@ -34,8 +33,7 @@ func TestEdgeCluster(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	all := start(t, "run", "-f", s.file, "--update", "--admin-api", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()
-	kept := filepath.Join(t.TempDir(), "store")
-	one := start(t, "edge", "serve", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--store-dir", kept, "--admin-api")
+	one := start(t, "edge", "serve", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--admin-api")
 	two := start(t, "edge", "serve", "-f", s.file, "--admin-api", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0")
 	one.awaitReady()
 	two.awaitReady()
@@ -73,10 +71,6 @@ func TestEdgeCluster(t *testing.T) {
 	})
 	if out, err := command(t, "edge", "nodes", "--replica-set", "edge/none", "--edge", two.at.GRPC).Output(); err != nil || !strings.HasPrefix(string(out), "no node is in that replica set") {
 		t.Errorf("an empty replica set: %s, %v", out, err)
-	}
-	twice := start(t, "edge", "serve", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--store-dir", kept)
-	if code := twice.exit(); code != edgecmd.ExitRefused || !strings.Contains(twice.out.String(), "in use by another process") {
-		t.Errorf("a second edge with the store of the first: exit code %d", code)
 	}
 	_ = one.cmd.Process.Kill()
 	one.exit()

@@ -2,11 +2,7 @@ package cli_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -84,7 +80,7 @@ func (g *game) has(want int64, consistency edgev1.Consistency, after ...string) 
 }
 
 // Any live edge reports the outcomes and the effects of transactions, even after another edge is
-// killed or frozen, a result store is damaged, gossip is off, or a partition's owner is frozen.
+// killed or frozen, gossip is off, or a partition's owner is frozen.
 func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills and freezes five processes in turn")
@@ -92,11 +88,10 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	all := start(t, "run", "-f", s.file, "--update", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()
-	kept := filepath.Join(t.TempDir(), "store")
 	edge := func(args ...string) *game {
 		return start(t, append([]string{"edge", "serve", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0"}, args...)...).awaitReady()
 	}
-	one, two := edge("--store-dir", kept), edge()
+	one, two := edge(), edge()
 	if err := one.create("anna"); err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +118,7 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	two.tells(ids)
 	two.has(gold, session, ids...)
 	one.exit()
-	one = edge("--store-dir", kept)
+	one = edge()
 	one.tells(ids)
 
 	// Freeze an edge, so that its tunnel accepts connections but never responds.
@@ -139,26 +134,8 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	alone.tells(every)
 	alone.has(gold, session, ids...)
 
-	// Damage an edge's result store. The edge must still report the outcomes.
-	submit(one)
-	one.stop()
-	files, err := filepath.Glob(filepath.Join(kept, "data-1", "*"))
-	if err != nil || len(files) == 0 {
-		t.Fatalf("%v, %v", files, err)
-	}
-	for _, f := range files {
-		if err := os.WriteFile(f, []byte("damaged"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	one = edge("--store-dir", kept)
-	one.tells(every)
-	if aside, _ := filepath.Glob(filepath.Join(kept, "damaged-*")); len(aside) != 1 {
-		t.Errorf("the damaged store was not moved aside: %v", aside)
-	}
-
 	// Freeze an owner. Another processor takes over, and the edge finds it.
-	other := start(t, "process", "-f", s.file).awaitReady()
+	start(t, "process", "-f", s.file).awaitReady()
 	all.signal(syscall.SIGSTOP)
 	ids = submit(one)
 	two.tells(ids)
@@ -167,31 +144,6 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	two.tells(every)
 	all.signal(syscall.SIGCONT)
 	two.has(gold, session, ids...)
-
-	// A watch whose edge is killed continues at the next edge.
-	all.signal(syscall.SIGSTOP)
-	other.signal(syscall.SIGSTOP)
-	ids = submit(one)
-	var told lockedBuffer
-	watch := command(t, "edge", "watch", "--edge", one.at.GRPC+","+two.at.GRPC, ids[9])
-	watch.Stdout, watch.Stderr = &told, &told
-	if err := watch.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = watch.Process.Kill() }()
-	eventually(t, "the watch begins", func() error {
-		if !strings.Contains(told.String(), "accepted") {
-			return errors.New(told.String())
-		}
-		return nil
-	})
-	_ = one.cmd.Process.Kill()
-	one.exit()
-	all.signal(syscall.SIGCONT)
-	other.signal(syscall.SIGCONT)
-	if err := watch.Wait(); err != nil || strings.Count(told.String(), "accepted") != 1 || strings.Count(told.String(), "committed") != 1 {
-		t.Errorf("%v: %s", err, told.String())
-	}
 }
 
 func (g *game) signal(s syscall.Signal) {

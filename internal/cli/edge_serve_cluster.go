@@ -3,14 +3,11 @@ package cli
 import (
 	"net"
 	"os"
-	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 )
 
 // EnvGossipKeys is the environment variable that holds the gossip keys, in the format of
@@ -88,36 +85,4 @@ func (f *clusterFlags) args(role string) []string {
 		args = append(args, "--join", addr)
 	}
 	return args
-}
-
-// storeFlags configure an edge's on-disk cache of transaction results.
-type storeFlags struct {
-	dir, bytes string
-	age        time.Duration
-}
-
-func (f *storeFlags) add(cmd *cobra.Command) {
-	flags := cmd.Flags()
-	flags.StringVar(&f.dir, "store-dir", "", "directory in which the edge caches transaction results across restarts; each edge needs its own directory\n(default: cache results only in memory)")
-	flags.StringVar(&f.bytes, "store-bytes", "64MiB", "maximum total size of the transaction results cached in --store-dir; the oldest results are evicted first")
-	flags.DurationVar(&f.age, "store-age", time.Hour, "how long cached transaction results are kept in --store-dir")
-}
-
-func (f *storeFlags) config() (resultcache.StoreConfig, error) {
-	if f.bytes == "" { // the role has no store flags
-		return resultcache.StoreConfig{}, nil
-	}
-	size, err := quantity.ParseSize(f.bytes)
-	if err != nil {
-		return resultcache.StoreConfig{}, usagef("--store-bytes: %w", err)
-	}
-	return resultcache.StoreConfig{Dir: f.dir, MaxBytes: size, MaxAge: f.age}, nil
-}
-
-// args returns the flags for an edge child process.
-func (f *storeFlags) args() []string {
-	if f.dir == "" {
-		return nil
-	}
-	return []string{"--store-dir", f.dir, "--store-bytes", f.bytes, "--store-age", f.age.String()}
 }

@@ -22,10 +22,10 @@ import (
 
 // eraseFlags holds the flags of "erase".
 type eraseFlags struct {
-	ops            opsFlags
-	request        erasure.Request
-	check          string
-	wait, storeAge time.Duration
+	ops     opsFlags
+	request erasure.Request
+	check   string
+	wait    time.Duration
 }
 
 func newErase(app node.Application) *cobra.Command {
@@ -65,15 +65,14 @@ does. Backups, logs and the consumers of events are not covered.`,
 	cmd.Flags().BoolVar(&f.request.DryRun, "dry-run", false, "show what would be erased and when, and change nothing")
 	cmd.Flags().StringVar(&f.check, "check", "", "check whether the erasure with this audit `ID` is complete")
 	cmd.Flags().DurationVar(&f.wait, "wait", time.Minute, "how long to wait for storage targets, change handlers and transactions")
-	cmd.Flags().DurationVar(&f.storeAge, "store-age", time.Hour, "how long edges keep results; use the largest --store-age of any edge")
 	return cmd
 }
 
 // parse checks the arguments and the combination of flags.
 func (f *eraseFlags) parse(app node.Application, args []string) error {
 	switch {
-	case f.wait < 0 || f.storeAge < 0:
-		return usagef("--wait and --store-age must not be negative")
+	case f.wait < 0:
+		return usagef("--wait must not be negative")
 	case f.check != "" && (len(args) > 0 || f.request.DryRun || f.request.Reason != ""):
 		return usagef("--check takes only the ID of an erasure; omit the arguments, --reason and --dry-run")
 	case f.check != "":
@@ -91,7 +90,6 @@ func (f *eraseFlags) run(ctx context.Context, out io.Writer, l *platformAccess) 
 	cfg := erasure.Config{
 		Log: l.log, Names: l.router.Names(), Targets: map[string]*pg.Target{}, Primary: l.cfg.Primary().GetName(),
 		History: quantity.Duration(l.cfg.GetStorage().GetHistory()) > 0, Wait: f.wait, Now: time.Now,
-		EdgeAge: max(f.storeAge, time.Hour), // an edge keeps results in memory for an hour
 		Auditor: admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }}),
 	}
 	defer func() {

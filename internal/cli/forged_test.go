@@ -18,7 +18,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // fill sets every string in v to text, and gives every list one element.
@@ -68,15 +67,7 @@ func filled[T any](text string) T {
 // terminal.
 func TestOutputCannotBeForged(t *testing.T) {
 	shows := map[string]func(io.Writer, string){
-		"doctor":     func(w io.Writer, s string) { printFindings(w, filled[[]finding](s)) },
-		"edge watch": func(w io.Writer, s string) { _ = newBoard(w).show(filled[*edgev1.TransactionEvent](s)) },
-		"edge watch, on a terminal": func(w io.Writer, s string) {
-			e := filled[*edgev1.TransactionEvent](s)
-			e.Kind = edgev1.TransactionEvent_ACCEPTED
-			var b strings.Builder
-			_ = (&board{out: &b, width: 1000}).show(e)
-			_, _ = io.WriteString(w, strings.ReplaceAll(b.String(), "\r\x1b[2K", "")) // strip the board's own escape sequence
-		},
+		"doctor":      func(w io.Writer, s string) { printFindings(w, filled[[]finding](s)) },
 		"config show": func(w io.Writer, s string) { _ = printSets(w, filled[[]configSet](s)) },
 	}
 	for _, o := range slices.Concat(platformOperations(), operations(), clusterOperations()) {

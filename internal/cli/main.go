@@ -103,9 +103,6 @@ func New(app node.Application) *cobra.Command {
 		instance, newDoctor(app), newVerify(app))
 	addOperations(root, app, slices.Concat(platformOperations(), operations()))
 	if len(app.Services) > 0 && edge.PersistentFlags().Lookup("edge") != nil {
-		if subcommand(edge, "watch") == nil {
-			edge.AddCommand(newEdgeWatch(app))
-		}
 		addOperations(root, app, clusterOperations())
 	}
 	root.AddCommand(app.Commands...)

@@ -64,10 +64,10 @@ func operations() []operation {
 		{use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "the instance has no locks or waiters"},
 		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--state sleeping,awaiting --function Checkout", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting"},
 		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--function Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
-		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
-		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unfinishedTransaction},
-		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`, exampleID + ` --force --reason "settled by hand"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: cancelFailure},
-		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: stuckTransaction},
+		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, text: printFields, failure: unknownTransaction},
+		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, text: printFields, failure: unfinishedTransaction},
+		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`, exampleID + ` --force --reason "settled by hand"`}, edge: true, text: printFields, failure: cancelFailure},
+		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, text: printFields, failure: stuckTransaction},
 		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
@@ -151,13 +151,6 @@ func withFile(app node.Application, f *opsFlags, in proto.Message) error {
 	}
 	m := in.ProtoReflect()
 	m.Set(m.Descriptor().Fields().ByName("file"), protoreflect.ValueOfString(string(text)))
-	return nil
-}
-
-// withSteps requests the transaction's steps along with its status.
-func withSteps(_ node.Application, _ *opsFlags, in proto.Message) error {
-	m := in.ProtoReflect()
-	m.Set(m.Descriptor().Fields().ByName("steps"), protoreflect.ValueOfBool(true))
 	return nil
 }
 

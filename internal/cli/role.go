@@ -240,10 +240,6 @@ func runRole(cmd *cobra.Command, app node.Application, f roleFlags, name string,
 	if err != nil {
 		return err
 	}
-	storeConfig, err := f.run.store.config()
-	if err != nil {
-		return err
-	}
 	cfg, err := f.run.file.load(app)
 	if err != nil {
 		return err
@@ -285,7 +281,7 @@ func runRole(cmd *cobra.Command, app node.Application, f roleFlags, name string,
 	return serve(ctx, serveConfig{
 		app: app, cfg: cfg, flags: f.run, out: cmd.OutOrStdout(), role: name,
 		node: node.Config{
-			Application: app, Platform: cfg, Roles: roles, Concerns: f.concerns, Targets: f.targets, Cluster: gossip, Store: storeConfig,
+			Application: app, Platform: cfg, Roles: roles, Concerns: f.concerns, Targets: f.targets, Cluster: gossip,
 			Portal: f.run.portal.config(), DevTokens: tokens, SessionTimeout: f.run.session, Logger: logger,
 		},
 	})

@@ -31,7 +31,6 @@ type runFlags struct {
 	logs      logFlags
 	telemetry telemetryFlags
 	cluster   clusterFlags
-	store     storeFlags
 	embedded  bool
 	update    bool
 	dataDir   string
@@ -49,9 +48,8 @@ type runFlags struct {
 	portal    portalFlags
 }
 
-// addAddresses adds the flags of the edge role: its addresses, result store and security.
+// addAddresses adds the flags of the edge role: its addresses and security.
 func (f *runFlags) addAddresses(cmd *cobra.Command) {
-	f.store.add(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&f.http, "http", "", "host:port on which the edge serves HTTP; port 0 picks a free port (default: the address in the platform file, or else "+platformv1.Default_Edge_Http+")")
 	flags.StringVar(&f.grpc, "grpc", "", "host:port on which the edge serves gRPC (default: the address in the platform file, or else "+platformv1.Default_Edge_Grpc+")")
@@ -180,10 +178,6 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	if err != nil {
 		return err
 	}
-	storeConfig, err := f.store.config()
-	if err != nil {
-		return err
-	}
 	seeds, err := readSeeds(app, f.seedFile)
 	if err != nil {
 		return err
@@ -251,7 +245,7 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	}
 	s := serveConfig{
 		app: app, cfg: cfg, flags: f, seeds: seeds, out: out, serversPath: note,
-		node: node.Config{Application: app, Platform: cfg, Roles: f.portal.roles(node.AllRoles()), Portal: f.portal.config(), DevTokens: tokens, Cluster: gossip, Store: storeConfig, SessionTimeout: f.session, Logger: logger},
+		node: node.Config{Application: app, Platform: cfg, Roles: f.portal.roles(node.AllRoles()), Portal: f.portal.config(), DevTokens: tokens, Cluster: gossip, SessionTimeout: f.session, Logger: logger},
 	}
 	if f.runner == runnerProcess {
 		return runChildren(ctx, s, errOut)

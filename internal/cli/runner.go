@@ -127,9 +127,6 @@ func childArgs(role string, s serveConfig) []string {
 	args = append(args, "--until-stdin-ends", "--log-level", s.flags.logs.level, "--log-format", s.flags.logs.format)
 	args = append(args, s.flags.telemetry.args(role)...)
 	args = append(args, s.flags.cluster.args(role)...)
-	if role == roleEdge {
-		args = append(args, s.flags.store.args()...)
-	}
 	if s.flags.file.file != "" {
 		args = append(args, "--file", s.flags.file.file)
 	}

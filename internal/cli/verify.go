@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
@@ -323,4 +325,17 @@ func (b *progressBar) clear() {
 	if b.percent >= 0 {
 		_, _ = io.WriteString(b.out, "\r\x1b[K")
 	}
+}
+
+// terminalWidth returns the width of w in columns, or 0 if w is not a terminal.
+func terminalWidth(w io.Writer) int {
+	f, ok := w.(*os.File)
+	if !ok {
+		return 0
+	}
+	width, _, err := term.GetSize(int(f.Fd())) //nolint:gosec // a file descriptor fits in an int
+	if err != nil {
+		return 0
+	}
+	return width
 }

@@ -174,13 +174,7 @@ func author(ctx context.Context) string {
 
 // adminServices returns the admin API if all is true, and otherwise only the part that clients need.
 func (n *Node) adminServices(all bool) ([]edge.Service, error) {
-	transactions := func(s *admin.Service) any {
-		t := &admin.TransactionService{Platform: s, Cache: n.results, Rules: n.rules}
-		if n.push != nil { // a portal can run without an edge
-			t.Steps, t.Submitted = n.push.Steps, n.push.Submitted
-		}
-		return t
-	}
+	transactions := func(s *admin.Service) any { return &admin.TransactionService{Platform: s, Rules: n.rules} }
 	if !all {
 		desc, document, err := admin.TransactionQueries()
 		if err != nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -52,8 +51,6 @@ type Config struct {
 	DevTokens *devtoken.Issuer
 	// Cluster configures gossip and the tunnel.
 	Cluster peers.Config
-	// Store configures the location and size of the edge's result cache.
-	Store resultcache.StoreConfig
 	// SessionTimeout is how long a group member may be silent before others take over. The default
 	// is 6 s.
 	SessionTimeout time.Duration
@@ -88,9 +85,6 @@ func (c Config) WithDefaults() Config {
 	if c.StartTimeout == 0 {
 		c.StartTimeout = 15 * time.Second
 	}
-	if c.Store.MemoryBytes == 0 {
-		c.Store.MemoryBytes = 16 << 20
-	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -106,7 +100,7 @@ func (c Config) WithDefaults() Config {
 // Validate returns an error that lists every problem with the configuration.
 func (c Config) Validate() error {
 	errs := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
-	errs = append(errs, c.Cluster.Validate(), c.Store.Check())
+	errs = append(errs, c.Cluster.Validate())
 	if c.SessionTimeout < 0 || c.SessionTimeout > time.Hour {
 		errs = append(errs, fmt.Errorf("session timeout %v is out of range; it must be positive and at most 1h (the default is %v)", c.SessionTimeout, defaults.SessionTimeout))
 	}

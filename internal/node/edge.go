@@ -63,15 +63,13 @@ func (n *Node) sessionConfig(router *topology.Router) submit.Config {
 	}
 }
 
-// openEdgeSession opens the session of the edge, which adds direct submission, limits and the result
-// cache.
+// openEdgeSession opens the session of the edge, which adds direct submission and limits.
 func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error) {
 	e := n.cfg.Platform.GetEdge()
 	cfg := n.sessionConfig(router)
 	cfg.Owners = &submit.Owners{Local: n.processors.submit, Peers: n.peers}
 	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
 	cfg.Client.MaxPerInstance, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight())/4, quantity.Duration(e.GetDefaultTimeout())
-	cfg.Client.OnSubmit, cfg.Client.OnResponse = n.results.Cache.Submitted, n.results.Cache.Answered
 	return submit.Open(cfg)
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/store"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -66,13 +65,4 @@ func (n *Node) observeEdge(i *telemetry.Instruments) {
 	i.Observe("rkcy.edge.waiting", func(s telemetry.Sample) { s(float64(n.runner.InFlight())) })
 	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) { s(float64(len(n.peers.Nodes()))) })
 	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(n.reads.RemoteReads())) })
-	i.Observe("rkcy.edge.result_cache_hits", func(s telemetry.Sample) { s(float64(n.results.Hits())) })
-	stats := func(name string, value func(store.Stats) float64) {
-		i.Observe(name, func(s telemetry.Sample) { s(value(n.results.Cache.Stats())) })
-	}
-	stats("rkcy.edge.store.bytes", func(s store.Stats) float64 { return float64(s.Bytes) })
-	stats("rkcy.edge.store.hits", func(s store.Stats) float64 { return float64(s.Hits) })
-	stats("rkcy.edge.store.misses", func(s store.Stats) float64 { return float64(s.Misses) })
-	stats("rkcy.edge.store.dropped", func(s store.Stats) float64 { return float64(s.Dropped) })
-	stats("rkcy.edge.store.errors", func(s store.Stats) float64 { return float64(s.Faults) })
 }

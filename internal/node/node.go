@@ -20,7 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -52,7 +51,6 @@ type Node struct {
 	member   *member.Member
 	versions *generation.Tracker
 	peers    *peers.Peers
-	results  *peers.Results
 	admin    admin.Deferred
 	security edgeconfig.Security
 
@@ -81,7 +79,6 @@ func New(cfg Config) (*Node, error) {
 		cfg: cfg, id: uuid.NewString(), ready: make(chan struct{}), versions: generation.NewTracker(), rules: cfg.Application.Rules(),
 		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},
 	}
-	n.results = &peers.Results{Peers: n.peers, Cache: resultcache.New(cfg.Now, cfg.Store.MemoryBytes)}
 	var err error
 	if n.targets, err = openTargets(&n.cfg); err != nil {
 		return nil, err
@@ -161,12 +158,6 @@ func (n *Node) Run(ctx context.Context) error {
 		if err := n.guard.Poll(ctx); err != nil {
 			return fmt.Errorf("start: %w", err)
 		}
-	}
-	if n.cfg.Roles.Edge {
-		if err := n.results.Cache.OpenStore(n.cfg.Store, n.cfg.Logger); err != nil {
-			return err
-		}
-		defer n.results.Cache.CloseStore(n.cfg.Logger)
 	}
 	defer n.peers.CloseTunnel()
 	defer n.peers.Leave()

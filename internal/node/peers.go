@@ -7,7 +7,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -16,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // openPeers joins the cluster, unless that is disabled.
@@ -40,7 +38,7 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(),
 	}
 	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // the other roles accept no calls from peers
-		self.Handler = tunnelHandler{n.results.Cache, &n.processors}
+		self.Handler = tunnelHandler{&n.processors}
 	}
 	return n.peers.Open(self)
 }
@@ -88,7 +86,6 @@ func (n *Node) clusterService() edge.Service {
 
 // tunnelHandler serves calls from other nodes.
 type tunnelHandler struct {
-	results    *resultcache.Cache
 	processors *processorRole
 }
 
@@ -100,9 +97,4 @@ func (h tunnelHandler) Read(ctx context.Context, r tunnel.Read) ([]tunnel.Answer
 // Submit implements tunnel.Handler.
 func (h tunnelHandler) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (responses [][]byte, rejected []bool, err error) {
 	return h.processors.submit(ctx, in.GetEdge(), submit.FromTunnel(in.GetRecords())...)
-}
-
-// Result implements tunnel.Handler.
-func (h tunnelHandler) Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error) {
-	return h.results.Result(ctx, id, wait, known)
 }

@@ -4,10 +4,8 @@ package node
 // by topic.
 func (n Probe) Advertise(partitions map[string][]int32) { n.peers.Cluster().Own(partitions) }
 
-// ClusterHits returns the numbers of reads and of transaction outcomes that did not need the log.
-func (n Probe) ClusterHits() (reads, results uint64) {
-	return n.reads.RemoteReads(), n.results.Hits()
-}
+// DirectReads returns the number of reads that did not need the log.
+func (n Probe) DirectReads() uint64 { return n.reads.RemoteReads() }
 
 // CloseTunnel closes the node's tunnel without telling the other nodes.
 func (n Probe) CloseTunnel() { n.peers.CloseTunnel() }

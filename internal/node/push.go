@@ -17,7 +17,6 @@ func (n *Node) newPush() *push.Service {
 	return push.New(push.Config{
 		Logger:       n.cfg.Logger,
 		Rules:        n.rules,
-		ResultType:   types.ResultName,
 		InstanceType: types.InstanceName,
 		Lists:        live.Config{Database: query.Live{Target: db.Target, Slow: n.cfg.Platform.GetEdge().GetSlowLists() == "report"}, Published: db.Published, Storage: topology.StorageOf},
 		Current: func(ctx context.Context, concern, key string) (uint64, []byte, error) {

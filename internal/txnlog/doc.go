@@ -1,9 +1,8 @@
 // Package txnlog answers the question "what happened to this transaction?" from the log. The
-// status API, lock resolution, the portal, push events, the history and the edge's result cache
-// all use it, so they interpret records in the same way.
+// status API, lock resolution, the portal and the history all use it,
+// so they interpret records in the same way.
 //
 //	Log ─► Reader ─► records ─► Decoder ─► entries ─► Transaction ─► State
-//	                                          └─────► Progress ────► events
 //
 // A Reader scans ranges of a Log. A Decoder drops duplicate and superseded records and turns the
 // rest into entries. Transaction is the reducer: it folds entries into a state, regardless of how

@@ -50,20 +50,3 @@ func EndUserError(r *rkcyv1.Response) *rkcyv1.Error {
 	maps.DeleteFunc(details, func(key, _ string) bool { return !access.IsOutcomeDetail(key) })
 	return &rkcyv1.Error{Code: e.GetCode(), Message: "the transaction failed", Details: details}
 }
-
-// EndUserEvent returns an event of p as the transaction's submitter c may see it, or nil if the event is about a
-// step.
-func (p *Progress) EndUserEvent(rules *access.Rules, c txn.Caller, e *edgev1.TransactionEvent) *edgev1.TransactionEvent {
-	out := &edgev1.TransactionEvent{Kind: e.GetKind(), TxnId: e.GetTxnId(), Position: e.GetPosition(), Time: e.GetTime(), OriginalTxnId: e.GetOriginalTxnId()}
-	switch e.GetKind() {
-	case edgev1.TransactionEvent_ACCEPTED:
-	case edgev1.TransactionEvent_COMMITTED:
-		out.Response = EndUserValue(rules, c, p.outcome.Response, e.GetResponse())
-	case edgev1.TransactionEvent_ABORTED, edgev1.TransactionEvent_STUCK:
-		r := p.outcome.Response // may be newer than e, but names the same call
-		out.Error = EndUserError(&rkcyv1.Response{Function: r.GetFunction(), AsCaller: r.GetAsCaller(), Error: e.GetError()})
-	default:
-		return nil
-	}
-	return out
-}

@@ -2,7 +2,6 @@ package txnlog
 
 import (
 	"context"
-	"errors"
 	"maps"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -31,10 +30,7 @@ func (r Reader) Lookup(ctx context.Context, id txn.ID) (*Lookup, error) {
 }
 
 func (l *Lookup) scan(ctx context.Context, s Range) error {
-	err := l.reader.Scan(ctx, s, func(r *record.Record) error {
-		_, err := l.add(r)
-		return err
-	})
+	err := l.reader.Scan(ctx, s, l.add)
 	if err != nil {
 		return err
 	}
@@ -45,10 +41,13 @@ func (l *Lookup) scan(ctx context.Context, s Range) error {
 	return nil
 }
 
-// add applies a response record, and reports whether it has changed the outcome.
-func (l *Lookup) add(r *record.Record) (bool, error) {
+// add applies a response record.
+func (l *Lookup) add(r *record.Record) error {
 	e, err := decodeFor(l.id, KindResponse, r)
-	return e != nil && l.outcome.Add(e.Response, e.Time), err
+	if e != nil {
+		l.outcome.Add(e.Response, e.Time)
+	}
+	return err
 }
 
 // Outcome returns the outcome of the responses read so far.
@@ -65,40 +64,6 @@ func (l *Lookup) Refresh(ctx context.Context) error {
 		from[tp] = l.next[tp] // a new partition starts at 0
 	}
 	return l.scan(ctx, Range{From: from, Until: end})
-}
-
-// Await follows the response topic until the outcome changes or ctx is done. It returns nil in both
-// cases.
-func (l *Lookup) Await(ctx context.Context) error {
-	for ctx.Err() == nil {
-		layout, from := l.reader.Log.Layout(), Offsets{}
-		for _, tp := range layout.Partitions(KindResponse) {
-			from[tp] = l.next[tp]
-		}
-		err := l.reader.Log.Follow(ctx, layout, from, l.addBatch)
-		if errors.Is(err, ErrStop) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// addBatch applies response records, and returns ErrStop if they have changed the outcome.
-func (l *Lookup) addBatch(batch []record.Record) (stop error) {
-	for i := range batch {
-		r := &batch[i]
-		changed, err := l.add(r)
-		if err != nil {
-			return err
-		}
-		if l.next[LocationOf(r).TopicPartition] = r.Next(); changed {
-			stop = ErrStop
-		}
-	}
-	return stop
 }
 
 // Transaction returns the transaction's state. Unless the responses read so far have ended the transaction, it

@@ -319,24 +319,11 @@ func runningTransactionIsPrivate(t *testing.T, w *world) {
 		t.Fatalf("%v, %v", c.header, st.Err())
 	}
 	id := c.header.Get("rkcy-txn-id")[0]
-	for path, request := range map[string]func(id string) proto.Message{
-		adminv1.TransactionService_GetTransaction_FullMethodName: func(id string) proto.Message { return &adminv1.GetTransactionRequest{Id: id} },
-		edgev1.PushService_Watch_FullMethodName:                  func(id string) proto.Message { return &edgev1.WatchRequest{TxnId: id} },
-	} {
-		c, st := w.grpc(t, w.other, path, request(newKey()))
-		want := outcome(c, st, id)
-		for _, who := range []caller{w.other, w.outsider} {
-			if c, st := w.grpc(t, who, path, request(id)); st.Code() != codes.NotFound || outcome(c, st, "none") != want {
-				t.Errorf("%s as %s: %s; an unknown transaction gives %s", path, who.label, outcome(c, st, "none"), want)
-			}
-		}
-	}
-
 	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+w.owner.token), 3*time.Minute)
 	defer cancel()
 	transactions := adminv1.NewTransactionServiceClient(w.Conn())
 	for ; ; time.Sleep(100 * time.Millisecond) {
-		got, err := transactions.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: id, Steps: true})
+		got, err := transactions.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: id})
 		if want := (&adminv1.TransactionStatus{Id: id, State: got.GetState()}); err != nil || !proto.Equal(got, want) || want.GetState() == adminv1.TransactionStatus_STATE_ABORTED {
 			t.Fatalf("%v, %v; want only the ID and the state of an unfinished transaction", got, err)
 		}
@@ -344,6 +331,18 @@ func runningTransactionIsPrivate(t *testing.T, w *world) {
 			break
 		}
 	}
+	hidden := func() {
+		for _, who := range []caller{w.other, w.outsider} {
+			as := metadata.NewOutgoingContext(ctx, metadata.Pairs("authorization", "Bearer "+who.token))
+			for _, id := range []string{id, txn.NewID().String()} {
+				got, err := transactions.GetTransaction(as, &adminv1.GetTransactionRequest{Id: id})
+				if want := (&adminv1.TransactionStatus{Id: id, State: adminv1.TransactionStatus_STATE_UNKNOWN}); err != nil || !proto.Equal(got, want) {
+					t.Errorf("as %s: %v, %v; want %v", who.label, got, err, want)
+				}
+			}
+		}
+	}
+	hidden()
 	if _, err := transactions.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id}); status.Code(err) != codes.PermissionDenied {
 		t.Fatalf("the submitter's cancellation: %v, want PERMISSION_DENIED", err)
 	}
@@ -351,12 +350,11 @@ func runningTransactionIsPrivate(t *testing.T, w *world) {
 	if _, err := transactions.CancelTransaction(asAdmin, &adminv1.CancelTransactionRequest{Id: id}); err != nil {
 		t.Fatal(err)
 	}
-	watch := &call{method: method(edgev1.PushService_Watch_FullMethodName), request: &edgev1.WatchRequest{TxnId: id, Results: true}}
-	st = w.send(t, protocols()[0], w.owner, watch)
-	events := strings.Join(watch.messages, "\n")
-	if st.Err() != nil || len(watch.messages) != 2 || !strings.Contains(events, "CODE_CANCELLED") || strings.Contains(events, `"steps"`) {
-		t.Errorf("%v; want ACCEPTED and ABORTED without steps:\n%s", st.Err(), events)
+	got, err := transactions.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id})
+	if err != nil || got.GetState() != adminv1.TransactionStatus_STATE_ABORTED || got.GetError().GetCode().String() != "CODE_CANCELLED" {
+		t.Errorf("%v, %v; want an aborted transaction with the code CODE_CANCELLED", got, err)
 	}
+	hidden()
 }
 
 func trustedTransactionCannotBeCanceled(t *testing.T, w *world) {

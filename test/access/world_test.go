@@ -249,9 +249,8 @@ func (w *world) transactionProbes(t *testing.T, path string, request proto.Messa
 	id, shows := c.header.Get("rkcy-txn-id")[0], []string{ownerMarker}
 	batch := &edgev1.BatchRequest{Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{{Method: path, Body: body}}}
 	return []probe{
-		{path: adminv1.TransactionService_GetTransaction_FullMethodName, request: fixed(&adminv1.GetTransactionRequest{Id: id, Steps: true}), shows: shows, others: codes.NotFound},
-		{path: adminv1.TransactionService_WaitTransaction_FullMethodName, request: fixed(&adminv1.WaitTransactionRequest{Id: id}), shows: shows, others: codes.NotFound},
-		{path: edgev1.PushService_Watch_FullMethodName, request: fixed(&edgev1.WatchRequest{TxnId: id, Results: true}), shows: shows, others: codes.NotFound},
+		{path: adminv1.TransactionService_GetTransaction_FullMethodName, request: fixed(&adminv1.GetTransactionRequest{Id: id}), shows: shows},
+		{path: adminv1.TransactionService_WaitTransaction_FullMethodName, request: fixed(&adminv1.WaitTransactionRequest{Id: id}), shows: shows},
 		{path: edgev1.BatchService_Batch_FullMethodName, request: fixed(batch)},
 	}
 }
@@ -344,12 +343,9 @@ func (w *world) try(t *testing.T, m protoreflect.MethodDescriptor, p probe) {
 
 func (w *world) followUp(t *testing.T, who caller, id string) {
 	t.Helper()
-	if _, st := w.grpc(t, who, adminv1.TransactionService_GetTransaction_FullMethodName, &adminv1.GetTransactionRequest{Id: id, Steps: true}); st.Err() != nil {
-		t.Errorf("the status of its own transaction, as %s: %v", who.label, st.Err())
-	}
-	watch := &call{method: method(edgev1.PushService_Watch_FullMethodName), request: &edgev1.WatchRequest{TxnId: id, Results: true}}
-	if st := w.send(t, protocols()[0], who, watch); st.Err() != nil {
-		t.Errorf("a watch of its own transaction, as %s: %v", who.label, st.Err())
+	c, st := w.grpc(t, who, adminv1.TransactionService_WaitTransaction_FullMethodName, &adminv1.WaitTransactionRequest{Id: id})
+	if st.Err() != nil || c.has("STATE_UNKNOWN") {
+		t.Errorf("the status of its own transaction, as %s: %v, %v", who.label, c.messages, st.Err())
 	}
 }
 

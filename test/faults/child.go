@@ -22,7 +22,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -47,8 +46,6 @@ type site struct {
 	Active string
 	// MaxInFlight limits the edge's concurrent requests; 0 is the default.
 	MaxInFlight int
-	// ResultBytes limits the edge's response cache; 0 is the default.
-	ResultBytes int64
 	// If Exact is true, the process runs the garbage collector before each report of its live heap
 	// size, so that the size is up to date.
 	Exact bool
@@ -157,7 +154,6 @@ func child(s site) error {
 	}
 	n, err := node.New(node.Config{
 		Application: application(s.Release), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
-		Store:     resultcache.StoreConfig{MemoryBytes: s.ResultBytes},
 		Logger:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
 		DevTokens: tokens,
 		// A node may start during a broker outage, and no supervisor restarts it if it gives up.

@@ -31,10 +31,6 @@ var (
 	profiles = flag.String("profiles", "", "directory for the measurements of the leaks scenario, and for heap profiles taken early and at the end")
 )
 
-// smallResults is the size in bytes of the edge's response cache when leaks are measured. A cache of
-// this size fills within a minute, whereas the default of 16 MiB would take more than ten minutes.
-const smallResults = 1 << 20
-
 // allowance limits the growth of a measurement to most + share*mean, where mean is the mean of the
 // samples.
 type allowance struct{ most, share float64 }
@@ -144,7 +140,7 @@ func TestTrendFindsGrowth(t *testing.T) {
 
 // leaks is the scenario that looks for small leaks. It runs transfers between accounts whose size stays
 // constant, and samples the memory, goroutines and open files of every process. During the first
-// half of the run, bounded caches such as the edge's response cache are allowed to fill. During the
+// half of the run, bounded caches are allowed to fill. During the
 // second half, no measurement may keep growing.
 //
 // The live heap is measured directly after a garbage collection, and may grow by 1 MiB. In a
@@ -154,16 +150,16 @@ func leaks(t *testing.T) {
 	a := shared(t)
 	// Allow more growth in a short run, in which the caches do not fill and the heaps are still
 	// growing toward the garbage collector's target size.
-	memory, live, results := 4.0, 1.0, int64(smallResults)
+	memory, live := 4.0, 1.0
 	if *leaksFor < 10*time.Minute {
-		memory, live, results = 48, 3, smallResults/16
+		memory, live = 48, 3
 	}
 	if *profiles != "" {
 		if err := os.MkdirAll(*profiles, 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	measured := func(s *site) { s.Exact, s.ResultBytes, s.Profiles = true, results, *profiles }
+	measured := func(s *site) { s.Exact, s.Profiles = true, *profiles }
 	running := map[string]*process{
 		"processor": a.launch("processor", processor, measured), "storage": a.launch("storage", storer, measured), "edge": a.launch("edge", edger, measured),
 	}

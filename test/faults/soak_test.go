@@ -145,7 +145,7 @@ func newSoakRun(t *testing.T) *soakRun {
 	})
 	database := devpostgres.Own(t)
 	a := newArena(t, brokers.Bootstrap(), database.DSN())
-	a.site.Session, a.site.SendTimeout, a.site.ResultBytes = soakSession, 20*time.Second, smallResults // see leaders for the timeout
+	a.site.Session, a.site.SendTimeout = soakSession, 20*time.Second // see leaders for the timeout
 	if *soakWithout != "" {
 		a.site.Off = []failpoint.Switch{failpoint.Switch(*soakWithout)}
 	}

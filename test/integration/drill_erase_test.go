@@ -5,10 +5,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -138,19 +136,6 @@ func (d *drill) tablesWithPersonal() (found []string) {
 	return found
 }
 
-// filesHavePersonal reports whether a file in dir contains the text.
-func filesHavePersonal(dir string) (found bool, err error) {
-	err = filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
-		if err != nil || e.IsDir() {
-			return err
-		}
-		raw, err := os.ReadFile(path)
-		found = found || bytes.Contains(raw, []byte(personal))
-		return err
-	})
-	return found, err
-}
-
 // runLater runs a processor and a storage worker in this process, with a clock that is ahead by the duration
 // in ahead. It returns a function that stops them.
 func (d *drill) runLater(ahead *atomic.Int64) (stop func()) {
@@ -212,7 +197,7 @@ func (d *drill) erase(args ...string) (out erased) {
 	return out
 }
 
-// After an erasure, a person's data is in no table, topic or edge store at the stated time, although the platform
+// After an erasure, a person's data is in no table or topic at the stated time, although the platform
 // is idle. Retries do not run again, and everybody else's data survives.
 func TestDrillErase(t *testing.T) {
 	longDrill(t)
@@ -228,9 +213,6 @@ func TestDrillErase(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p.stop()
-	edgeStore := t.TempDir()
-	p = d.start("--store-dir", edgeStore, "--store-age", "10s")
 	c := p.client()
 
 	// The person has a player with two characters, and a third character belongs to a player who stays.
@@ -251,12 +233,6 @@ func TestDrillErase(t *testing.T) {
 		t.Fatal("a character was overdrawn")
 	}
 	must(value[int64](d.system, `INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number`, characters[1]))
-	eventually(t, "the scan finds the text in the edge's store", func() error {
-		if found, err := filesHavePersonal(edgeStore); !found {
-			return fmt.Errorf("not found (%w)", err)
-		}
-		return nil
-	})
 	eventually(t, "the scan finds the text in the tables", func() error {
 		want := []string{"character", "player", "player_username", "rkcy_ended", "rkcy_idempotency", "rkcy_inbox"}
 		if got := d.tablesWithPersonal(); !slices.Equal(got, want) {
@@ -308,12 +284,6 @@ func TestDrillErase(t *testing.T) {
 	}
 	d.command("erase", "--check", last.ID).want(t, exitRefused, "pending", "not complete yet")
 	d.command("txn", "search", "--request", "CreatePlayer").want(t, 0)
-	eventually(t, "the edge's store loses the text", func() error {
-		if found, err := filesHavePersonal(edgeStore); found || err != nil {
-			return fmt.Errorf("found: %v (%w)", found, err)
-		}
-		return nil
-	})
 
 	// A new process has no idempotency records in memory. The retries repeat the keys of the instances, so erase again.
 	p.stop()
@@ -335,7 +305,7 @@ func TestDrillErase(t *testing.T) {
 	defer target.Close()
 	check := func() (remaining []string) {
 		report, err := erasure.Check(t.Context(), erasure.Config{
-			Log: d.stream(), Names: d.names(), Targets: map[string]*pg.Target{"main": target}, Primary: "main", EdgeAge: time.Hour,
+			Log: d.stream(), Names: d.names(), Targets: map[string]*pg.Target{"main": target}, Primary: "main",
 			Now: func() time.Time { return last.Deadline.Add(time.Second) },
 		}, last.ID)
 		must(nil, err)

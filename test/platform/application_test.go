@@ -16,7 +16,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -116,13 +115,13 @@ func clientWith(t *testing.T, n *node.Node, opts ...grpc.DialOption) rpgv1.RpgSe
 func TestConfigValidateReportsEveryProblem(t *testing.T) {
 	err := node.Config{Application: node.Application{Concerns: []node.Concern{
 		rpgv1.NewPlayer(logic.Player{}).WithMapping(store.CharacterMapping()),
-	}}, Platform: platformfile.Config{File: &platformv1.File{Name: new("UPPER")}}, Store: resultcache.StoreConfig{MemoryBytes: -1}}.WithDefaults().Validate()
+	}}, Platform: platformfile.Config{File: &platformv1.File{Name: new("UPPER")}}}.WithDefaults().Validate()
 	if err == nil {
 		t.Fatal("Validate returned no error")
 	}
 	// Every problem is reported at once.
 	for _, want := range []string{
-		"Name and at least one Concern", `Concern "player" was given the mapping of Concern "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary", "store: memory limit of -1 bytes",
+		"Name and at least one Concern", `Concern "player" was given the mapping of Concern "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("the error lacks %q: %v", want, err)

@@ -12,7 +12,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
 // Two clients trade while one edge stops. Each trade takes effect once, each client reads its own
@@ -59,7 +59,7 @@ func TestClientsFailOverWhenEdgeStops(t *testing.T) {
 				}
 				if i == 0 || i == trades-1 {
 					last, err := c.Outcome(ctx, header.Get("rkcy-txn-id")[0])
-					if err != nil || last.GetKind() != edgev1.TransactionEvent_COMMITTED {
+					if err != nil || last.GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
 						t.Errorf("%s: outcome of trade %d: %v %v", name, i, last, err)
 					}
 				}

@@ -3,8 +3,6 @@ package platform
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 	"sync"
 	"testing"
 	"time"
@@ -16,10 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -115,7 +110,7 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	if remote == 0 {
 		t.Error("no read of a session was remote")
 	}
-	if spared, _ := edge.Probe().ClusterHits(); spared < uint64(remote) {
+	if spared := edge.Probe().DirectReads(); spared < uint64(remote) {
 		t.Errorf("%d reads are counted", spared)
 	}
 	// A client can request a redirect to the owner.
@@ -239,9 +234,8 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 	busy.Wait()
 }
 
-// A client asks one edge for the outcome of a transaction that another edge submitted. The outcome
-// comes from the submitting edge or, if that edge is unreachable, from the log.
-func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
+// A client asks one edge for the outcome of a transaction that another edge submitted.
+func TestAnyEdgeReportsOutcome(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	_, stopOwner := w.start(t, node.Roles{Processor: true, Storage: true})
@@ -258,43 +252,21 @@ func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
 	}
 	defer func() { _ = conn.Close() }()
 	asked := adminv1.NewTransactionServiceClient(conn)
-	becomes(t, func(ctx context.Context) string {
-		out, err := clusterClient(t, two).ListNodes(ctx, &adminv1.ListNodesRequest{ReplicaSet: "edge/default"})
-		if err != nil || len(out.GetNodes()) != 2 {
-			return "the edges do not know each other"
-		}
-		return ""
-	})
-	check := func() (near uint64) {
-		t.Helper()
-		id, err := give(t.Context(), c, "c1", "c2")
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, before := two.Probe().ClusterHits()
-		seen, err := asked.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
-		if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || !seen.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
-			t.Errorf("%v, %v", seen, err)
-		}
-		again, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
-		if err != nil || again.String() != seen.String() {
-			t.Errorf("%v, %v", again, err)
-		}
-		_, after := two.Probe().ClusterHits()
-		return after - before
+	id, err := give(t.Context(), c, "c1", "c2")
+	if err != nil {
+		t.Fatal(err)
 	}
-	// Retry, because the outcome is read from the log whenever the submitting edge responds too
-	// slowly.
-	becomes(t, func(context.Context) string {
-		if near := check(); near != 2 {
-			return fmt.Sprintf("%d of 2 outcomes came from the edge", near)
-		}
-		return ""
-	})
+	seen, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
+	if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || !seen.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
+		t.Errorf("%v, %v", seen, err)
+	}
+	again, err := asked.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
+	if err != nil || again.String() != seen.String() {
+		t.Errorf("%v, %v", again, err)
+	}
 	_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
 		Lhs: &rpgv1.TradeSide{CharacterId: "c1", Currency: &rpgv1.Currency{Gold: 1000}}, Rhs: &rpgv1.TradeSide{CharacterId: "c2"},
 	})
-	id := ""
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
 			id = info.GetMetadata()[errdetail.TxnID]
@@ -303,74 +275,5 @@ func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
 	refused, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
 	if err != nil || refused.GetState() != adminv1.TransactionStatus_STATE_ABORTED || refused.GetError() == nil {
 		t.Errorf("%v, %v", refused, err)
-	}
-	one.Probe().CloseTunnel()
-	if near := check(); near != 0 {
-		t.Errorf("%d outcomes came from an unreachable edge", near)
-	}
-}
-
-// An edge that restarts with its on-disk result cache still knows the outcomes of its transactions.
-// If the cache is damaged, the edge reads the log instead. If another edge is using the cache, it
-// does not start.
-func TestResultCacheSurvivesRestart(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	_, stopOwner := w.start(t, node.Roles{Processor: true, Storage: true})
-	defer stopOwner()
-	dir := t.TempDir()
-	edge := func() (*node.Node, func(), adminv1.TransactionServiceClient) {
-		n, stop := startNode(t, node.Config{
-			Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: resultcache.StoreConfig{Dir: dir, MaxBytes: 1 << 20},
-		})
-		conn, err := grpc.NewClient(n.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = conn.Close() })
-		return n, stop, adminv1.NewTransactionServiceClient(conn)
-	}
-	check := func(n *node.Node, c adminv1.TransactionServiceClient, id string, want uint64) {
-		t.Helper()
-		_, before := n.Probe().ClusterHits()
-		seen, err := c.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
-		if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || !seen.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
-			t.Errorf("%v, %v", seen, err)
-		}
-		if _, after := n.Probe().ClusterHits(); after != before+want {
-			t.Errorf("%d came from the store, want %d", after-before, want)
-		}
-	}
-	one, stopOne, _ := edge()
-	c := client(t, one)
-	people(t, c, "c1", "c2")
-	id, err := give(t.Context(), c, "c1", "c2")
-	if err != nil {
-		t.Fatal(err)
-	}
-	stopOne()
-	two, stopTwo, asked := edge()
-	check(two, asked, id, 1)
-	stopTwo()
-	tables, err := filepath.Glob(filepath.Join(dir, "data-1", "*"))
-	if err != nil || len(tables) == 0 {
-		t.Fatalf("%v, %v", tables, err)
-	}
-	for _, file := range tables {
-		if err := os.WriteFile(file, []byte("damaged"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	three, stopThree, asked := edge()
-	defer stopThree()
-	check(three, asked, id, 0)
-	second, err := node.New(node.Config{
-		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: resultcache.StoreConfig{Dir: dir},
-	})
-	if err == nil {
-		err = second.Run(t.Context())
-	}
-	if txn.CodeOf(err) != errcode.FailedPrecondition {
-		t.Errorf("a store that another edge has: %v", err)
 	}
 }

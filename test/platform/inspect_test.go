@@ -76,17 +76,6 @@ func TestDelayedStart(t *testing.T) {
 		t.Errorf("wait: %d %v", code, answer)
 	}
 	w.wantGold(two, 98, 102)
-	// With steps=true, the response contains each step's decoded result.
-	code, answer = two.ask(t, "GET", "/v1/transactions/"+soon+"?steps=true")
-	steps, _ := answer["steps"].([]any)
-	if code != 200 || len(steps) != 2 {
-		t.Fatalf("with steps: %d %v", code, answer)
-	}
-	first, _ := steps[0].(map[string]any)
-	funds, _ := first["result"].(map[string]any)
-	if currency, _ := funds["currency"].(map[string]any); first["command"] != "DebitFunds" || first["key"] != "c1" || currency["gold"] != "2" {
-		t.Errorf("a step: %v", first)
-	}
 	// After the commit, a cancel has no effect and a retry is rejected.
 	s, err := two.txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: soon})
 	if err != nil || s.GetState() != adminv1.TransactionStatus_STATE_COMMITTED {

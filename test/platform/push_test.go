@@ -2,31 +2,24 @@ package platform
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/coder/websocket"
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -50,47 +43,6 @@ func nextEvent[E interface{ GetKind() K }, K fmt.Stringer](recv func() (E, error
 	}
 }
 
-// watch returns the events up to and including the outcome.
-func watch(t *testing.T, n *node.Node, in *edgev1.WatchRequest) ([]*edgev1.TransactionEvent, error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	stream, err := pushClient(t, n).Watch(ctx, in)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var out []*edgev1.TransactionEvent
-	for {
-		e, err := nextEvent(stream.Recv)
-		if errors.Is(err, io.EOF) {
-			return out, nil
-		}
-		if err != nil {
-			return out, err
-		}
-		if len(out) > 0 && e.GetPosition() <= out[len(out)-1].GetPosition() {
-			t.Errorf("position %d after %d", e.GetPosition(), out[len(out)-1].GetPosition())
-		}
-		out = append(out, e)
-	}
-}
-
-func kinds(events []*edgev1.TransactionEvent) (out []edgev1.TransactionEvent_Kind) {
-	for _, e := range events {
-		out = append(out, e.GetKind())
-	}
-	return out
-}
-
-func reasonOf(err error) string {
-	for _, d := range status.Convert(err).Details() {
-		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			return info.GetReason()
-		}
-	}
-	return ""
-}
-
 func (w *world) characters(t *testing.T, c rpgv1.RpgServiceClient, gold int64, ids ...string) {
 	t.Helper()
 	if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
@@ -111,133 +63,67 @@ func tradeOf(gold int64) *rpgv1.TradeRequest {
 	}
 }
 
-// Every edge returns the same events for a finished transaction, whether the watch starts at the
-// beginning or resumes after any event.
-func TestWatchReplaysFinishedTransaction(t *testing.T) {
+// A wait for an unknown transaction reports that state, unless the ID is so old that the outcome may have expired.
+func TestWaitForUnknownTransaction(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n, stop := w.start(t, node.AllRoles())
+	n, stop := w.start(t, node.Roles{Edge: true})
 	defer stop()
-	other, stopOther := w.start(t, node.Roles{Edge: true})
-	defer stopOther()
-	c := client(t, n)
-	w.characters(t, c, 100, "c1", "c2")
-	var header metadata.MD
-	if _, err := c.Trade(t.Context(), tradeOf(30), grpc.Header(&header)); err != nil {
-		t.Fatal(err)
+	wait := func(id txn.ID) (*adminv1.TransactionStatus, error) {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		return transactionClient(t, n).WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id.String()})
 	}
-	id := header.Get("rkcy-txn-id")[0]
-	done := edgev1.TransactionEvent_STEP_DONE
-	want := []edgev1.TransactionEvent_Kind{edgev1.TransactionEvent_ACCEPTED, done, done, done, done, edgev1.TransactionEvent_COMMITTED}
-	var all []*edgev1.TransactionEvent
-	for _, at := range []*node.Node{n, n, other} {
-		var err error
-		if all, err = watch(t, at, &edgev1.WatchRequest{TxnId: id, Results: true}); err != nil || !slices.Equal(kinds(all), want) {
-			t.Fatalf("%v %v", all, err)
-		}
+	if s, err := wait(txn.NewID()); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_UNKNOWN {
+		t.Errorf("a new ID: %v, %v", s, err)
 	}
-	if s := all[1].GetSteps()[0]; all[0].GetFunction() != "rpg.v1.RpgService.Trade" || s.GetConcern() != "character" || s.GetCommand() != "DebitFunds" || s.GetKey() != "c1" {
-		t.Errorf("the first events are %v", all[:2])
-	}
-	last := all[len(all)-1]
-	got := &rpgv1.Character{}
-	if len(last.GetSteps()) != 4 || last.GetSteps()[3].GetResult().UnmarshalTo(got) != nil || got.GetCurrency().GetGold() != 130 || !last.GetResponse().MessageIs(&rpgv1.TradeResponse{}) {
-		t.Errorf("committed %v", last)
-	}
-	for i, e := range all {
-		rest, err := watch(t, other, &edgev1.WatchRequest{TxnId: id, After: e.GetPosition()})
-		if err != nil || !slices.Equal(kinds(rest), want[i+1:]) {
-			t.Errorf("after event %d: %v %v", i, rest, err)
-		}
-	}
-	_, err := c.Trade(t.Context(), tradeOf(1000))
-	refused := ""
-	for _, d := range status.Convert(err).Details() {
-		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			refused = info.GetMetadata()[errdetail.TxnID]
-		}
-	}
-	events, err := watch(t, n, &edgev1.WatchRequest{TxnId: refused})
-	if err != nil || len(events) < 2 || events[len(events)-1].GetKind() != edgev1.TransactionEvent_ABORTED ||
-		events[len(events)-1].GetError().GetCode() != errcode.FailedPrecondition {
-		t.Errorf("refused: %v %v", events, err)
-	}
-}
-
-func TestWatchRejectsInvalidRequests(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	n, stop := w.start(t, node.AllRoles())
-	defer stop()
 	old := txn.NewID()
 	old[1]-- // move the ID's timestamp many days into the past
-	future := txn.NewID()
-	future[1]++
-	for id, want := range map[string]struct {
-		code   codes.Code
-		reason string
-	}{
-		"":                                     {codes.InvalidArgument, "INVALID_ARGUMENT"},
-		"x":                                    {codes.InvalidArgument, "INVALID_ARGUMENT"},
-		"8d3a4e0c-0f6c-4a53-9e4c-0f9e7d1a2b3c": {codes.InvalidArgument, "INVALID_ARGUMENT"},
-		future.String():                        {codes.InvalidArgument, "INVALID_ARGUMENT"},
-		txn.NewID().String():                   {codes.NotFound, push.ReasonUnknown},
-		old.String():                           {codes.NotFound, push.ReasonExpired},
-	} {
-		if events, err := watch(t, n, &edgev1.WatchRequest{TxnId: id}); status.Code(err) != want.code || reasonOf(err) != want.reason || len(events) > 0 {
-			t.Errorf("%q: %v %v", id, events, err)
-		}
+	if s, err := wait(old); status.Code(err) != codes.NotFound {
+		t.Errorf("an old ID: %v, %v", s, err)
 	}
 }
 
-// A watch of a running transaction receives its outcome. If the edge stops, the watch ends with a
-// retryable code and can resume at another edge.
-func TestWatchFollowsRunningTransaction(t *testing.T) {
+func transactionClient(t *testing.T, n *node.Node) adminv1.TransactionServiceClient {
+	t.Helper()
+	conn, err := grpc.NewClient(n.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return adminv1.NewTransactionServiceClient(conn)
+}
+
+// More clients than can read the log at once wait at one edge for a transaction that another edge has accepted.
+func TestManyClientsWaitForRunningTransaction(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.Roles{Edge: true})
 	defer stop()
 	other, stopOther := w.start(t, node.Roles{Edge: true})
+	defer stopOther()
 	ws := openSocket(t, n)
 	ws.send(t, &edgev1.Envelope{RequestId: "1", Method: rpgv1.RpgService_CreatePlayer_FullMethodName, Accepted: true},
 		&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}})
-	in := &edgev1.WatchRequest{TxnId: ws.receive(t).GetAccepted().GetTxnId()}
-	stream, err := pushClient(t, other).Watch(t.Context(), in)
-	if err != nil {
-		t.Fatal(err)
+	id, transactions := ws.receive(t).GetAccepted().GetTxnId(), transactionClient(t, other)
+	var waiters sync.WaitGroup
+	for range 40 {
+		waiters.Go(func() {
+			s, err := transactions.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
+			if err != nil || s.GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
+				t.Errorf("%v, %v", s, err)
+			}
+		})
 	}
-	first, err := nextEvent(stream.Recv)
-	if err != nil || first.GetKind() != edgev1.TransactionEvent_ACCEPTED {
-		t.Fatalf("%v %v", first, err)
-	}
-	stopOther()
-	if _, err := nextEvent(stream.Recv); status.Code(err) != codes.Unavailable || reasonOf(err) != errreason.Reconnect {
-		t.Fatalf("the edge stops: %v", err)
-	}
-	// Resume the watch at the other edge. No processor is running yet, so the transaction is still
-	// pending.
-	in.After = first.GetPosition()
-	rest, err := pushClient(t, n).Watch(t.Context(), in)
-	if err != nil {
-		t.Fatal(err)
+	// No processor is running yet. The waiters must not keep a lookup from reading the log.
+	s, err := transactions.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
+	if err != nil || s.GetState() != adminv1.TransactionStatus_STATE_UNKNOWN {
+		t.Errorf("%v, %v", s, err)
 	}
 	_, stopProcessor := w.start(t, node.Roles{Processor: true})
 	defer stopProcessor()
-	var events []*edgev1.TransactionEvent
-	for {
-		e, err := nextEvent(rest.Recv)
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		events = append(events, e)
-	}
-	if len(events) == 0 || events[len(events)-1].GetKind() != edgev1.TransactionEvent_COMMITTED {
-		t.Errorf("%v", events)
-	}
-	if a := ws.receive(t).GetResponse(); a.GetError() != nil || a.GetHeaders()["rkcy-txn-id"] != in.GetTxnId() {
+	waiters.Wait()
+	if a := ws.receive(t).GetResponse(); a.GetError() != nil || a.GetHeaders()["rkcy-txn-id"] != id {
 		t.Errorf("answered %v", a)
 	}
 }

@@ -5,9 +5,10 @@ import { Clock } from "./clock.js";
 import { concernName, type Filter, filterText, type Row, toRow } from "./concern.js";
 import type { Config } from "./config.js";
 import { authorized, Edges } from "./edges.js";
-import { attemptError, EdgeError, fromTxnError, localError } from "./errors.js";
+import { attemptError, EdgeError, fromTxnError } from "./errors.js";
+import { TransactionService, type TransactionStatus, TransactionStatus_State as State } from "./gen/rkcy/admin/v1/admin_pb.js";
 import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
-import { type InstanceEvent, InstanceEvent_Kind, PushService, type TransactionEvent, TransactionEvent_Kind } from "./gen/rkcy/edge/v1/push_pb.js";
+import { type InstanceEvent, InstanceEvent_Kind, PushService } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Consistency, ReadService } from "./gen/rkcy/edge/v1/read_pb.js";
 import { newIdempotencyKey } from "./idempotency.js";
 import { LiveList } from "./live-list.js";
@@ -32,6 +33,7 @@ export class EdgeClient implements Transport {
   readonly #edges: Edges;
   readonly #streams: Streams;
   readonly #reads = createClient(ReadService, this);
+  readonly #transactions = createClient(TransactionService, this);
   readonly #clock = new Clock(createClient(ClockService, this));
 
   /** Creates a client, which connects on first use. Throws a RangeError if the configuration is invalid. */
@@ -124,34 +126,27 @@ export class EdgeClient implements Transport {
     }
   }
 
-  /** Yields each event of a transaction once, up to its outcome. After COMMITTED, reads reflect the transaction. */
-  async *watch(txnId: string, options: FollowOptions & { results?: boolean } = {}): AsyncGenerator<TransactionEvent, void, undefined> {
-    const request = { txnId, results: options.results, after: 0n };
-    for await (const event of this.#streams.follow(PushService.method.watch, (heartbeatMs) => ({ ...request, heartbeatMs }), options)) {
-      if (event.kind === TransactionEvent_Kind.HEARTBEAT) {
-        continue;
+  /**
+   * Waits until a transaction has committed, has aborted or is a stuck saga, and returns its status. After a commit, reads
+   * reflect the transaction. An unknown transaction may still be in transit, so this waits for it too, until the signal
+   * ends the wait or the edge reports NotFound, an hour after the time in the ID.
+   */
+  async outcome(txnId: string, options: { signal?: AbortSignal } = {}): Promise<TransactionStatus> {
+    const scope = this.#edges.enter(options.signal);
+    try {
+      for (let round = 1; ; round++) {
+        const status = await this.#transactions.waitTransaction({ id: txnId }, { signal: options.signal });
+        if (status.state === State.COMMITTED) {
+          this.session.join(status.originalTxnId || txnId);
+        }
+        if ([State.COMMITTED, State.ABORTED, State.STUCK].includes(status.state)) {
+          return status;
+        }
+        await scope.sleep(this.#edges.delay(round));
       }
-      if (event.position > request.after) {
-        request.after = event.position;
-      }
-      if (event.kind === TransactionEvent_Kind.COMMITTED) {
-        this.session.join(event.originalTxnId || event.txnId);
-      }
-      yield event;
-      if (isOutcome(event)) {
-        return;
-      }
+    } finally {
+      scope.end();
     }
-  }
-
-  /** Waits for a transaction to end, and returns its last event: COMMITTED with the response, or ABORTED with the error. */
-  async outcome(txnId: string, options?: FollowOptions): Promise<TransactionEvent> {
-    for await (const event of this.watch(txnId, { ...options, results: true })) {
-      if (isOutcome(event)) {
-        return event;
-      }
-    }
-    throw localError(Code.Internal, `the events of transaction ${txnId} ended without an outcome`);
   }
 
   /** Cancels all calls and subscriptions. Requests that were already sent may still take effect. */
@@ -171,7 +166,7 @@ export class EdgeClient implements Transport {
     return send(this.#edges, this.session, this.#clock, { method, signal, timeoutMs, header, input, contextValues });
   }
 
-  /** Implements Transport. Unlike `watch`, `subscribe` and `liveList`, it does not reopen a broken stream. */
+  /** Implements Transport. Unlike `subscribe` and `liveList`, it does not reopen a broken stream. */
   async stream<I extends DescMessage, O extends DescMessage>(
     method: DescMethodStreaming<I, O>,
     signal: AbortSignal | undefined,
@@ -212,10 +207,6 @@ export class EdgeClient implements Transport {
       throw fail(thrown);
     }
   }
-}
-
-function isOutcome(event: TransactionEvent): boolean {
-  return event.kind === TransactionEvent_Kind.COMMITTED || event.kind === TransactionEvent_Kind.ABORTED;
 }
 
 /** sameState also compares the values, because a version can repeat after a recovery has lost changes. */

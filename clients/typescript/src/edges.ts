@@ -73,9 +73,9 @@ export class Edges {
   }
 
   /** Returns the delay after the given number of consecutive failures, of which `error` is the last. */
-  delay(failures: number, error: EdgeError): number {
+  delay(failures: number, error?: EdgeError): number {
     const ceiling = Math.min(this.limits.backoffMs * 2 ** (failures - 1), this.limits.maxBackoffMs);
-    return Math.max((ceiling * (1 + Math.random())) / 2, error.retryAfterMs ?? 0);
+    return Math.max((ceiling * (1 + Math.random())) / 2, error?.retryAfterMs ?? 0);
   }
 
   reportRetry(error: EdgeError, edge: Edge): void {

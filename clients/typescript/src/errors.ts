@@ -18,8 +18,6 @@ export type Reason =
   | "SLOW_READER"
   | "TOO_MANY_IN_FLIGHT"
   | "TOO_MANY_WATCHES"
-  | "TXN_EXPIRED"
-  | "TXN_UNKNOWN"
   | (string & {});
 
 /** EdgeError is the error of every failed call. It is also a ConnectError. */

@@ -3,7 +3,7 @@ export { EdgeClient, type ListQuery } from "./client.js";
 export type { Filter, Row } from "./concern.js";
 export type { Config } from "./config.js";
 export { EdgeError, fromTxnError, isRecorded, type Reason, UnknownOutcomeError } from "./errors.js";
-export { type TransactionEvent, TransactionEvent_Kind } from "./gen/rkcy/edge/v1/push_pb.js";
+export { type TransactionStatus, TransactionStatus_State } from "./gen/rkcy/admin/v1/admin_pb.js";
 export { Consistency } from "./gen/rkcy/edge/v1/read_pb.js";
 export type { ListSnapshot, LiveList, LiveState } from "./live-list.js";
 export type { Session } from "./session.js";

@@ -11,7 +11,8 @@ import { encodeEnvelope } from "@connectrpc/connect/protocol";
 import { codeToHttpStatus, endStreamFlag, errorToJson } from "@connectrpc/connect/protocol-connect";
 import { ErrorInfoSchema, RetryInfoSchema } from "../src/gen/google/rpc/error_details_pb.js";
 import { GetTimeResponseSchema } from "../src/gen/rkcy/edge/v1/clock_pb.js";
-import { type Config, EdgeClient, EdgeError } from "../src/index.js";
+import { InstanceEvent_Kind } from "../src/gen/rkcy/edge/v1/push_pb.js";
+import { type Config, EdgeClient, EdgeError, type FollowOptions } from "../src/index.js";
 import { AccountSchema } from "./gen/test_pb.js";
 
 /** Failure describes an error as an edge sends it. */
@@ -153,3 +154,20 @@ export function account(balance: number) {
 export function jwt(claims: object): string {
   return `e30.${Buffer.from(JSON.stringify(claims)).toString("base64url")}.`;
 }
+
+/** Subscribes to an account, and resolves once it has seen `lastChange`. */
+export async function follow(client: EdgeClient, options?: FollowOptions): Promise<void> {
+  for await (const row of client.subscribe(AccountSchema, "a", options)) {
+    if (row?.version === lastChange.version) {
+      return;
+    }
+  }
+}
+
+/** Returns the event for a change to an account. Its position is its version. */
+export function change(version: number) {
+  return { kind: InstanceEvent_Kind.CHANGED, position: String(version), version: BigInt(version), instance: account(0) };
+}
+
+/** lastChange is the event that ends `follow`. */
+export const lastChange = change(1_000_000);

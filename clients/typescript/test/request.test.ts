@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ConnectError, createClient } from "@connectrpc/connect";
+import { TransactionStatus_State as State, TransactionStatusSchema } from "../src/gen/rkcy/admin/v1/admin_pb.js";
 import { concernName, filterText } from "../src/concern.js";
 import { ListRequestSchema, ListResponseSchema, ReadRequestSchema, ReadResponseSchema } from "../src/gen/rkcy/edge/v1/read_pb.js";
 import { Code as TxnCode } from "../src/gen/rkcy/v1/txn_pb.js";
 import { newIdempotencyKey } from "../src/idempotency.js";
 import { Code, Consistency, EdgeClient, EdgeError, UnknownOutcomeError } from "../src/index.js";
-import { account, edgeTime, type Failure, failure, jwt, setup } from "./fake.js";
+import { account, edgeTime, type Failure, failure, follow, jwt, setup } from "./fake.js";
 import { AccountSchema, Bank, HTTPAuditLog2EntrySchema, RenamedSchema } from "./gen/test_pb.js";
 
 const uuidV7 = /^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}#random$/;
@@ -62,11 +63,11 @@ test("a proxy's own page is a transport failure, for a request and for a stream"
     await result;
     assert.deepEqual([second.edge, second.key, issued], [1, first.key, status === 401 ? 2 : 1]);
 
-    const outcome = failure(client.outcome("t1"));
+    const outcome = failure(follow(client));
     (await calls.next()).page(status);
     const reopened = await calls.next();
-    reopened.fail({ code: Code.NotFound, reason: "TXN_UNKNOWN" });
-    assert.deepEqual([reopened.edge, (await outcome).reason], [0, "TXN_UNKNOWN"]);
+    reopened.fail({ code: Code.PermissionDenied, reason: "OWNER_CHANGED" });
+    assert.deepEqual([reopened.edge, (await outcome).reason], [0, "OWNER_CHANGED"]);
   }
 });
 
@@ -246,4 +247,15 @@ test("an invalid configuration is rejected", () => {
   for (const config of [{ urls: [] }, { urls: ["edge:11370"] }, { urls: ["http://edge"], attempts: 0 }]) {
     assert.throws(() => new EdgeClient(config), RangeError);
   }
+});
+
+test("outcome waits until a transaction has ended, and its commit joins the session", async (t) => {
+  const { client, calls } = await setup(t);
+  const result = client.outcome("t2");
+  (await calls.next()).send(TransactionStatusSchema, { state: State.UNKNOWN });
+  (await calls.next()).drop();
+  (await calls.next()).send(TransactionStatusSchema, { state: State.SLEEPING });
+  const last = await calls.next();
+  last.send(TransactionStatusSchema, { state: State.COMMITTED, originalTxnId: "t1" });
+  assert.deepEqual([last.edge, (await result).state, client.session.ids()], [1, State.COMMITTED, ["t1"]]);
 });

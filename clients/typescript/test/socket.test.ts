@@ -4,11 +4,11 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { anyPack } from "@bufbuild/protobuf/wkt";
 import { ErrorInfoSchema } from "../src/gen/google/rpc/error_details_pb.js";
 import { type ClientFrame, ClientFrameSchema, type Envelope, ServerFrameSchema } from "../src/gen/rkcy/edge/v1/envelope_pb.js";
-import { PushService, TransactionEventSchema, WatchRequestSchema } from "../src/gen/rkcy/edge/v1/push_pb.js";
-import { Code, type Config, TransactionEvent_Kind as Txn } from "../src/index.js";
+import { InstanceEventSchema, PushService, SubscribeRequestSchema } from "../src/gen/rkcy/edge/v1/push_pb.js";
+import { Code, type Config } from "../src/index.js";
 import { Scope } from "../src/scope.js";
 import { Socket } from "../src/socket.js";
-import { failure, Queue, setup } from "./fake.js";
+import { change, failure, follow, lastChange, Queue, setup } from "./fake.js";
 
 let sockets = new Queue<FakeSocket>();
 
@@ -50,8 +50,8 @@ class FakeSocket {
     return frame.value;
   }
 
-  event({ requestId }: Envelope, kind: Txn, position: number): void {
-    const body = toBinary(TransactionEventSchema, create(TransactionEventSchema, { kind, position: BigInt(position) }));
+  event({ requestId }: Envelope, event: typeof lastChange): void {
+    const body = toBinary(InstanceEventSchema, create(InstanceEventSchema, event));
     this.onmessage({ data: toBinary(ServerFrameSchema, create(ServerFrameSchema, { kind: { case: "part", value: { requestId, body } } })) });
   }
 
@@ -71,41 +71,41 @@ function start(t: TestContext, config: Partial<Config> = {}) {
 test("streams share a WebSocket, which closes after the last one", async (t) => {
   const { client } = await start(t, { token: "secret" });
   const controller = new AbortController();
-  const results = [failure(client.outcome("t1", { signal: controller.signal })), failure(client.outcome("t2"))] as const;
+  const results = [failure(follow(client, { signal: controller.signal })), failure(follow(client))] as const;
   const socket = await sockets.next();
   assert.deepEqual(socket.protocols, ["rkcy.edge.v1.proto", "rkcy.bearer.secret"]);
   assert.equal(socket.url, `${client.url.replace("http", "ws")}/v1/ws`);
   const [first, second] = [await socket.request(), await socket.request()];
-  assert.equal(first.method, "rkcy.edge.v1.PushService/Watch");
+  assert.equal(first.method, "rkcy.edge.v1.PushService/Subscribe");
   controller.abort();
   const cancel = await socket.frames.next();
   assert.deepEqual([cancel.case, cancel.value?.requestId, (await results[0]).code], ["cancel", first.requestId, Code.Canceled]);
   assert.equal(socket.readyState, FakeSocket.OPEN);
-  socket.fail(second, Code.NotFound, "TXN_UNKNOWN");
-  assert.equal((await results[1]).reason, "TXN_UNKNOWN");
+  socket.fail(second, Code.PermissionDenied, "OWNER_CHANGED");
+  assert.equal((await results[1]).reason, "OWNER_CHANGED");
   assert.deepEqual([socket.readyState, sockets.values.length], [3, 0]);
 });
 
 test("a stream resumes after its WebSocket breaks or its token expires", async (t) => {
   let issued = 0;
   const { client } = await start(t, { token: () => `t${++issued}` });
-  const result = client.outcome("t1");
+  const result = follow(client);
   const urls = [];
   for (const [position, token, closeCode] of [[1, "t1", 1006], [2, "t1", 3000], [3, "t2", undefined]] as const) {
     const socket = await sockets.next();
     const request = await socket.request();
     urls.push(socket.url);
-    assert.deepEqual([socket.protocols[1], fromBinary(WatchRequestSchema, request.body).after], [`rkcy.bearer.${token}`, BigInt(position - 1)]);
-    socket.event(request, closeCode ? Txn.STEP_DONE : Txn.COMMITTED, position);
+    assert.deepEqual([socket.protocols[1], fromBinary(SubscribeRequestSchema, request.body).after], [`rkcy.bearer.${token}`, position > 1 ? String(position - 1) : ""]);
+    socket.event(request, closeCode ? change(position) : lastChange);
     socket.close(closeCode);
   }
-  assert.equal((await result).kind, Txn.COMMITTED);
+  await result;
   assert.deepEqual([urls[0] === urls[1], urls[1] === urls[2]], [false, true]);
 });
 
 test("a failed handshake falls back to a request, which reveals the cause", async (t) => {
   const { client, calls } = await start(t);
-  const result = failure(client.outcome("t1"));
+  const result = failure(follow(client));
   (await sockets.next()).close(1006);
   (await calls.next()).fail({ code: Code.Unauthenticated });
   assert.equal((await result).code, Code.Unauthenticated);
@@ -113,23 +113,23 @@ test("a failed handshake falls back to a request, which reveals the cause", asyn
 
 test("unread events are bounded, and none is lost", async (t) => {
   const { client } = await start(t);
-  const result = client.outcome("t1");
+  const result = follow(client);
   let socket = await sockets.next();
   let request = await socket.request();
   for (let position = 1; position <= 5000; position++) {
-    socket.event(request, Txn.STEP_DONE, position);
+    socket.event(request, change(position));
   }
   socket = await sockets.next();
   request = await socket.request();
-  assert.equal(fromBinary(WatchRequestSchema, request.body).after, 4096n);
-  socket.event(request, Txn.COMMITTED, 5001);
+  assert.equal(fromBinary(SubscribeRequestSchema, request.body).after, "4096");
+  socket.event(request, lastChange);
   await result;
 });
 
 test("a silent WebSocket fails its streams", async () => {
   sockets = new Queue();
   const scope = new Scope(undefined);
-  const opening = new Socket("http://a", undefined, 10).open(PushService.method.watch, create(WatchRequestSchema), scope);
+  const opening = new Socket("http://a", undefined, 10).open(PushService.method.subscribe, create(SubscribeRequestSchema), scope);
   await (await sockets.next()).request();
   const events = (await opening) ?? assert.fail("not opened");
   assert.equal((await failure(events[Symbol.asyncIterator]().next())).code, Code.Unavailable);

@@ -9,35 +9,32 @@ import {
   ListEventSchema,
   SubscribeListRequestSchema,
   SubscribeRequestSchema,
-  TransactionEventSchema,
-  WatchRequestSchema,
 } from "../src/gen/rkcy/edge/v1/push_pb.js";
-import { Code, EdgeClient, TransactionEvent_Kind as Txn } from "../src/index.js";
-import { account, type Call, failure, jwt, Queue, setup } from "./fake.js";
+import { Code, EdgeClient } from "../src/index.js";
+import { account, type Call, change, failure, follow, jwt, lastChange, Queue, setup } from "./fake.js";
 import { AccountSchema, Bank } from "./gen/test_pb.js";
 
-test("a watch resumes at the next edge, and its commit joins the session", async (t) => {
+test("a stream that ends within a message resumes at the next edge", async (t) => {
   const { client, calls } = await setup(t);
-  const events = client.watch("t2");
-  let next = events.next();
+  const states = client.subscribe(AccountSchema, "a");
+  let next = states.next();
   const first = await calls.next();
-  first.send(TransactionEventSchema, { kind: Txn.ACCEPTED, position: 7n });
-  assert.equal((await next).value?.kind, Txn.ACCEPTED);
-  next = events.next();
+  first.send(InstanceEventSchema, change(7));
+  assert.equal((await next).value?.version, 7n);
+  next = states.next();
   first.response.end(new Uint8Array([0, 0, 0])); // a truncated message
   const second = await calls.next();
-  assert.deepEqual([second.edge, second.input(WatchRequestSchema).after], [1, 7n]);
-  second.send(TransactionEventSchema, { kind: Txn.COMMITTED, position: 9n, txnId: "t2", originalTxnId: "t1" });
-  assert.equal((await next).value?.kind, Txn.COMMITTED);
-  assert.equal((await events.next()).done, true);
-  assert.deepEqual(client.session.ids(), ["t1"]);
+  assert.deepEqual([second.edge, second.input(SubscribeRequestSchema).after], [1, "7"]);
+  second.send(InstanceEventSchema, change(9));
+  assert.equal((await next).value?.version, 9n);
+  await states.return();
 });
 
 test("a permanent error ends a stream", async (t) => {
   const { client, calls } = await setup(t);
-  const result = failure(client.outcome("t1"));
-  (await calls.next()).fail({ code: Code.NotFound, reason: "TXN_UNKNOWN" });
-  assert.equal((await result).reason, "TXN_UNKNOWN");
+  const result = failure(follow(client));
+  (await calls.next()).fail({ code: Code.PermissionDenied, reason: "OWNER_CHANGED" });
+  assert.equal((await result).reason, "OWNER_CHANGED");
 });
 
 test("a subscription resumes, and restarts if its position has expired", async (t) => {
@@ -69,12 +66,12 @@ test("a subscription resumes, and restarts if its position has expired", async (
 test("a stream outlives its tokens, but not the rejection of a new one", async (t) => {
   let issued = 0;
   const { client, calls } = await setup(t, { token: () => `t${++issued}` });
-  const result = failure(client.outcome("t1"));
+  const result = failure(follow(client));
   for (const n of [1, 2, 3]) {
     const call = await calls.next();
     assert.equal(call.headers.authorization, `Bearer t${n}`);
     if (n < 3) {
-      call.send(TransactionEventSchema, { kind: Txn.STEP_DONE, position: BigInt(n) });
+      call.send(InstanceEventSchema, change(n));
     }
     call.fail({ code: Code.Unauthenticated });
   }
@@ -95,17 +92,17 @@ test("a silent stream is reopened at the next edge, whether or not it has opened
   };
   const client = new EdgeClient({ urls: ["http://a", "http://b"], idleMs: 10, backoffMs: 1, fetch });
   t.after(() => client.close());
-  void failure(client.outcome("t1"));
+  void failure(follow(client));
   assert.deepEqual([await hosts.next(), await hosts.next(), await hosts.next()], ["a", "b", "a"]);
 });
 
 test("a stream that keeps failing after its first event backs off", async (t) => {
   const { client, calls } = await setup(t, { backoffMs: 10 });
-  void failure(client.outcome("t1"));
+  void failure(follow(client));
   let call = await calls.next();
   const started = performance.now();
-  for (let position = 1n; position <= 6n; position++) {
-    call.send(TransactionEventSchema, { kind: Txn.STEP_DONE, position });
+  for (let position = 1; position <= 6; position++) {
+    call.send(InstanceEventSchema, change(position));
     call.fail({ code: Code.Unavailable });
     call = await calls.next();
   }
@@ -115,7 +112,7 @@ test("a stream that keeps failing after its first event backs off", async (t) =>
 test("a proxy's timeout is a failure, not silence", async (t) => {
   const retries = new Queue<Code>();
   const { client, calls } = await setup(t, { onRetry: (error) => retries.push(error.code) });
-  void failure(client.outcome("t1"));
+  void failure(follow(client));
   (await calls.next()).fail({ code: Code.DeadlineExceeded, reason: "" });
   assert.deepEqual([(await calls.next()).edge, retries.values], [1, [Code.DeadlineExceeded]]);
 });
@@ -225,13 +222,6 @@ test("heartbeats keep a quiet list open, and only their absence ends its stream"
   assert.equal(await seen.next(), "reconnecting a");
 });
 
-test("a watch does not yield heartbeats", async (t) => {
-  const { client, calls } = await setup(t);
-  const next = client.watch("t1").next();
-  (await calls.next()).send(TransactionEventSchema, { kind: Txn.HEARTBEAT }, { kind: Txn.ACCEPTED, position: 1n });
-  assert.equal((await next).value?.kind, Txn.ACCEPTED);
-});
-
 test("a subscription yields each state once, although every stream starts with the current one", async (t) => {
   const { client, calls } = await setup(t);
   const seen: (bigint | undefined)[] = [];
@@ -276,26 +266,26 @@ test("a live list outlasts a failure of the token function, but not a sign-out",
 test("a stream outlives a token that expires before an edge can check it", async (t) => {
   let issued = 0;
   const { client, calls } = await setup(t, { token: () => `t${++issued}` });
-  const result = client.outcome("t1");
+  const result = follow(client);
   const next = () => Promise.race([calls.next(), result.then(() => assert.fail())]);
   for (const code of [Code.Unauthenticated, Code.Unavailable, Code.Unavailable, Code.Unauthenticated]) {
     (await next()).fail({ code });
   }
   const call = await next();
   assert.equal(call.headers.authorization, "Bearer t3");
-  call.send(TransactionEventSchema, { kind: Txn.COMMITTED, position: 1n });
+  call.send(InstanceEventSchema, lastChange);
   await result;
 });
 
 test("a stream outlives a token that expires while the edge is overloaded", async (t) => {
   let issued = 0;
   const { client, calls } = await setup(t, { token: () => `t${++issued}` });
-  const result = client.outcome("t1");
+  const result = follow(client);
   const next = () => Promise.race([calls.next(), result.then(() => assert.fail())]);
   (await next()).fail({ code: Code.Unauthenticated });
   (await next()).fail({ code: Code.ResourceExhausted, retryMs: 1 });
   (await next()).fail({ code: Code.Unauthenticated });
-  (await next()).send(TransactionEventSchema, { kind: Txn.COMMITTED, position: 1n });
+  (await next()).send(InstanceEventSchema, lastChange);
   await result;
 });
 
@@ -303,7 +293,7 @@ test("a slow token function does not make a rejected token look as if it had wor
   const { client, calls } = await setup(t, { maxBackoffMs: 60_000, token: () => ((now += 120_000), "t") });
   let now = 0;
   t.mock.method(performance, "now", () => now);
-  const result = failure(client.outcome("t1"));
+  const result = failure(follow(client));
   (await calls.next()).fail({ code: Code.Unauthenticated });
   (await calls.next()).fail({ code: Code.Unauthenticated });
   assert.equal((await Promise.race([result, calls.next().then(() => assert.fail("a third attempt"))])).code, Code.Unauthenticated);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { WebSocket } from "ws";
 import { Code, EdgeClient } from "../src/index.js";
-import { failure, Queue } from "./fake.js";
+import { failure, follow, Queue } from "./fake.js";
 
 Object.assign(globalThis, { WebSocket });
 
@@ -13,6 +13,6 @@ test("with the package ws, a closed port causes a retry", async (t) => {
   const retries = new Queue<Code>();
   const client = new EdgeClient({ urls, webSocket: true, backoffMs: 1, onRetry: (error) => retries.push(error.code) });
   t.after(() => client.close());
-  void failure(client.outcome("t1"));
+  void failure(follow(client));
   assert.deepEqual([await retries.next(), await retries.next()], [Code.Unavailable, Code.Unavailable]);
 });

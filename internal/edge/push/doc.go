@@ -1,4 +1,4 @@
-// Package push streams transaction progress and instance changes to clients. It implements
+// Package push streams instance changes to clients. It implements
 // rkcy.edge.v1.PushService:
 //
 //	service := push.New(push.Config{...})
@@ -9,7 +9,6 @@
 //
 // All events are derived from the log, so every edge reports the same events:
 //
-//	process topics, responses ─► transactions ─► txnlog.Progress ─► watcher
 //	storage topics ───────────► instances ────► topic ──► subscriber
 //
 // Each edge reads a topic once for all its clients, and only while it has clients. An event sent to

@@ -7,10 +7,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Serve an edge whose clients can watch transactions and instances. Package kafkalog provides
+// Serve an edge whose clients can subscribe to instances. Package kafkalog provides
 // the Log.
 func Example() {
 	_ = func(ctx context.Context, log push.Log, own edge.Service) error {
@@ -18,7 +17,6 @@ func Example() {
 			InstanceType: func(concern string) protoreflect.FullName {
 				return map[string]protoreflect.FullName{"character": "rpg.v1.Character"}[concern]
 			},
-			ResultType: func(*rkcyv1.Step) protoreflect.FullName { return "" },
 			Current: func(context.Context, string, string) (uint64, []byte, error) {
 				return 0, nil, nil // a real implementation reads the instance in a transaction
 			},

@@ -7,26 +7,21 @@ import (
 	"time"
 
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestQuietStreamsGetHeartbeats(t *testing.T) {
 	const ms = time.Millisecond
 	for requested, interval := range map[uint32]time.Duration{0: 15000 * ms, 1: 250 * ms, 2000: 2000 * ms, 1 << 31: 15000 * ms} {
 		synctest.Test(t, func(t *testing.T) {
-			o, x := newOwned(t, false), newTour(rkcyv1.Mode_MODE_ISOLATED)
-			o.log.visit(t, 0, x.visit(1, 0, 0))
+			o := newOwned(t, false)
 			began := time.Now()
 			user := o.subscribe("ann", &edgev1.SubscribeRequest{HeartbeatMs: requested})
 			staff := subscribe(t, o.service, &edgev1.SubscribeRequest{Concern: "a", Key: "k", HeartbeatMs: requested})
-			watcher := watch(t, o.service, &edgev1.WatchRequest{TxnId: x.id.String(), HeartbeatMs: requested})
 			user.want("CURRENT 0")
 			staff.want("CURRENT 0")
-			watcher.want("ACCEPTED 1.1")
 			for i := range time.Duration(3) {
 				user.want("HEARTBEAT 0")
 				staff.want("HEARTBEAT 0")
-				watcher.want("HEARTBEAT 0.0")
 				if got := time.Since(began); got != (i+1)*interval {
 					t.Fatalf("heartbeat %d came after %v, want one every %v", i+1, got, interval)
 				}

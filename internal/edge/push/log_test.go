@@ -54,17 +54,6 @@ func newLog() *fakeLog {
 	}
 }
 
-// age sets the timestamp of every record to the given time.
-func (l *fakeLog) age(at time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, list := range l.records {
-		for i := range list {
-			list[i].Time = at
-		}
-	}
-}
-
 func (l *fakeLog) append(p record.TopicPartition, key, value []byte) { l.number(p, key, value, 0) }
 
 func (l *fakeLog) number(p record.TopicPartition, key, value []byte, number uint64) {
@@ -73,24 +62,6 @@ func (l *fakeLog) number(p record.TopicPartition, key, value []byte, number uint
 	l.records[p] = append(l.records[p], record.Record{Topic: p.Topic, Partition: p.Partition, Sequence: number, Offset: int64(len(l.records[p])), Time: time.Now(), Key: key, Value: value})
 	close(l.more)
 	l.more = make(chan struct{})
-}
-
-func (l *fakeLog) visit(t testing.TB, p int, v *rkcyv1.Visit) {
-	t.Helper()
-	raw, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.append(process[p], []byte("key"), raw)
-}
-
-func (l *fakeLog) answer(t testing.TB, r *rkcyv1.Response) {
-	t.Helper()
-	raw, err := proto.Marshal(r)
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.append(answers, r.GetTxnId(), raw)
 }
 
 func (l *fakeLog) change(t testing.TB, key string, version uint64) {

@@ -16,13 +16,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// lookupTimeout bounds an offset lookup or a read of an instance.
+	lookupTimeout = 15 * time.Second
+	// scanSlots limits concurrent scans of the log.
+	scanSlots = 4
+	// catchUpTimeout bounds a subscription's scan of the log, including the wait for a slot. It can
+	// be short because the client can resubscribe from the current state.
+	catchUpTimeout = 10 * time.Second
 )
 
 // Config configures a Service.
 type Config struct {
-	// ResultType returns the name of the message that a step's command or function returns, or "" if it is unknown.
-	ResultType func(*rkcyv1.Step) protoreflect.FullName
 	// InstanceType returns the name of a Concern's message, or "" if the Concern does not exist.
 	InstanceType func(concern string) protoreflect.FullName
 	// Rules decides what end users see.
@@ -32,8 +39,6 @@ type Config struct {
 	Current func(ctx context.Context, concern, key string) (version uint64, value []byte, err error)
 	// Lists configures the live lists. Its Rules and Logger are ignored in favor of those of this Config.
 	Lists live.Config
-	// Kept is the retention time of responses in the log. Default 1 h.
-	Kept time.Duration
 	// MessagesPerSecond limits the total message rate across all subscribers of one instance. Above
 	// the limit, changes are coalesced and each event reports how many were skipped. Default 2000.
 	MessagesPerSecond int
@@ -49,17 +54,13 @@ type Service struct {
 }
 
 type hubs struct {
-	transactions *transactions
-	instances    *instances
-	lists        *live.Hub
-	heartbeats   *heartbeats
+	instances  *instances
+	lists      *live.Hub
+	heartbeats *heartbeats
 }
 
 // New returns a service that rejects calls until Start is called.
 func New(cfg Config) *Service {
-	if cfg.Kept == 0 {
-		cfg.Kept = time.Hour
-	}
 	if cfg.MessagesPerSecond == 0 {
 		cfg.MessagesPerSecond = 2000
 	}
@@ -73,17 +74,15 @@ func New(cfg Config) *Service {
 // Start connects the service to the log, which is read only on demand. It must be called once.
 func (s *Service) Start(log Log) {
 	s.hubs.Store(&hubs{
-		transactions: newTransactions(log, s.cfg.Kept, s.cfg.Logger),
-		instances:    newInstances(log, s.cfg, s.cfg.Logger),
-		lists:        live.New(s.cfg.Lists, log),
-		heartbeats:   newHeartbeats(log),
+		instances:  newInstances(log, s.cfg, s.cfg.Logger),
+		lists:      live.New(s.cfg.Lists, log),
+		heartbeats: newHeartbeats(log),
 	})
 }
 
 // Close stops reading the log. It does not end streams, which should have ended already.
 func (s *Service) Close() {
 	if h := s.hubs.Load(); h != nil {
-		h.transactions.end()
 		h.instances.end()
 		h.lists.Close()
 		h.heartbeats.close()

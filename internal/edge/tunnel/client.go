@@ -23,7 +23,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Client calls other nodes. It connects to a node on first use and reconnects with exponential
@@ -216,36 +215,6 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 		return nil, txn.Errorf(errcode.Internal, "node %s returned no result for %d of %d keys", id, missing, len(r.Keys))
 	}
 	return answers, c.outcome(id, nil)
-}
-
-// Result asks an edge for a transaction's final response. It returns nil if the edge does not know
-// the transaction, or if the transaction is still running and wait is false. It invokes the known
-// callback as soon as the edge reports that the transaction is running.
-func (c *Client) Result(ctx context.Context, id string, t txn.ID, wait bool, known func()) (*rkcyv1.Response, error) {
-	node, err := c.peer(id)
-	if err != nil {
-		return nil, err
-	}
-	call, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := node.Result(call, &edgev1.TunnelResultRequest{TxnId: t[:], Wait: wait})
-	if err != nil {
-		return nil, c.outcome(id, err)
-	}
-	for {
-		out, err := stream.Recv()
-		switch {
-		case errors.Is(err, io.EOF):
-			return nil, c.outcome(id, nil)
-		case err != nil && ctx.Err() != nil: // a slow transaction does not mean a slow node, so do not back off
-			return nil, errUnavailable(id, ctx.Err())
-		case err != nil:
-			return nil, c.outcome(id, err)
-		case out.GetResponse() != nil:
-			return out.GetResponse(), c.outcome(id, nil)
-		}
-		known()
-	}
 }
 
 // scheme is the gRPC target scheme for addressing a node by ID.

@@ -1,6 +1,5 @@
 // Package tunnel implements calls between the nodes of a platform. Direct reads and first visits go
-// to the processor that owns the instance, and requests for a transaction's result go to the edge
-// that submitted it.
+// to the processor that owns the instance.
 //
 //	server, err := tunnel.Listen(tunnel.Config{Name: "rpg.dev"}, handler)
 //	go server.Run(ctx)

@@ -28,11 +28,6 @@ func (o owner) Read(_ context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 	return answers, nil
 }
 
-// Result implements tunnel.Handler.
-func (owner) Result(context.Context, txn.ID, bool, func() error) (*rkcyv1.Response, error) {
-	return nil, nil //nolint:nilnil // not known here
-}
-
 // A node reads an instance from another node's cache.
 func Example() {
 	server, err := tunnel.Listen(tunnel.Config{Name: "rpg.dev"}, owner{"brock": {Version: 4}})

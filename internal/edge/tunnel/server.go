@@ -54,10 +54,6 @@ type Answer struct {
 type Handler interface {
 	// Read returns one Answer per key, in order. It must not forward the request to another node.
 	Read(ctx context.Context, r Read) ([]Answer, error)
-	// Result returns a transaction's final response, or nil if this node does not have it. If the
-	// transaction was submitted here and is still running, Result invokes the known callback and
-	// then, if wait is true, waits for the response.
-	Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error)
 	// Submit processes first visits or relayed messages. Once they are committed, it returns the serialized responses
 	// for the edge. refused[i] is true if record i was not accepted and never will be.
 	Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answers [][]byte, refused []bool, err error)
@@ -211,20 +207,6 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 		}
 	}
 	return nil
-}
-
-// Result implements edgev1.TunnelServiceServer.
-func (s *Server) Result(in *edgev1.TunnelResultRequest, stream grpc.ServerStreamingServer[edgev1.TunnelResultResponse]) error {
-	id, err := protocol.IDFromBytes(in.GetTxnId())
-	if err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "%w", err)
-	}
-	known := func() error { return stream.Send(&edgev1.TunnelResultResponse{}) }
-	response, err := s.handler.Result(stream.Context(), id, in.GetWait(), known)
-	if err != nil || response == nil {
-		return err
-	}
-	return stream.Send(&edgev1.TunnelResultResponse{Response: response})
 }
 
 // Submit implements edgev1.TunnelServiceServer.

@@ -27,15 +27,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // fake is a Handler whose methods the test supplies.
 type fake struct {
 	read   func(context.Context, Read) ([]Answer, error)
-	result func(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error)
 	submit func(*edgev1.TunnelSubmitRequest) (answers [][]byte, refused []bool, err error)
 }
 
 func (f fake) Read(ctx context.Context, r Read) ([]Answer, error) { return f.read(ctx, r) }
-
-func (f fake) Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error) {
-	return f.result(ctx, id, wait, known)
-}
 
 func (f fake) Submit(_ context.Context, in *edgev1.TunnelSubmitRequest) ([][]byte, []bool, error) {
 	return f.submit(in)
@@ -156,50 +151,6 @@ func TestRead(t *testing.T) {
 	}
 	if _, err := c.Read(within(t), "a", Read{Keys: []string{strings.Repeat("k", maxRequestBytes)}}); txn.CodeOf(err) != errcode.ResourceExhausted {
 		t.Errorf("a request that is too large: %v", err)
-	}
-}
-
-func TestResult(t *testing.T) {
-	ended, running, asked := txn.NewID(), txn.NewID(), make(chan struct{})
-	release := make(chan struct{})
-	addr, _ := serve(t, Config{}, fake{result: func(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error) {
-		switch id {
-		case ended:
-			return &rkcyv1.Response{TxnId: id[:], Attempts: 3}, nil
-		case running:
-			if err := known(); err != nil || !wait {
-				return nil, err
-			}
-			close(asked)
-			select {
-			case <-release:
-				return &rkcyv1.Response{TxnId: id[:], Attempts: 4}, nil
-			case <-ctx.Done():
-				return nil, ctx.Err()
-			}
-		}
-		return nil, nil
-	}})
-	d := &directory{}
-	d.Store("a", addr)
-	c := dial(t, Config{}, d)
-	never := func() { t.Error("known was called unexpectedly") }
-	if r, err := c.Result(within(t), "a", txn.NewID(), true, never); r != nil || err != nil {
-		t.Errorf("%v, %v", r, err)
-	}
-	if r, err := c.Result(within(t), "a", ended, false, never); r.GetAttempts() != 3 || err != nil {
-		t.Errorf("%v, %v", r, err)
-	}
-	told := 0
-	if r, err := c.Result(within(t), "a", running, false, func() { told++ }); r != nil || err != nil || told != 1 {
-		t.Errorf("%v, %v, known called %d times", r, err, told)
-	}
-	go func() {
-		<-asked
-		close(release)
-	}()
-	if r, err := c.Result(within(t), "a", running, true, func() { told++ }); r.GetAttempts() != 4 || err != nil || told != 2 {
-		t.Errorf("%v, %v, known called %d times", r, err, told)
 	}
 }
 

@@ -64,9 +64,6 @@ type Config struct {
 	// submitted transaction may have half that size. The default is txnlimit.MaxRecordBytes.
 	RecordBytes func() int
 	Logger      *slog.Logger
-	// OnSubmit, if not nil, is called with the id of each transaction just before it is sent. It
-	// must not block.
-	OnSubmit func(txn.ID)
 	// OnResponse, if not nil, is called with the response to each transaction, even if its caller
 	// has stopped waiting. It must not block or modify the response.
 	OnResponse func(*rkcyv1.Response)
@@ -217,9 +214,6 @@ func (c *Client) changedBy(t *rkcyv1.Transaction) []instance {
 // send appends the record that starts the transaction.
 func (c *Client) send(ctx context.Context, p submission) error {
 	r := p.first
-	if c.cfg.OnSubmit != nil {
-		c.cfg.OnSubmit(p.id)
-	}
 	if err := c.cfg.Sender.Send(ctx, r.topic, r.partition, []byte(r.key), r.value); err != nil {
 		if ctx.Err() != nil {
 			return unknownOutcome(ctx, p.id)

@@ -37,8 +37,6 @@ type Config struct {
 	Primary string
 	// History is true if the platform records a transaction history.
 	History bool
-	// EdgeAge is the longest time for which any edge keeps a result.
-	EdgeAge time.Duration
 	// Wait limits the time for which Erase waits for readers and transactions. Check ignores it.
 	Wait time.Duration
 	// Auditor records the erasure. Check ignores it.

@@ -179,10 +179,6 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 		return err
 	})
 	add("audit log", mention != nil, time.UnixMilli(mention.GetTimeMs()).Add(registry.AuditRetention+registry.SnapshotInterval))
-	// The edges cannot be inspected. An edge removes a result from its disk at most EdgeAge/4 after the
-	// result expires.
-	edges := at.Add(p.EdgeAge + p.EdgeAge/4)
-	add("results in the edges", !now.After(edges.Add(slack)), edges)
 	return r, err
 }
 

@@ -138,7 +138,7 @@ func (c *Client) failed(ctx context.Context, conn *grpc.ClientConn, err error, s
 	return st
 }
 
-// NewStream implements grpc.ClientConnInterface. Unlike Watch and Subscribe, it does not reopen a
+// NewStream implements grpc.ClientConnInterface. Unlike Subscribe and SubscribeList, it does not reopen a
 // broken stream.
 func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	conn, _, err := c.current()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,7 +41,7 @@ type game struct {
 	keys   []string // idempotency keys received
 	before func(n int) error
 	after  []string // ReadRequest.after of the last read
-	watch  func(*edgev1.WatchRequest, grpc.ServerStreamingServer[edgev1.TransactionEvent]) error
+	wait   func(id string) (*adminv1.TransactionStatus, error)
 	follow func(*edgev1.SubscribeRequest, grpc.ServerStreamingServer[edgev1.InstanceEvent]) error
 	list   func(*edgev1.SubscribeListRequest, grpc.ServerStreamingServer[edgev1.ListEvent]) error
 }
@@ -102,8 +103,8 @@ func (g *game) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResp
 	return out, nil
 }
 
-func (g *game) Watch(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-	return g.watch(in, out)
+func (g *game) WaitTransaction(_ context.Context, in *adminv1.WaitTransactionRequest) (*adminv1.TransactionStatus, error) {
+	return g.wait(in.GetId())
 }
 
 func (g *game) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
@@ -378,14 +379,14 @@ func TestSession(t *testing.T) {
 }
 
 // The session includes every committed transaction: those from a request that ran several, even if
-// it then failed, and those seen by Watch.
+// it then failed, and those seen by Outcome.
 func TestSessionIncludesEveryCommittedTransaction(t *testing.T) {
-	g := &game{watch: func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-		e := &edgev1.TransactionEvent{Position: 1, Kind: edgev1.TransactionEvent_COMMITTED, TxnId: in.GetTxnId()}
-		if in.GetTxnId() == "repeat" {
-			e.OriginalTxnId = "original"
+	g := &game{wait: func(id string) (*adminv1.TransactionStatus, error) {
+		s := &adminv1.TransactionStatus{Id: id, State: adminv1.TransactionStatus_STATE_COMMITTED}
+		if id == "repeat" {
+			s.OriginalTxnId = "original"
 		}
-		return out.Send(e)
+		return s, nil
 	}}
 	c := connect(t, serve(t, g))
 	stub := rpgv1.NewRpgServiceClient(c)
@@ -402,12 +403,12 @@ func TestSessionIncludesEveryCommittedTransaction(t *testing.T) {
 	if _, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED, item); err != nil {
 		t.Fatal(err)
 	}
-	for _, id := range []string{"watched", "repeat"} {
+	for _, id := range []string{"awaited", "repeat"} {
 		if _, err := c.Outcome(t.Context(), id); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want := []string{"first-of-p", "second-of-p", "first-of-q", "second-of-q", "first-of-r", "second-of-r", "watched", "original"}
+	want := []string{"first-of-p", "second-of-p", "first-of-q", "second-of-q", "first-of-r", "second-of-r", "awaited", "original"}
 	if got := c.Session(); !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
@@ -436,46 +437,28 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// An interrupted watch resumes after its last event on another edge. A rejected watch is not
-// retried.
-func TestWatchResumes(t *testing.T) {
-	g := &game{}
-	const last = 9
-	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-		if in.GetTxnId() == "gone" {
-			return status.Error(codes.NotFound, "unknown")
-		}
-		for p := in.GetAfter() + 1; p <= last; p++ {
-			if p%3 == 0 && in.GetAfter() != p-1 {
-				return status.Error(codes.Unavailable, "the edge stops")
-			}
-			e := &edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE}
-			if p == last {
-				e.Kind = edgev1.TransactionEvent_COMMITTED
-			}
-			if err := out.Send(e); err != nil {
-				return err
-			}
-		}
-		return nil
+// Outcome keeps waiting while a transaction has not ended and while edges fail, but not after a rejection.
+func TestOutcomeRepeatsTheWait(t *testing.T) {
+	var calls atomic.Int64
+	states := []adminv1.TransactionStatus_State{
+		adminv1.TransactionStatus_STATE_UNKNOWN, adminv1.TransactionStatus_STATE_UNSPECIFIED,
+		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_ABORTED,
 	}
+	g := &game{wait: func(id string) (*adminv1.TransactionStatus, error) {
+		if id == "gone" {
+			return nil, status.Error(codes.NotFound, "unknown")
+		}
+		if state := states[calls.Add(1)-1]; state != adminv1.TransactionStatus_STATE_UNSPECIFIED {
+			return &adminv1.TransactionStatus{State: state}, nil
+		}
+		return nil, status.Error(codes.Unavailable, "the edge stops")
+	}}
 	c := connect(t, serve(t, g), serve(t, g))
-	var got []uint64
-	if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
-		got = append(got, e.GetPosition())
-		return nil
-	}); err != nil || !slices.Equal(got, []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9}) {
-		t.Errorf("%v %v", got, err)
-	}
-	if e, err := c.Outcome(t.Context(), "t"); err != nil || e.GetKind() != edgev1.TransactionEvent_COMMITTED {
-		t.Errorf("%v %v", e, err)
+	if s, err := c.Outcome(t.Context(), "t"); err != nil || s.GetState() != adminv1.TransactionStatus_STATE_ABORTED || len(c.Session()) > 0 {
+		t.Errorf("%v, %v, session %q", s, err, c.Session())
 	}
 	if _, err := c.Outcome(t.Context(), "gone"); status.Code(err) != codes.NotFound {
 		t.Errorf("unknown: %v", err)
-	}
-	enough := fmt.Errorf("enough")
-	if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(*edgev1.TransactionEvent) error { return enough }); err != enough { //nolint:errorlint // the test requires this exact error, not a wrapped one
-		t.Errorf("enough: %v", err)
 	}
 }
 
@@ -547,8 +530,8 @@ func TestSignOutIsFinal(t *testing.T) {
 	g := &game{}
 	c := connectWith(t, client.Config{Token: func() (string, error) { calls++; return "", cause }}, serve(t, g))
 	_, call := create(t.Context(), c, "p")
-	_, watch := c.Outcome(t.Context(), "t")
-	_, stream := edgev1.NewPushServiceClient(c).Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"})
+	watch := c.Subscribe(t.Context(), &edgev1.SubscribeRequest{}, nil)
+	_, stream := edgev1.NewPushServiceClient(c).Subscribe(t.Context(), &edgev1.SubscribeRequest{})
 	for name, err := range map[string]error{"call": call, "watch": watch, "stream": stream} {
 		if !errors.Is(err, cause) || status.Code(err) != codes.Unauthenticated {
 			t.Errorf("%s: got %v, want Unauthenticated wrapping the cause", name, err)

@@ -8,11 +8,11 @@
 // Each request with side effects has an idempotency key, which the client generates if the caller
 // supplies none. The client can therefore retry a request, on another edge if necessary, and it
 // still takes effect only once. If it gives up without learning the outcome, it returns an
-// UnknownOutcomeError with the key. Watch and Subscribe resume from their last position after a
+// UnknownOutcomeError with the key. Subscribe and SubscribeList resume from their last position after a
 // failover. Read reflects every transaction whose response the client has received.
 //
 // A slow stream receiver does not block other calls. If the edge ends its stream for being slow,
-// Watch and Subscribe resume it. The client fails over from an edge that stops responding.
+// Subscribe and SubscribeList resume it. The client fails over from an edge that stops responding.
 //
 // The package must not depend on the server.
 package client

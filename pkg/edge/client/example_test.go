@@ -12,6 +12,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -34,7 +35,7 @@ func Example() {
 	// Output: brock
 }
 
-func ExampleClient_Watch() {
+func ExampleClient_Outcome() {
 	addr, stop := exampleEdge()
 	defer stop()
 	ctx := context.Background()
@@ -44,16 +45,12 @@ func ExampleClient_Watch() {
 	}
 	defer c.Close()
 
-	err = c.Watch(ctx, &edgev1.WatchRequest{TxnId: "0199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d"}, func(e *edgev1.TransactionEvent) error {
-		fmt.Println(e.GetKind())
-		return nil
-	})
+	outcome, err := c.Outcome(ctx, "0199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d")
 	if err != nil {
 		log.Fatal(err)
 	}
-	// Output:
-	// ACCEPTED
-	// COMMITTED
+	fmt.Println(outcome.GetState())
+	// Output: STATE_COMMITTED
 }
 
 func ExampleClient_SubscribeList() {
@@ -88,13 +85,8 @@ func ExampleClient_SubscribeList() {
 
 // exampleEdge starts a fake edge for the examples.
 func exampleEdge() (addr string, stop func()) {
-	g := &game{watch: func(_ *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-		for i, kind := range []edgev1.TransactionEvent_Kind{edgev1.TransactionEvent_ACCEPTED, edgev1.TransactionEvent_COMMITTED} {
-			if err := out.Send(&edgev1.TransactionEvent{Kind: kind, Position: uint64(i + 1)}); err != nil { //nolint:gosec // few
-				return err
-			}
-		}
-		return nil
+	g := &game{wait: func(string) (*adminv1.TransactionStatus, error) {
+		return &adminv1.TransactionStatus{State: adminv1.TransactionStatus_STATE_COMMITTED}, nil
 	}}
 	g.list = func(_ *edgev1.SubscribeListRequest, out grpc.ServerStreamingServer[edgev1.ListEvent]) error {
 		return errors.Join(out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_RESET}), out.Send(&edgev1.ListEvent{Kind: edgev1.ListEvent_CAUGHT_UP}))

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,17 +19,27 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
+// change returns an event whose position is its version, and which has about the given size in bytes.
+func change(version uint64, size int) *edgev1.InstanceEvent {
+	return &edgev1.InstanceEvent{
+		Kind: edgev1.InstanceEvent_CHANGED, Version: version, Position: strconv.FormatUint(version, 10), TxnId: strings.Repeat("x", size),
+	}
+}
+
+// after returns the version after which a subscription resumes, or 0.
+func after(in *edgev1.SubscribeRequest) uint64 {
+	version, _ := strconv.ParseUint(in.GetAfter(), 10, 64)
+	return version
+}
+
 // A blocked receiver does not delay the client's other requests and streams. When it continues, it
 // receives every event exactly once.
 func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 	const last = 1000
 	g := &game{}
-	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-		for p := in.GetAfter() + 1; p <= last; p++ {
-			e := &edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE, TxnId: strings.Repeat("x", 1024)}
-			if p == last {
-				e.Kind = edgev1.TransactionEvent_COMMITTED
-			}
+	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
+		for p := after(in) + 1; p <= last; p++ {
+			e := change(p, 1024)
 			if err := out.Send(e); err != nil {
 				return err
 			}
@@ -42,8 +53,8 @@ func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 	var got []uint64
 	slow := make(chan error, 1)
 	go func() {
-		slow <- c.Watch(ctx, &edgev1.WatchRequest{TxnId: "slow"}, func(e *edgev1.TransactionEvent) error {
-			if got = append(got, e.GetPosition()); len(got) == 1 {
+		slow <- c.Subscribe(ctx, &edgev1.SubscribeRequest{Key: "slow"}, func(e *edgev1.InstanceEvent) error {
+			if got = append(got, e.GetVersion()); len(got) == 1 {
 				close(standing)
 				<-others
 			}
@@ -53,7 +64,7 @@ func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 	<-standing
 	for range 3 {
 		n := 0
-		if err := c.Watch(ctx, &edgev1.WatchRequest{TxnId: "quick"}, func(*edgev1.TransactionEvent) error { n++; return nil }); err != nil || n != last {
+		if err := c.Subscribe(ctx, &edgev1.SubscribeRequest{Key: "quick"}, func(*edgev1.InstanceEvent) error { n++; return nil }); err != nil || n != last {
 			t.Errorf("another stream: %d events, %v", n, err)
 		}
 		if _, err := create(ctx, c, "p"); err != nil {
@@ -78,9 +89,9 @@ func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 func TestSlowReceiverResumesAfterDisconnect(t *testing.T) {
 	const last = 400
 	g, cut, once := &game{}, make(chan struct{}), sync.Once{}
-	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-		for p := in.GetAfter() + 1; p <= last; p++ { // more than the socket buffers hold
-			if err := out.Send(&edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE, TxnId: strings.Repeat("x", 64<<10)}); err != nil {
+	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
+		for p := after(in) + 1; p <= last; p++ { // more than the socket buffers hold
+			if err := out.Send(change(p, 64<<10)); err != nil {
 				once.Do(func() { close(cut) })
 				return err
 			}
@@ -91,18 +102,18 @@ func TestSlowReceiverResumesAfterDisconnect(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	next := uint64(1)
-	err := c.Watch(ctx, &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
-		if e.GetPosition() == 1 {
+	err := c.Subscribe(ctx, &edgev1.SubscribeRequest{Key: "t"}, func(e *edgev1.InstanceEvent) error {
+		if e.GetVersion() == 1 {
 			select {
 			case <-cut:
 			case <-ctx.Done():
 				t.Error("the edge did not stop waiting")
 			}
 		}
-		if e.GetPosition() != next {
-			t.Errorf("position %d, want %d", e.GetPosition(), next)
+		if e.GetVersion() != next {
+			t.Errorf("position %d, want %d", e.GetVersion(), next)
 		}
-		next = e.GetPosition() + 1
+		next = e.GetVersion() + 1
 		return nil
 	})
 	if err != nil || next != last+1 {
@@ -171,18 +182,18 @@ func newMute(t *testing.T, to string) *mute {
 	return m
 }
 
-// The client detects a silent edge and resumes its watch on the next one.
+// The client detects a silent edge and resumes its subscription on the next one.
 func TestSilentEdge(t *testing.T) {
 	g := &game{}
-	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-		if in.GetAfter() == 0 {
-			if err := out.Send(&edgev1.TransactionEvent{Position: 1, Kind: edgev1.TransactionEvent_ACCEPTED}); err != nil {
+	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
+		if after(in) == 0 {
+			if err := out.Send(change(1, 0)); err != nil {
 				return err
 			}
 			<-out.Context().Done()
 			return out.Context().Err()
 		}
-		return out.Send(&edgev1.TransactionEvent{Position: 2, Kind: edgev1.TransactionEvent_COMMITTED})
+		return out.Send(change(2, 0))
 	}
 	addr := serve(t, g).GRPCAddr()
 	one, two := newMute(t, addr), newMute(t, addr)
@@ -196,8 +207,8 @@ func TestSilentEdge(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var got []uint64
-	err = c.Watch(ctx, &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
-		if got = append(got, e.GetPosition()); len(got) > 1 {
+	err = c.Subscribe(ctx, &edgev1.SubscribeRequest{Key: "t"}, func(e *edgev1.InstanceEvent) error {
+		if got = append(got, e.GetVersion()); len(got) > 1 {
 			return nil
 		}
 		// A late pong may already have caused a failover.

@@ -17,16 +17,16 @@ import (
 func TestGeneratedStubsStream(t *testing.T) {
 	g := &game{}
 	ended := make(chan struct{}, 4)
-	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-		if in.GetTxnId() == "gone" {
+	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
+		if in.GetKey() == "gone" {
 			return status.Error(codes.NotFound, "unknown")
 		}
 		for p := range uint64(3) {
-			if err := out.Send(&edgev1.TransactionEvent{Position: p + 1}); err != nil {
+			if err := out.Send(&edgev1.InstanceEvent{Version: p + 1}); err != nil {
 				return err
 			}
 		}
-		if in.GetTxnId() == "lasts" {
+		if in.GetKey() == "lasts" {
 			<-out.Context().Done()
 			ended <- struct{}{}
 			return out.Context().Err()
@@ -35,14 +35,14 @@ func TestGeneratedStubsStream(t *testing.T) {
 	}
 	c := connect(t, serve(t, g))
 	stub := edgev1.NewPushServiceClient(c)
-	open := func(ctx context.Context, id string, want int) grpc.ServerStreamingClient[edgev1.TransactionEvent] {
+	open := func(ctx context.Context, id string, want int) grpc.ServerStreamingClient[edgev1.InstanceEvent] {
 		t.Helper()
-		s, err := stub.Watch(ctx, &edgev1.WatchRequest{TxnId: id})
+		s, err := stub.Subscribe(ctx, &edgev1.SubscribeRequest{Key: id})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for p := range want {
-			if e, err := s.Recv(); err != nil || e.GetPosition() != uint64(p)+1 { //nolint:gosec // the value is too small to overflow
+			if e, err := s.Recv(); err != nil || e.GetVersion() != uint64(p)+1 { //nolint:gosec // the value is too small to overflow
 				t.Fatalf("%v, %v", e, err)
 			}
 		}
@@ -67,7 +67,7 @@ func TestGeneratedStubsStream(t *testing.T) {
 		t.Errorf("closed: %v", err)
 	}
 	<-ended
-	if _, err := stub.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "ends"}); status.Code(err) != codes.Canceled {
+	if _, err := stub.Subscribe(t.Context(), &edgev1.SubscribeRequest{Key: "ends"}); status.Code(err) != codes.Canceled {
 		t.Errorf("after Close: %v", err)
 	}
 }

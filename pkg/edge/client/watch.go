@@ -15,38 +15,6 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Watch calls fn once for each event of a transaction, up to and including its outcome. If the edge
-// fails, Watch resumes on another. If fn returns an error, Watch returns it. After a COMMITTED
-// event, Read reflects the transaction.
-func (c *Client) Watch(ctx context.Context, in *edgev1.WatchRequest, fn func(*edgev1.TransactionEvent) error) error {
-	in = proto.CloneOf(in)
-	return follow(ctx, c, edgev1.PushServiceClient.Watch, in, in.GetHeartbeatMs(), func(e *edgev1.TransactionEvent) error {
-		if e.GetKind() == edgev1.TransactionEvent_HEARTBEAT {
-			return nil
-		}
-		if e.GetPosition() > in.GetAfter() {
-			in.After = e.GetPosition()
-		}
-		if e.GetKind() == edgev1.TransactionEvent_COMMITTED {
-			c.session.addHeader(cmp.Or(e.GetOriginalTxnId(), e.GetTxnId()))
-		}
-		return fn(e)
-	})
-}
-
-// Outcome waits for a transaction to finish, and returns its last event: COMMITTED or ABORTED. The
-// transaction may have been submitted through any edge.
-func (c *Client) Outcome(ctx context.Context, txnID string) (last *edgev1.TransactionEvent, err error) {
-	err = c.Watch(ctx, &edgev1.WatchRequest{TxnId: txnID, Results: true}, func(e *edgev1.TransactionEvent) error {
-		last = e
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return last, nil
-}
-
 // Subscribe calls fn with the current state of an instance and then with each change, until ctx
 // ends or fn returns an error. If the edge fails, Subscribe resumes on another. If the missed
 // changes are no longer available, it restarts from the current state. It skips a CURRENT event

@@ -63,16 +63,6 @@ func TestSubscribeReportsEachStateOnce(t *testing.T) {
 	}
 }
 
-func TestWatchHidesHeartbeats(t *testing.T) {
-	events := []*edgev1.TransactionEvent{{Kind: edgev1.TransactionEvent_HEARTBEAT}, {Kind: edgev1.TransactionEvent_COMMITTED}}
-	c := connect(t, serve(t, &game{watch: play[edgev1.WatchRequest](played[edgev1.TransactionEvent]{events, codes.OK})}))
-	n := 0
-	err := c.Watch(t.Context(), &edgev1.WatchRequest{}, func(*edgev1.TransactionEvent) error { n++; return nil })
-	if err != nil || n != 1 {
-		t.Errorf("got %d events and %v, want 1", n, err)
-	}
-}
-
 func TestListOutlivesItsTokens(t *testing.T) {
 	type stream = played[edgev1.ListEvent]
 	beat, caughtUp := &edgev1.ListEvent{Kind: edgev1.ListEvent_HEARTBEAT}, &edgev1.ListEvent{Kind: edgev1.ListEvent_CAUGHT_UP}

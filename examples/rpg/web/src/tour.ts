@@ -1,7 +1,7 @@
 // A tour of the TypeScript client for Node.js; docs/guide/typescript.md quotes it. It needs an edge in development mode:
 //
 //   tools/typescript.sh tour http://127.0.0.1:11370
-import { Code, EdgeClient, EdgeError, TransactionEvent_Kind, UnknownOutcomeError } from "@rocketcycle/client";
+import { Code, EdgeClient, EdgeError, TransactionStatus_State, UnknownOutcomeError } from "@rocketcycle/client";
 import { RpgService } from "./gen/rpg/v1/edge_pb.js";
 import { CharacterSchema } from "./gen/rpg/v1/model_pb.js";
 
@@ -69,5 +69,5 @@ for await (const row of edge.subscribe(CharacterSchema, id)) {
 }
 
 const outcome = await edge.outcome(txnId);
-console.log("outcome:", TransactionEvent_Kind[outcome.kind]);
+console.log("outcome:", TransactionStatus_State[outcome.state]);
 edge.close();

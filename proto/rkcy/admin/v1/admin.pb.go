@@ -9,7 +9,7 @@
 package adminv1
 
 import (
-	v11 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	_ "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -105,10 +105,8 @@ func (TransactionStatus_State) EnumDescriptor() ([]byte, []int) {
 }
 
 type GetTransactionRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Include each step and its result.
-	Steps         bool `protobuf:"varint,2,opt,name=steps,proto3" json:"steps,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -150,18 +148,9 @@ func (x *GetTransactionRequest) GetId() string {
 	return ""
 }
 
-func (x *GetTransactionRequest) GetSteps() bool {
-	if x != nil {
-		return x.Steps
-	}
-	return false
-}
-
 type WaitTransactionRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Include each step and its result.
-	Steps         bool `protobuf:"varint,2,opt,name=steps,proto3" json:"steps,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -203,22 +192,13 @@ func (x *WaitTransactionRequest) GetId() string {
 	return ""
 }
 
-func (x *WaitTransactionRequest) GetSteps() bool {
-	if x != nil {
-		return x.Steps
-	}
-	return false
-}
-
 type CancelTransactionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Reason to record in the audit log (optional).
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Include each step and its result.
-	Steps bool `protobuf:"varint,3,opt,name=steps,proto3" json:"steps,omitempty"`
 	// Abandon a stuck saga: keep the steps that cannot be undone or whose compensation fails, and undo the others.
-	Force         bool `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"`
+	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -267,13 +247,6 @@ func (x *CancelTransactionRequest) GetReason() string {
 	return ""
 }
 
-func (x *CancelTransactionRequest) GetSteps() bool {
-	if x != nil {
-		return x.Steps
-	}
-	return false
-}
-
 func (x *CancelTransactionRequest) GetForce() bool {
 	if x != nil {
 		return x.Force
@@ -285,9 +258,7 @@ type RetryTransactionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Reason to record in the audit log (optional).
-	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Include each step and its result.
-	Steps         bool `protobuf:"varint,3,opt,name=steps,proto3" json:"steps,omitempty"`
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -336,13 +307,6 @@ func (x *RetryTransactionRequest) GetReason() string {
 	return ""
 }
 
-func (x *RetryTransactionRequest) GetSteps() bool {
-	if x != nil {
-		return x.Steps
-	}
-	return false
-}
-
 // TransactionStatus is the outcome or progress of a transaction.
 type TransactionStatus struct {
 	state protoimpl.MessageState  `protogen:"open.v1"`
@@ -357,8 +321,8 @@ type TransactionStatus struct {
 	Response *anypb.Any `protobuf:"bytes,5,opt,name=response,proto3" json:"response,omitempty"`
 	// The transaction's locks and waiting visits.
 	At []*WaitingTransaction `protobuf:"bytes,6,rep,name=at,proto3" json:"at,omitempty"`
-	// The steps of a committed transaction, if they were requested and are still in the log.
-	Steps []*v11.EventStep `protobuf:"bytes,7,rep,name=steps,proto3" json:"steps,omitempty"`
+	// If the request was a retry with a known idempotency key, the ID of the original transaction.
+	OriginalTxnId string `protobuf:"bytes,7,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
 	// The function that the transaction calls, if that is known; empty for a single command.
 	Function string `protobuf:"bytes,8,opt,name=function,proto3" json:"function,omitempty"`
 	// Version of the transaction's subject after the commit; 0 if it has none.
@@ -439,11 +403,11 @@ func (x *TransactionStatus) GetAt() []*WaitingTransaction {
 	return nil
 }
 
-func (x *TransactionStatus) GetSteps() []*v11.EventStep {
+func (x *TransactionStatus) GetOriginalTxnId() string {
 	if x != nil {
-		return x.Steps
+		return x.OriginalTxnId
 	}
-	return nil
+	return ""
 }
 
 func (x *TransactionStatus) GetFunction() string {
@@ -656,30 +620,26 @@ var File_rkcy_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_rkcy_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x19rkcy/admin/v1/admin.proto\x12\rrkcy.admin.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x17rkcy/edge/v1/push.proto\x1a\x11rkcy/v1/txn.proto\"=\n" +
+	"\x19rkcy/admin/v1/admin.proto\x12\rrkcy.admin.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"'\n" +
 	"\x15GetTransactionRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05steps\x18\x02 \x01(\bR\x05steps\">\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"(\n" +
 	"\x16WaitTransactionRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05steps\x18\x02 \x01(\bR\x05steps\"n\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"X\n" +
 	"\x18CancelTransactionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05steps\x18\x03 \x01(\bR\x05steps\x12\x14\n" +
-	"\x05force\x18\x04 \x01(\bR\x05force\"W\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"A\n" +
 	"\x17RetryTransactionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05steps\x18\x03 \x01(\bR\x05steps\"\xa8\x04\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xa1\x04\n" +
 	"\x11TransactionStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12<\n" +
 	"\x05state\x18\x02 \x01(\x0e2&.rkcy.admin.v1.TransactionStatus.StateR\x05state\x12$\n" +
 	"\x05error\x18\x03 \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\x12\x1a\n" +
 	"\battempts\x18\x04 \x01(\rR\battempts\x120\n" +
 	"\bresponse\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\bresponse\x121\n" +
-	"\x02at\x18\x06 \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\x02at\x12-\n" +
-	"\x05steps\x18\a \x03(\v2\x17.rkcy.edge.v1.EventStepR\x05steps\x12\x1a\n" +
+	"\x02at\x18\x06 \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\x02at\x12&\n" +
+	"\x0foriginal_txn_id\x18\a \x01(\tR\roriginalTxnId\x12\x1a\n" +
 	"\bfunction\x18\b \x01(\tR\bfunction\x12\x18\n" +
 	"\aversion\x18\t \x01(\x04R\aversion\"\xb8\x01\n" +
 	"\x05State\x12\x15\n" +
@@ -742,29 +702,27 @@ var file_rkcy_admin_v1_admin_proto_goTypes = []any{
 	(*WaitingTransaction)(nil),       // 6: rkcy.admin.v1.WaitingTransaction
 	(*v1.Error)(nil),                 // 7: rkcy.v1.Error
 	(*anypb.Any)(nil),                // 8: google.protobuf.Any
-	(*v11.EventStep)(nil),            // 9: rkcy.edge.v1.EventStep
-	(*structpb.Value)(nil),           // 10: google.protobuf.Value
+	(*structpb.Value)(nil),           // 9: google.protobuf.Value
 }
 var file_rkcy_admin_v1_admin_proto_depIdxs = []int32{
-	0,  // 0: rkcy.admin.v1.TransactionStatus.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	7,  // 1: rkcy.admin.v1.TransactionStatus.error:type_name -> rkcy.v1.Error
-	8,  // 2: rkcy.admin.v1.TransactionStatus.response:type_name -> google.protobuf.Any
-	6,  // 3: rkcy.admin.v1.TransactionStatus.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	9,  // 4: rkcy.admin.v1.TransactionStatus.steps:type_name -> rkcy.edge.v1.EventStep
-	10, // 5: rkcy.admin.v1.WaitingTransaction.intent:type_name -> google.protobuf.Value
-	1,  // 6: rkcy.admin.v1.TransactionService.GetTransaction:input_type -> rkcy.admin.v1.GetTransactionRequest
-	2,  // 7: rkcy.admin.v1.TransactionService.WaitTransaction:input_type -> rkcy.admin.v1.WaitTransactionRequest
-	3,  // 8: rkcy.admin.v1.TransactionService.CancelTransaction:input_type -> rkcy.admin.v1.CancelTransactionRequest
-	4,  // 9: rkcy.admin.v1.TransactionService.RetryTransaction:input_type -> rkcy.admin.v1.RetryTransactionRequest
-	5,  // 10: rkcy.admin.v1.TransactionService.GetTransaction:output_type -> rkcy.admin.v1.TransactionStatus
-	5,  // 11: rkcy.admin.v1.TransactionService.WaitTransaction:output_type -> rkcy.admin.v1.TransactionStatus
-	5,  // 12: rkcy.admin.v1.TransactionService.CancelTransaction:output_type -> rkcy.admin.v1.TransactionStatus
-	5,  // 13: rkcy.admin.v1.TransactionService.RetryTransaction:output_type -> rkcy.admin.v1.TransactionStatus
-	10, // [10:14] is the sub-list for method output_type
-	6,  // [6:10] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	0, // 0: rkcy.admin.v1.TransactionStatus.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	7, // 1: rkcy.admin.v1.TransactionStatus.error:type_name -> rkcy.v1.Error
+	8, // 2: rkcy.admin.v1.TransactionStatus.response:type_name -> google.protobuf.Any
+	6, // 3: rkcy.admin.v1.TransactionStatus.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	9, // 4: rkcy.admin.v1.WaitingTransaction.intent:type_name -> google.protobuf.Value
+	1, // 5: rkcy.admin.v1.TransactionService.GetTransaction:input_type -> rkcy.admin.v1.GetTransactionRequest
+	2, // 6: rkcy.admin.v1.TransactionService.WaitTransaction:input_type -> rkcy.admin.v1.WaitTransactionRequest
+	3, // 7: rkcy.admin.v1.TransactionService.CancelTransaction:input_type -> rkcy.admin.v1.CancelTransactionRequest
+	4, // 8: rkcy.admin.v1.TransactionService.RetryTransaction:input_type -> rkcy.admin.v1.RetryTransactionRequest
+	5, // 9: rkcy.admin.v1.TransactionService.GetTransaction:output_type -> rkcy.admin.v1.TransactionStatus
+	5, // 10: rkcy.admin.v1.TransactionService.WaitTransaction:output_type -> rkcy.admin.v1.TransactionStatus
+	5, // 11: rkcy.admin.v1.TransactionService.CancelTransaction:output_type -> rkcy.admin.v1.TransactionStatus
+	5, // 12: rkcy.admin.v1.TransactionService.RetryTransaction:output_type -> rkcy.admin.v1.TransactionStatus
+	9, // [9:13] is the sub-list for method output_type
+	5, // [5:9] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_admin_proto_init() }

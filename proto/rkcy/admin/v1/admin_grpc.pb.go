@@ -32,7 +32,8 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // TransactionService looks up, waits for, cancels and retries single transactions. An end user
-// finds only its own transactions, and gets only their state, response and error.
+// finds only its own transactions, and gets only their state, response and error. Any other
+// transaction is unknown to that user.
 type TransactionServiceClient interface {
 	// Show a transaction's outcome or progress.
 	//
@@ -40,7 +41,8 @@ type TransactionServiceClient interface {
 	GetTransaction(ctx context.Context, in *GetTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
 	// Wait for a transaction to end, and show its outcome.
 	//
-	// If the request's deadline is about to pass first, the result is the current status.
+	// If the request's deadline is about to pass first, the result is the current status. A
+	// transaction that is still unknown an hour after its submission gives NOT_FOUND instead.
 	WaitTransaction(ctx context.Context, in *WaitTransactionRequest, opts ...grpc.CallOption) (*TransactionStatus, error)
 	// Cancel a transaction, and show its outcome.
 	//
@@ -105,7 +107,8 @@ func (c *transactionServiceClient) RetryTransaction(ctx context.Context, in *Ret
 // for forward compatibility.
 //
 // TransactionService looks up, waits for, cancels and retries single transactions. An end user
-// finds only its own transactions, and gets only their state, response and error.
+// finds only its own transactions, and gets only their state, response and error. Any other
+// transaction is unknown to that user.
 type TransactionServiceServer interface {
 	// Show a transaction's outcome or progress.
 	//
@@ -113,7 +116,8 @@ type TransactionServiceServer interface {
 	GetTransaction(context.Context, *GetTransactionRequest) (*TransactionStatus, error)
 	// Wait for a transaction to end, and show its outcome.
 	//
-	// If the request's deadline is about to pass first, the result is the current status.
+	// If the request's deadline is about to pass first, the result is the current status. A
+	// transaction that is still unknown an hour after its submission gives NOT_FOUND instead.
 	WaitTransaction(context.Context, *WaitTransactionRequest) (*TransactionStatus, error)
 	// Cancel a transaction, and show its outcome.
 	//

@@ -4,12 +4,11 @@
 // 	protoc        (unknown)
 // source: rkcy/edge/v1/push.proto
 
-// Live notifications about transactions and instances.
+// Live notifications about instances.
 
 package edgev1
 
 import (
-	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	_ "google.golang.org/genproto/googleapis/api/annotations"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
@@ -26,83 +25,6 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
-
-type TransactionEvent_Kind int32
-
-const (
-	TransactionEvent_KIND_UNSPECIFIED TransactionEvent_Kind = 0
-	// The transaction is in the log.
-	TransactionEvent_ACCEPTED TransactionEvent_Kind = 1
-	// A step has run. Its effect is provisional until the transaction commits; after a conflict,
-	// the steps run again in a new attempt. Steps are reported in the order of their calls, once the
-	// transaction moves to another processor or ends.
-	TransactionEvent_STEP_DONE TransactionEvent_Kind = 2
-	// The compensation of a saga's step has run.
-	TransactionEvent_STEP_UNDONE TransactionEvent_Kind = 3
-	// The transaction has committed. This is the last event.
-	TransactionEvent_COMMITTED TransactionEvent_Kind = 4
-	// The transaction ended without effect; see error. This is the last event.
-	TransactionEvent_ABORTED TransactionEvent_Kind = 5
-	// A saga's compensation or replay keeps failing. This is not final: an operator can retry it.
-	TransactionEvent_STUCK TransactionEvent_Kind = 6
-	// A step has failed; see EventStep.error. The function may handle the error and continue.
-	TransactionEvent_STEP_FAILED TransactionEvent_Kind = 7
-	// The stream is alive. No other field is set.
-	TransactionEvent_HEARTBEAT TransactionEvent_Kind = 8
-)
-
-// Enum value maps for TransactionEvent_Kind.
-var (
-	TransactionEvent_Kind_name = map[int32]string{
-		0: "KIND_UNSPECIFIED",
-		1: "ACCEPTED",
-		2: "STEP_DONE",
-		3: "STEP_UNDONE",
-		4: "COMMITTED",
-		5: "ABORTED",
-		6: "STUCK",
-		7: "STEP_FAILED",
-		8: "HEARTBEAT",
-	}
-	TransactionEvent_Kind_value = map[string]int32{
-		"KIND_UNSPECIFIED": 0,
-		"ACCEPTED":         1,
-		"STEP_DONE":        2,
-		"STEP_UNDONE":      3,
-		"COMMITTED":        4,
-		"ABORTED":          5,
-		"STUCK":            6,
-		"STEP_FAILED":      7,
-		"HEARTBEAT":        8,
-	}
-)
-
-func (x TransactionEvent_Kind) Enum() *TransactionEvent_Kind {
-	p := new(TransactionEvent_Kind)
-	*p = x
-	return p
-}
-
-func (x TransactionEvent_Kind) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (TransactionEvent_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_edge_v1_push_proto_enumTypes[0].Descriptor()
-}
-
-func (TransactionEvent_Kind) Type() protoreflect.EnumType {
-	return &file_rkcy_edge_v1_push_proto_enumTypes[0]
-}
-
-func (x TransactionEvent_Kind) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use TransactionEvent_Kind.Descriptor instead.
-func (TransactionEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1, 0}
-}
 
 type SubscribeRequest_Content int32
 
@@ -136,11 +58,11 @@ func (x SubscribeRequest_Content) String() string {
 }
 
 func (SubscribeRequest_Content) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_edge_v1_push_proto_enumTypes[1].Descriptor()
+	return file_rkcy_edge_v1_push_proto_enumTypes[0].Descriptor()
 }
 
 func (SubscribeRequest_Content) Type() protoreflect.EnumType {
-	return &file_rkcy_edge_v1_push_proto_enumTypes[1]
+	return &file_rkcy_edge_v1_push_proto_enumTypes[0]
 }
 
 func (x SubscribeRequest_Content) Number() protoreflect.EnumNumber {
@@ -149,7 +71,7 @@ func (x SubscribeRequest_Content) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SubscribeRequest_Content.Descriptor instead.
 func (SubscribeRequest_Content) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3, 0}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{0, 0}
 }
 
 type InstanceEvent_Kind int32
@@ -196,11 +118,11 @@ func (x InstanceEvent_Kind) String() string {
 }
 
 func (InstanceEvent_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_edge_v1_push_proto_enumTypes[2].Descriptor()
+	return file_rkcy_edge_v1_push_proto_enumTypes[1].Descriptor()
 }
 
 func (InstanceEvent_Kind) Type() protoreflect.EnumType {
-	return &file_rkcy_edge_v1_push_proto_enumTypes[2]
+	return &file_rkcy_edge_v1_push_proto_enumTypes[1]
 }
 
 func (x InstanceEvent_Kind) Number() protoreflect.EnumNumber {
@@ -209,7 +131,7 @@ func (x InstanceEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InstanceEvent_Kind.Descriptor instead.
 func (InstanceEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4, 0}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1, 0}
 }
 
 type ListEvent_Kind int32
@@ -270,11 +192,11 @@ func (x ListEvent_Kind) String() string {
 }
 
 func (ListEvent_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_edge_v1_push_proto_enumTypes[3].Descriptor()
+	return file_rkcy_edge_v1_push_proto_enumTypes[2].Descriptor()
 }
 
 func (ListEvent_Kind) Type() protoreflect.EnumType {
-	return &file_rkcy_edge_v1_push_proto_enumTypes[3]
+	return &file_rkcy_edge_v1_push_proto_enumTypes[2]
 }
 
 func (x ListEvent_Kind) Number() protoreflect.EnumNumber {
@@ -283,309 +205,7 @@ func (x ListEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ListEvent_Kind.Descriptor instead.
 func (ListEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{6, 0}
-}
-
-type WatchRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Position of the last event received; 0 for all events.
-	After uint64 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
-	// Include the results of the steps, and the response.
-	Results bool `protobuf:"varint,3,opt,name=results,proto3" json:"results,omitempty"`
-	// The interval between HEARTBEAT events, limited to the range 250 to 15,000. Default 15,000.
-	HeartbeatMs   uint32 `protobuf:"varint,4,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchRequest) Reset() {
-	*x = WatchRequest{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchRequest) ProtoMessage() {}
-
-func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
-func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *WatchRequest) GetTxnId() string {
-	if x != nil {
-		return x.TxnId
-	}
-	return ""
-}
-
-func (x *WatchRequest) GetAfter() uint64 {
-	if x != nil {
-		return x.After
-	}
-	return 0
-}
-
-func (x *WatchRequest) GetResults() bool {
-	if x != nil {
-		return x.Results
-	}
-	return false
-}
-
-func (x *WatchRequest) GetHeartbeatMs() uint32 {
-	if x != nil {
-		return x.HeartbeatMs
-	}
-	return 0
-}
-
-// TransactionEvent is an event in the life of a transaction.
-type TransactionEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Kind  TransactionEvent_Kind  `protobuf:"varint,1,opt,name=kind,proto3,enum=rkcy.edge.v1.TransactionEvent_Kind" json:"kind,omitempty"`
-	TxnId string                 `protobuf:"bytes,2,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Increases with each event of a transaction.
-	Position uint64 `protobuf:"varint,3,opt,name=position,proto3" json:"position,omitempty"`
-	// Time at which the event's record was written.
-	Time    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
-	Attempt uint32                 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// All steps for COMMITTED, and the affected step for STEP_DONE, STEP_FAILED and STEP_UNDONE. For ACCEPTED, the
-	// only step of a single command; the steps of a function are not known in advance.
-	Steps []*EventStep `protobuf:"bytes,6,rep,name=steps,proto3" json:"steps,omitempty"`
-	// Set for ABORTED and STUCK.
-	Error *v1.Error `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
-	// If the request was a retry with a known idempotency key, the ID of the original transaction.
-	OriginalTxnId string `protobuf:"bytes,8,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
-	// The function that the transaction calls; empty for a single command.
-	Function string `protobuf:"bytes,9,opt,name=function,proto3" json:"function,omitempty"`
-	// For COMMITTED, the response of the function or command, if WatchRequest.results is set.
-	Response      *anypb.Any `protobuf:"bytes,10,opt,name=response,proto3" json:"response,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TransactionEvent) Reset() {
-	*x = TransactionEvent{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TransactionEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TransactionEvent) ProtoMessage() {}
-
-func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
-func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *TransactionEvent) GetKind() TransactionEvent_Kind {
-	if x != nil {
-		return x.Kind
-	}
-	return TransactionEvent_KIND_UNSPECIFIED
-}
-
-func (x *TransactionEvent) GetTxnId() string {
-	if x != nil {
-		return x.TxnId
-	}
-	return ""
-}
-
-func (x *TransactionEvent) GetPosition() uint64 {
-	if x != nil {
-		return x.Position
-	}
-	return 0
-}
-
-func (x *TransactionEvent) GetTime() *timestamppb.Timestamp {
-	if x != nil {
-		return x.Time
-	}
-	return nil
-}
-
-func (x *TransactionEvent) GetAttempt() uint32 {
-	if x != nil {
-		return x.Attempt
-	}
-	return 0
-}
-
-func (x *TransactionEvent) GetSteps() []*EventStep {
-	if x != nil {
-		return x.Steps
-	}
-	return nil
-}
-
-func (x *TransactionEvent) GetError() *v1.Error {
-	if x != nil {
-		return x.Error
-	}
-	return nil
-}
-
-func (x *TransactionEvent) GetOriginalTxnId() string {
-	if x != nil {
-		return x.OriginalTxnId
-	}
-	return ""
-}
-
-func (x *TransactionEvent) GetFunction() string {
-	if x != nil {
-		return x.Function
-	}
-	return ""
-}
-
-func (x *TransactionEvent) GetResponse() *anypb.Any {
-	if x != nil {
-		return x.Response
-	}
-	return nil
-}
-
-// EventStep describes a step of a transaction and its outcome. A step that has neither a command nor a function is
-// the sleep of a saga.
-type EventStep struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Index   uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	Concern string                 `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
-	Key     string                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	Command string                 `protobuf:"bytes,4,opt,name=command,proto3" json:"command,omitempty"`
-	// Version of the instance that the step read or wrote.
-	Version uint64 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
-	// Set if a saga calls a function as one step.
-	Function string `protobuf:"bytes,6,opt,name=function,proto3" json:"function,omitempty"`
-	// The step's result, if WatchRequest.results is set.
-	Result *anypb.Any `protobuf:"bytes,7,opt,name=result,proto3" json:"result,omitempty"`
-	// Set if the step has failed.
-	Error         *v1.Error `protobuf:"bytes,8,opt,name=error,proto3" json:"error,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EventStep) Reset() {
-	*x = EventStep{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EventStep) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EventStep) ProtoMessage() {}
-
-func (x *EventStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EventStep.ProtoReflect.Descriptor instead.
-func (*EventStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *EventStep) GetIndex() uint32 {
-	if x != nil {
-		return x.Index
-	}
-	return 0
-}
-
-func (x *EventStep) GetConcern() string {
-	if x != nil {
-		return x.Concern
-	}
-	return ""
-}
-
-func (x *EventStep) GetKey() string {
-	if x != nil {
-		return x.Key
-	}
-	return ""
-}
-
-func (x *EventStep) GetCommand() string {
-	if x != nil {
-		return x.Command
-	}
-	return ""
-}
-
-func (x *EventStep) GetVersion() uint64 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-func (x *EventStep) GetFunction() string {
-	if x != nil {
-		return x.Function
-	}
-	return ""
-}
-
-func (x *EventStep) GetResult() *anypb.Any {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
-func (x *EventStep) GetError() *v1.Error {
-	if x != nil {
-		return x.Error
-	}
-	return nil
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3, 0}
 }
 
 type SubscribeRequest struct {
@@ -604,7 +224,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -616,7 +236,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -629,7 +249,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *SubscribeRequest) GetConcern() string {
@@ -689,7 +309,7 @@ type InstanceEvent struct {
 
 func (x *InstanceEvent) Reset() {
 	*x = InstanceEvent{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +321,7 @@ func (x *InstanceEvent) String() string {
 func (*InstanceEvent) ProtoMessage() {}
 
 func (x *InstanceEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +334,7 @@ func (x *InstanceEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceEvent.ProtoReflect.Descriptor instead.
 func (*InstanceEvent) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *InstanceEvent) GetKind() InstanceEvent_Kind {
@@ -788,7 +408,7 @@ type SubscribeListRequest struct {
 
 func (x *SubscribeListRequest) Reset() {
 	*x = SubscribeListRequest{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +420,7 @@ func (x *SubscribeListRequest) String() string {
 func (*SubscribeListRequest) ProtoMessage() {}
 
 func (x *SubscribeListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +433,7 @@ func (x *SubscribeListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeListRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeListRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SubscribeListRequest) GetConcern() string {
@@ -866,7 +486,7 @@ type ListEvent struct {
 
 func (x *ListEvent) Reset() {
 	*x = ListEvent{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -878,7 +498,7 @@ func (x *ListEvent) String() string {
 func (*ListEvent) ProtoMessage() {}
 
 func (x *ListEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -891,7 +511,7 @@ func (x *ListEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEvent.ProtoReflect.Descriptor instead.
 func (*ListEvent) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListEvent) GetKind() ListEvent_Kind {
@@ -933,43 +553,7 @@ var File_rkcy_edge_v1_push_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\n" +
-	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"x\n" +
-	"\fWatchRequest\x12\x15\n" +
-	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
-	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x18\n" +
-	"\aresults\x18\x03 \x01(\bR\aresults\x12!\n" +
-	"\fheartbeat_ms\x18\x04 \x01(\rR\vheartbeatMs\"\xa7\x04\n" +
-	"\x10TransactionEvent\x127\n" +
-	"\x04kind\x18\x01 \x01(\x0e2#.rkcy.edge.v1.TransactionEvent.KindR\x04kind\x12\x15\n" +
-	"\x06txn_id\x18\x02 \x01(\tR\x05txnId\x12\x1a\n" +
-	"\bposition\x18\x03 \x01(\x04R\bposition\x12.\n" +
-	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x18\n" +
-	"\aattempt\x18\x05 \x01(\rR\aattempt\x12-\n" +
-	"\x05steps\x18\x06 \x03(\v2\x17.rkcy.edge.v1.EventStepR\x05steps\x12$\n" +
-	"\x05error\x18\a \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\x12&\n" +
-	"\x0foriginal_txn_id\x18\b \x01(\tR\roriginalTxnId\x12\x1a\n" +
-	"\bfunction\x18\t \x01(\tR\bfunction\x120\n" +
-	"\bresponse\x18\n" +
-	" \x01(\v2\x14.google.protobuf.AnyR\bresponse\"\x91\x01\n" +
-	"\x04Kind\x12\x14\n" +
-	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
-	"\bACCEPTED\x10\x01\x12\r\n" +
-	"\tSTEP_DONE\x10\x02\x12\x0f\n" +
-	"\vSTEP_UNDONE\x10\x03\x12\r\n" +
-	"\tCOMMITTED\x10\x04\x12\v\n" +
-	"\aABORTED\x10\x05\x12\t\n" +
-	"\x05STUCK\x10\x06\x12\x0f\n" +
-	"\vSTEP_FAILED\x10\a\x12\r\n" +
-	"\tHEARTBEAT\x10\b\"\xf1\x01\n" +
-	"\tEventStep\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\rR\x05index\x12\x18\n" +
-	"\aconcern\x18\x02 \x01(\tR\aconcern\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\tR\x03key\x12\x18\n" +
-	"\acommand\x18\x04 \x01(\tR\acommand\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\x04R\aversion\x12\x1a\n" +
-	"\bfunction\x18\x06 \x01(\tR\bfunction\x12,\n" +
-	"\x06result\x18\a \x01(\v2\x14.google.protobuf.AnyR\x06result\x12$\n" +
-	"\x05error\x18\b \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\"\xdc\x01\n" +
+	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\"\xdc\x01\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12@\n" +
@@ -1016,9 +600,8 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\x05ADDED\x10\x04\x12\v\n" +
 	"\aCHANGED\x10\x05\x12\v\n" +
 	"\aREMOVED\x10\x06\x12\r\n" +
-	"\tHEARTBEAT\x10\a2\x85\x03\n" +
-	"\vPushService\x12v\n" +
-	"\x05Watch\x12\x1a.rkcy.edge.v1.WatchRequest\x1a\x1e.rkcy.edge.v1.TransactionEvent\"/\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02!\x12\x1f/v1/transactions/{txn_id}:watch0\x01\x12\x7f\n" +
+	"\tHEARTBEAT\x10\a2\x8d\x02\n" +
+	"\vPushService\x12\x7f\n" +
 	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"3\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02%\x12#/v1/instances/{concern}/{key}:watch0\x01\x12}\n" +
 	"\rSubscribeList\x12\".rkcy.edge.v1.SubscribeListRequest\x1a\x17.rkcy.edge.v1.ListEvent\"-\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/instances/{concern}:watch0\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
@@ -1034,51 +617,37 @@ func file_rkcy_edge_v1_push_proto_rawDescGZIP() []byte {
 	return file_rkcy_edge_v1_push_proto_rawDescData
 }
 
-var file_rkcy_edge_v1_push_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_rkcy_edge_v1_push_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_rkcy_edge_v1_push_proto_goTypes = []any{
-	(TransactionEvent_Kind)(0),    // 0: rkcy.edge.v1.TransactionEvent.Kind
-	(SubscribeRequest_Content)(0), // 1: rkcy.edge.v1.SubscribeRequest.Content
-	(InstanceEvent_Kind)(0),       // 2: rkcy.edge.v1.InstanceEvent.Kind
-	(ListEvent_Kind)(0),           // 3: rkcy.edge.v1.ListEvent.Kind
-	(*WatchRequest)(nil),          // 4: rkcy.edge.v1.WatchRequest
-	(*TransactionEvent)(nil),      // 5: rkcy.edge.v1.TransactionEvent
-	(*EventStep)(nil),             // 6: rkcy.edge.v1.EventStep
-	(*SubscribeRequest)(nil),      // 7: rkcy.edge.v1.SubscribeRequest
-	(*InstanceEvent)(nil),         // 8: rkcy.edge.v1.InstanceEvent
-	(*SubscribeListRequest)(nil),  // 9: rkcy.edge.v1.SubscribeListRequest
-	(*ListEvent)(nil),             // 10: rkcy.edge.v1.ListEvent
-	nil,                           // 11: rkcy.edge.v1.SubscribeListRequest.AfterEntry
-	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
-	(*v1.Error)(nil),              // 13: rkcy.v1.Error
-	(*anypb.Any)(nil),             // 14: google.protobuf.Any
+	(SubscribeRequest_Content)(0), // 0: rkcy.edge.v1.SubscribeRequest.Content
+	(InstanceEvent_Kind)(0),       // 1: rkcy.edge.v1.InstanceEvent.Kind
+	(ListEvent_Kind)(0),           // 2: rkcy.edge.v1.ListEvent.Kind
+	(*SubscribeRequest)(nil),      // 3: rkcy.edge.v1.SubscribeRequest
+	(*InstanceEvent)(nil),         // 4: rkcy.edge.v1.InstanceEvent
+	(*SubscribeListRequest)(nil),  // 5: rkcy.edge.v1.SubscribeListRequest
+	(*ListEvent)(nil),             // 6: rkcy.edge.v1.ListEvent
+	nil,                           // 7: rkcy.edge.v1.SubscribeListRequest.AfterEntry
+	(*anypb.Any)(nil),             // 8: google.protobuf.Any
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
 }
 var file_rkcy_edge_v1_push_proto_depIdxs = []int32{
-	0,  // 0: rkcy.edge.v1.TransactionEvent.kind:type_name -> rkcy.edge.v1.TransactionEvent.Kind
-	12, // 1: rkcy.edge.v1.TransactionEvent.time:type_name -> google.protobuf.Timestamp
-	6,  // 2: rkcy.edge.v1.TransactionEvent.steps:type_name -> rkcy.edge.v1.EventStep
-	13, // 3: rkcy.edge.v1.TransactionEvent.error:type_name -> rkcy.v1.Error
-	14, // 4: rkcy.edge.v1.TransactionEvent.response:type_name -> google.protobuf.Any
-	14, // 5: rkcy.edge.v1.EventStep.result:type_name -> google.protobuf.Any
-	13, // 6: rkcy.edge.v1.EventStep.error:type_name -> rkcy.v1.Error
-	1,  // 7: rkcy.edge.v1.SubscribeRequest.content:type_name -> rkcy.edge.v1.SubscribeRequest.Content
-	2,  // 8: rkcy.edge.v1.InstanceEvent.kind:type_name -> rkcy.edge.v1.InstanceEvent.Kind
-	14, // 9: rkcy.edge.v1.InstanceEvent.instance:type_name -> google.protobuf.Any
-	12, // 10: rkcy.edge.v1.InstanceEvent.time:type_name -> google.protobuf.Timestamp
-	11, // 11: rkcy.edge.v1.SubscribeListRequest.after:type_name -> rkcy.edge.v1.SubscribeListRequest.AfterEntry
-	3,  // 12: rkcy.edge.v1.ListEvent.kind:type_name -> rkcy.edge.v1.ListEvent.Kind
-	14, // 13: rkcy.edge.v1.ListEvent.instance:type_name -> google.protobuf.Any
-	4,  // 14: rkcy.edge.v1.PushService.Watch:input_type -> rkcy.edge.v1.WatchRequest
-	7,  // 15: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
-	9,  // 16: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
-	5,  // 17: rkcy.edge.v1.PushService.Watch:output_type -> rkcy.edge.v1.TransactionEvent
-	8,  // 18: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
-	10, // 19: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
-	17, // [17:20] is the sub-list for method output_type
-	14, // [14:17] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	0, // 0: rkcy.edge.v1.SubscribeRequest.content:type_name -> rkcy.edge.v1.SubscribeRequest.Content
+	1, // 1: rkcy.edge.v1.InstanceEvent.kind:type_name -> rkcy.edge.v1.InstanceEvent.Kind
+	8, // 2: rkcy.edge.v1.InstanceEvent.instance:type_name -> google.protobuf.Any
+	9, // 3: rkcy.edge.v1.InstanceEvent.time:type_name -> google.protobuf.Timestamp
+	7, // 4: rkcy.edge.v1.SubscribeListRequest.after:type_name -> rkcy.edge.v1.SubscribeListRequest.AfterEntry
+	2, // 5: rkcy.edge.v1.ListEvent.kind:type_name -> rkcy.edge.v1.ListEvent.Kind
+	8, // 6: rkcy.edge.v1.ListEvent.instance:type_name -> google.protobuf.Any
+	3, // 7: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
+	5, // 8: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
+	4, // 9: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
+	6, // 10: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
+	9, // [9:11] is the sub-list for method output_type
+	7, // [7:9] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_push_proto_init() }
@@ -1092,8 +661,8 @@ func file_rkcy_edge_v1_push_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_push_proto_rawDesc), len(file_rkcy_edge_v1_push_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   8,
+			NumEnums:      3,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/edge/v1/push.proto
 
-// Live notifications about transactions and instances.
+// Live notifications about instances.
 
 package edgev1
 
@@ -21,7 +21,6 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PushService_Watch_FullMethodName         = "/rkcy.edge.v1.PushService/Watch"
 	PushService_Subscribe_FullMethodName     = "/rkcy.edge.v1.PushService/Subscribe"
 	PushService_SubscribeList_FullMethodName = "/rkcy.edge.v1.PushService/SubscribeList"
 )
@@ -30,15 +29,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PushService streams the progress of transactions and the changes to instances. A disconnected
+// PushService streams the changes to instances and to lists of them. A disconnected
 // client can resume on any edge from the position of its last event.
 //
 // Once a stream has started, it carries a HEARTBEAT event every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceClient interface {
-	// Streams the events of a transaction from its start, and ends with its outcome. Outcomes are
-	// kept for an hour. An end user can watch only its own transactions, and gets no steps.
-	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TransactionEvent], error)
 	// Streams the current state of an instance, and then each change. A client that falls behind
 	// receives the number of skipped changes, followed by the latest one. For an end user, the stream
 	// ends when the instance is deleted, becomes invisible, or no longer belongs to that user.
@@ -56,28 +52,9 @@ func NewPushServiceClient(cc grpc.ClientConnInterface) PushServiceClient {
 	return &pushServiceClient{cc}
 }
 
-func (c *pushServiceClient) Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TransactionEvent], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[0], PushService_Watch_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[WatchRequest, TransactionEvent]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type PushService_WatchClient = grpc.ServerStreamingClient[TransactionEvent]
-
 func (c *pushServiceClient) Subscribe(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[InstanceEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[1], PushService_Subscribe_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[0], PushService_Subscribe_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +73,7 @@ type PushService_SubscribeClient = grpc.ServerStreamingClient[InstanceEvent]
 
 func (c *pushServiceClient) SubscribeList(ctx context.Context, in *SubscribeListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[2], PushService_SubscribeList_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[1], PushService_SubscribeList_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -117,15 +94,12 @@ type PushService_SubscribeListClient = grpc.ServerStreamingClient[ListEvent]
 // All implementations must embed UnimplementedPushServiceServer
 // for forward compatibility.
 //
-// PushService streams the progress of transactions and the changes to instances. A disconnected
+// PushService streams the changes to instances and to lists of them. A disconnected
 // client can resume on any edge from the position of its last event.
 //
 // Once a stream has started, it carries a HEARTBEAT event every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceServer interface {
-	// Streams the events of a transaction from its start, and ends with its outcome. Outcomes are
-	// kept for an hour. An end user can watch only its own transactions, and gets no steps.
-	Watch(*WatchRequest, grpc.ServerStreamingServer[TransactionEvent]) error
 	// Streams the current state of an instance, and then each change. A client that falls behind
 	// receives the number of skipped changes, followed by the latest one. For an end user, the stream
 	// ends when the instance is deleted, becomes invisible, or no longer belongs to that user.
@@ -143,9 +117,6 @@ type PushServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedPushServiceServer struct{}
 
-func (UnimplementedPushServiceServer) Watch(*WatchRequest, grpc.ServerStreamingServer[TransactionEvent]) error {
-	return status.Error(codes.Unimplemented, "method Watch not implemented")
-}
 func (UnimplementedPushServiceServer) Subscribe(*SubscribeRequest, grpc.ServerStreamingServer[InstanceEvent]) error {
 	return status.Error(codes.Unimplemented, "method Subscribe not implemented")
 }
@@ -172,17 +143,6 @@ func RegisterPushServiceServer(s grpc.ServiceRegistrar, srv PushServiceServer) {
 	}
 	s.RegisterService(&PushService_ServiceDesc, srv)
 }
-
-func _PushService_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(WatchRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(PushServiceServer).Watch(m, &grpc.GenericServerStream[WatchRequest, TransactionEvent]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type PushService_WatchServer = grpc.ServerStreamingServer[TransactionEvent]
 
 func _PushService_Subscribe_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(SubscribeRequest)
@@ -214,11 +174,6 @@ var PushService_ServiceDesc = grpc.ServiceDesc{
 	HandlerType: (*PushServiceServer)(nil),
 	Methods:     []grpc.MethodDesc{},
 	Streams: []grpc.StreamDesc{
-		{
-			StreamName:    "Watch",
-			Handler:       _PushService_Watch_Handler,
-			ServerStreams: true,
-		},
 		{
 			StreamName:    "Subscribe",
 			Handler:       _PushService_Subscribe_Handler,

@@ -404,103 +404,6 @@ func (x *TunnelReadResult) GetError() *v1.Error {
 	return nil
 }
 
-type TunnelResultRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Wait for the transaction to finish.
-	Wait          bool `protobuf:"varint,2,opt,name=wait,proto3" json:"wait,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TunnelResultRequest) Reset() {
-	*x = TunnelResultRequest{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TunnelResultRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TunnelResultRequest) ProtoMessage() {}
-
-func (x *TunnelResultRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TunnelResultRequest.ProtoReflect.Descriptor instead.
-func (*TunnelResultRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *TunnelResultRequest) GetTxnId() []byte {
-	if x != nil {
-		return x.TxnId
-	}
-	return nil
-}
-
-func (x *TunnelResultRequest) GetWait() bool {
-	if x != nil {
-		return x.Wait
-	}
-	return false
-}
-
-type TunnelResultResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Response      *v1.Response           `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TunnelResultResponse) Reset() {
-	*x = TunnelResultResponse{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TunnelResultResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TunnelResultResponse) ProtoMessage() {}
-
-func (x *TunnelResultResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TunnelResultResponse.ProtoReflect.Descriptor instead.
-func (*TunnelResultResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *TunnelResultResponse) GetResponse() *v1.Response {
-	if x != nil {
-		return x.Response
-	}
-	return nil
-}
-
 var File_rkcy_edge_v1_tunnel_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_tunnel_proto_rawDesc = "" +
@@ -530,15 +433,9 @@ const file_rkcy_edge_v1_tunnel_proto_rawDesc = "" +
 	"\x10TunnelReadResult\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12-\n" +
 	"\binstance\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\binstance\x12$\n" +
-	"\x05error\x18\x03 \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\"@\n" +
-	"\x13TunnelResultRequest\x12\x15\n" +
-	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
-	"\x04wait\x18\x02 \x01(\bR\x04wait\"E\n" +
-	"\x14TunnelResultResponse\x12-\n" +
-	"\bresponse\x18\x01 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse2\x9a\x02\n" +
+	"\x05error\x18\x03 \x01(\v2\x0e.rkcy.v1.ErrorR\x05error2\xbf\x01\n" +
 	"\rTunnelService\x12S\n" +
 	"\x04Read\x12\x1f.rkcy.edge.v1.TunnelReadRequest\x1a .rkcy.edge.v1.TunnelReadResponse\"\x06\xf2\x86\x19\x02\b\x010\x01\x12Y\n" +
-	"\x06Result\x12!.rkcy.edge.v1.TunnelResultRequest\x1a\".rkcy.edge.v1.TunnelResultResponse\"\x06\xf2\x86\x19\x02\b\x010\x01\x12Y\n" +
 	"\x06Submit\x12!.rkcy.edge.v1.TunnelSubmitRequest\x1a\".rkcy.edge.v1.TunnelSubmitResponse\"\x06\xf2\x86\x19\x02\b\x010\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
 var (
@@ -553,7 +450,7 @@ func file_rkcy_edge_v1_tunnel_proto_rawDescGZIP() []byte {
 	return file_rkcy_edge_v1_tunnel_proto_rawDescData
 }
 
-var file_rkcy_edge_v1_tunnel_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_rkcy_edge_v1_tunnel_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_rkcy_edge_v1_tunnel_proto_goTypes = []any{
 	(*TunnelSubmitRequest)(nil),  // 0: rkcy.edge.v1.TunnelSubmitRequest
 	(*TunnelRecord)(nil),         // 1: rkcy.edge.v1.TunnelRecord
@@ -561,31 +458,25 @@ var file_rkcy_edge_v1_tunnel_proto_goTypes = []any{
 	(*TunnelReadRequest)(nil),    // 3: rkcy.edge.v1.TunnelReadRequest
 	(*TunnelReadResponse)(nil),   // 4: rkcy.edge.v1.TunnelReadResponse
 	(*TunnelReadResult)(nil),     // 5: rkcy.edge.v1.TunnelReadResult
-	(*TunnelResultRequest)(nil),  // 6: rkcy.edge.v1.TunnelResultRequest
-	(*TunnelResultResponse)(nil), // 7: rkcy.edge.v1.TunnelResultResponse
-	(*v1.RecordHeader)(nil),      // 8: rkcy.v1.RecordHeader
-	(*v1.Instance)(nil),          // 9: rkcy.v1.Instance
-	(*v1.Error)(nil),             // 10: rkcy.v1.Error
-	(*v1.Response)(nil),          // 11: rkcy.v1.Response
+	(*v1.RecordHeader)(nil),      // 6: rkcy.v1.RecordHeader
+	(*v1.Instance)(nil),          // 7: rkcy.v1.Instance
+	(*v1.Error)(nil),             // 8: rkcy.v1.Error
 }
 var file_rkcy_edge_v1_tunnel_proto_depIdxs = []int32{
-	1,  // 0: rkcy.edge.v1.TunnelSubmitRequest.records:type_name -> rkcy.edge.v1.TunnelRecord
-	8,  // 1: rkcy.edge.v1.TunnelRecord.headers:type_name -> rkcy.v1.RecordHeader
-	5,  // 2: rkcy.edge.v1.TunnelReadResponse.results:type_name -> rkcy.edge.v1.TunnelReadResult
-	9,  // 3: rkcy.edge.v1.TunnelReadResult.instance:type_name -> rkcy.v1.Instance
-	10, // 4: rkcy.edge.v1.TunnelReadResult.error:type_name -> rkcy.v1.Error
-	11, // 5: rkcy.edge.v1.TunnelResultResponse.response:type_name -> rkcy.v1.Response
-	3,  // 6: rkcy.edge.v1.TunnelService.Read:input_type -> rkcy.edge.v1.TunnelReadRequest
-	6,  // 7: rkcy.edge.v1.TunnelService.Result:input_type -> rkcy.edge.v1.TunnelResultRequest
-	0,  // 8: rkcy.edge.v1.TunnelService.Submit:input_type -> rkcy.edge.v1.TunnelSubmitRequest
-	4,  // 9: rkcy.edge.v1.TunnelService.Read:output_type -> rkcy.edge.v1.TunnelReadResponse
-	7,  // 10: rkcy.edge.v1.TunnelService.Result:output_type -> rkcy.edge.v1.TunnelResultResponse
-	2,  // 11: rkcy.edge.v1.TunnelService.Submit:output_type -> rkcy.edge.v1.TunnelSubmitResponse
-	9,  // [9:12] is the sub-list for method output_type
-	6,  // [6:9] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	1, // 0: rkcy.edge.v1.TunnelSubmitRequest.records:type_name -> rkcy.edge.v1.TunnelRecord
+	6, // 1: rkcy.edge.v1.TunnelRecord.headers:type_name -> rkcy.v1.RecordHeader
+	5, // 2: rkcy.edge.v1.TunnelReadResponse.results:type_name -> rkcy.edge.v1.TunnelReadResult
+	7, // 3: rkcy.edge.v1.TunnelReadResult.instance:type_name -> rkcy.v1.Instance
+	8, // 4: rkcy.edge.v1.TunnelReadResult.error:type_name -> rkcy.v1.Error
+	3, // 5: rkcy.edge.v1.TunnelService.Read:input_type -> rkcy.edge.v1.TunnelReadRequest
+	0, // 6: rkcy.edge.v1.TunnelService.Submit:input_type -> rkcy.edge.v1.TunnelSubmitRequest
+	4, // 7: rkcy.edge.v1.TunnelService.Read:output_type -> rkcy.edge.v1.TunnelReadResponse
+	2, // 8: rkcy.edge.v1.TunnelService.Submit:output_type -> rkcy.edge.v1.TunnelSubmitResponse
+	7, // [7:9] is the sub-list for method output_type
+	5, // [5:7] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_tunnel_proto_init() }
@@ -600,7 +491,7 @@ func file_rkcy_edge_v1_tunnel_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_tunnel_proto_rawDesc), len(file_rkcy_edge_v1_tunnel_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

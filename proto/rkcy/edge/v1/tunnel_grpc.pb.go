@@ -22,7 +22,6 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	TunnelService_Read_FullMethodName   = "/rkcy.edge.v1.TunnelService/Read"
-	TunnelService_Result_FullMethodName = "/rkcy.edge.v1.TunnelService/Result"
 	TunnelService_Submit_FullMethodName = "/rkcy.edge.v1.TunnelService/Submit"
 )
 
@@ -36,10 +35,6 @@ type TunnelServiceClient interface {
 	// not own gets an error; it is not forwarded. The stream returns one result per key, split over
 	// as many messages as necessary.
 	Read(ctx context.Context, in *TunnelReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelReadResponse], error)
-	// Reports the outcome of a transaction that the receiving edge submitted. The first message
-	// confirms that the edge knows the transaction, and a later one carries the response. If the edge
-	// does not know the transaction, the stream is empty.
-	Result(ctx context.Context, in *TunnelResultRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelResultResponse], error)
 	// Submits first visits directly to the processor that owns their partition, bypassing the process
 	// topic. The responses are sent once the visits are committed.
 	Submit(ctx context.Context, in *TunnelSubmitRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelSubmitResponse], error)
@@ -72,28 +67,9 @@ func (c *tunnelServiceClient) Read(ctx context.Context, in *TunnelReadRequest, o
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type TunnelService_ReadClient = grpc.ServerStreamingClient[TunnelReadResponse]
 
-func (c *tunnelServiceClient) Result(ctx context.Context, in *TunnelResultRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelResultResponse], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &TunnelService_ServiceDesc.Streams[1], TunnelService_Result_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[TunnelResultRequest, TunnelResultResponse]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type TunnelService_ResultClient = grpc.ServerStreamingClient[TunnelResultResponse]
-
 func (c *tunnelServiceClient) Submit(ctx context.Context, in *TunnelSubmitRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelSubmitResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &TunnelService_ServiceDesc.Streams[2], TunnelService_Submit_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &TunnelService_ServiceDesc.Streams[1], TunnelService_Submit_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -120,10 +96,6 @@ type TunnelServiceServer interface {
 	// not own gets an error; it is not forwarded. The stream returns one result per key, split over
 	// as many messages as necessary.
 	Read(*TunnelReadRequest, grpc.ServerStreamingServer[TunnelReadResponse]) error
-	// Reports the outcome of a transaction that the receiving edge submitted. The first message
-	// confirms that the edge knows the transaction, and a later one carries the response. If the edge
-	// does not know the transaction, the stream is empty.
-	Result(*TunnelResultRequest, grpc.ServerStreamingServer[TunnelResultResponse]) error
 	// Submits first visits directly to the processor that owns their partition, bypassing the process
 	// topic. The responses are sent once the visits are committed.
 	Submit(*TunnelSubmitRequest, grpc.ServerStreamingServer[TunnelSubmitResponse]) error
@@ -139,9 +111,6 @@ type UnimplementedTunnelServiceServer struct{}
 
 func (UnimplementedTunnelServiceServer) Read(*TunnelReadRequest, grpc.ServerStreamingServer[TunnelReadResponse]) error {
 	return status.Error(codes.Unimplemented, "method Read not implemented")
-}
-func (UnimplementedTunnelServiceServer) Result(*TunnelResultRequest, grpc.ServerStreamingServer[TunnelResultResponse]) error {
-	return status.Error(codes.Unimplemented, "method Result not implemented")
 }
 func (UnimplementedTunnelServiceServer) Submit(*TunnelSubmitRequest, grpc.ServerStreamingServer[TunnelSubmitResponse]) error {
 	return status.Error(codes.Unimplemented, "method Submit not implemented")
@@ -178,17 +147,6 @@ func _TunnelService_Read_Handler(srv interface{}, stream grpc.ServerStream) erro
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type TunnelService_ReadServer = grpc.ServerStreamingServer[TunnelReadResponse]
 
-func _TunnelService_Result_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(TunnelResultRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(TunnelServiceServer).Result(m, &grpc.GenericServerStream[TunnelResultRequest, TunnelResultResponse]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type TunnelService_ResultServer = grpc.ServerStreamingServer[TunnelResultResponse]
-
 func _TunnelService_Submit_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(TunnelSubmitRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -211,11 +169,6 @@ var TunnelService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Read",
 			Handler:       _TunnelService_Read_Handler,
-			ServerStreams: true,
-		},
-		{
-			StreamName:    "Result",
-			Handler:       _TunnelService_Result_Handler,
 			ServerStreams: true,
 		},
 		{

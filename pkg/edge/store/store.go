@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -95,7 +96,7 @@ func (s *Store) open() error {
 	if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "store: %s is damaged (%w) and cannot be moved aside: %w", s.cfg.Dir, reason, err)
 	}
-	s.cfg.Logger.Warn("the edge store was damaged and has been reset; results are still available from the log", "reason", reason, "aside", aside)
+	s.cfg.Logger.Warn("the edge store was damaged and has been reset", "reason", reason, "aside", aside)
 	if err := s.tryOpen(); err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "store: %s cannot be used: %w", s.cfg.Dir, err)
 	}
@@ -151,8 +152,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Put queues a value for writing. It never blocks; the value is dropped if it is too large or the
-// queue is full.
+// Put queues a copy of a value for writing. It never blocks; the value is dropped if it is too large or the queue is
+// full. Until the value has been written, and if it is dropped, Get returns the key's previous value.
 func (s *Store) Put(key, value []byte) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -161,7 +162,7 @@ func (s *Store) Put(key, value []byte) {
 		return
 	}
 	select {
-	case s.puts <- put{key, value}:
+	case s.puts <- put{bytes.Clone(key), bytes.Clone(value)}:
 	default:
 		s.dropped.Add(1)
 	}
@@ -256,7 +257,7 @@ func (s *Store) recordError(what string, err error) {
 		_ = s.dir.mark("a read failed: " + err.Error())
 	}
 	if last, now := s.lastLogged.Load(), time.Now().UnixMilli(); now-last > 60_000 && s.lastLogged.CompareAndSwap(last, now) {
-		s.cfg.Logger.Warn("edge store operation failed; falling back to the log", "what", what, "error", err)
+		s.cfg.Logger.Warn("edge store operation failed", "what", what, "error", err)
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"log"
 	"os"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/store"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 )
 
 // Values survive a restart.
@@ -20,7 +20,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	s.Put([]byte("0199f3a0"), []byte("committed"))
+	s.Put([]byte("motd"), []byte("welcome"))
 	if err := s.Close(); err != nil { // flushes queued writes
 		log.Fatal(err)
 	}
@@ -28,11 +28,11 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer s.Close() //nolint:errcheck // example
-	value, ok := s.Get([]byte("0199f3a0"))
+	value, ok := s.Get([]byte("motd"))
 	fmt.Println(string(value), ok)
 	_, ok = s.Get([]byte("another"))
 	fmt.Println(ok)
 	// Output:
-	// committed true
+	// welcome true
 	// false
 }

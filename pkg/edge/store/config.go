@@ -14,7 +14,7 @@ type Config struct {
 	// MaxBytes limits the size of the stored data. Above the limit, the oldest eighth is evicted.
 	// Disk usage may temporarily reach about twice the limit plus 64 MiB. Default 64 MiB.
 	MaxBytes int64
-	// MaxAge is the retention time of a value. The default, 1 h, matches the log's.
+	// MaxAge is the retention time of a value. Default 1 h.
 	MaxAge time.Duration
 	Logger *slog.Logger
 

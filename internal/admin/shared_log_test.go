@@ -11,7 +11,7 @@ import (
 
 func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var l endUserLookups
+		var l readPermits
 		var held []func()
 		enter := func(name string) bool {
 			ctx, cancel := context.WithTimeout(txn.WithCaller(t.Context(), txn.Caller{ID: "jwt:" + name, Name: name, EndUser: true}), time.Second)
@@ -22,30 +22,30 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 			}
 			return err == nil
 		}
-		for range maxEndUserLookups {
+		for range maxLogReads {
 			enter("mallory")
 		}
-		if !enter("alice") || len(held) != maxLookupsPerUser+1 {
-			t.Errorf("%d lookups are running, want %d of mallory and one of alice", len(held), maxLookupsPerUser)
+		if !enter("alice") || len(held) != maxLogReadsPerUser+1 {
+			t.Errorf("%d lookups are running, want %d of mallory and one of alice", len(held), maxLogReadsPerUser)
 		}
-		for range maxEndUserLookups {
+		for range maxLogReads {
 			enter(txn.NewID().String())
 		}
-		if len(held) != maxEndUserLookups {
-			t.Errorf("%d lookups are running, want %d", len(held), maxEndUserLookups)
+		if len(held) != maxLogReads {
+			t.Errorf("%d lookups are running, want %d", len(held), maxLogReads)
 		}
-		for range maxLookupsPerUser {
-			enter("bob") // gets one of the user's slots, but none of the shared slots
+		for range maxLogReadsPerUser {
+			enter("bob") // gets one of the user's permits, but none of the shared permits
 		}
 		for _, leave := range held {
 			leave()
 		}
-		if len(l.slots) > 0 {
-			t.Errorf("%d slots are still held", len(l.slots))
+		if len(l.held) > 0 {
+			t.Errorf("%d permits are still held", len(l.held))
 		}
-		for range maxLookupsPerUser {
+		for range maxLogReadsPerUser {
 			if !enter("mallory") || !enter("bob") {
-				t.Fatal("a lookup that has ended or timed out still holds one of its user's slots")
+				t.Fatal("a lookup that has ended or timed out still holds one of its user's permits")
 			}
 		}
 	})

@@ -1,0 +1,120 @@
+package admin
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+const (
+	// maxLogReads limits the concurrent reads of the shared log, each of which takes a thread or a Kafka consumer.
+	maxLogReads = 32
+	// maxLogReadsPerUser keeps one end user from holding all those permits.
+	maxLogReadsPerUser = 4
+)
+
+// sharedLog is the log in which calls look up single transactions. Any client can make such calls, and they can wait
+// for long, so they share one connection and a limited number of reads. The first call opens the connection, and the
+// last closes it. The zero value is ready to use, and safe for concurrent use.
+type sharedLog struct {
+	permits readPermits
+
+	mu    sync.Mutex
+	users int
+	log   *platformLog // nil without users
+}
+
+// acquire returns the log. If it succeeds, the caller must call release instead of closing the log.
+func (s *sharedLog) acquire(cfg *Config) (log *platformLog, release func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.users == 0 {
+		if s.log, err = cfg.openLog(); err != nil {
+			return nil, nil, err
+		}
+		s.log.reader.Log = limitedLog{s.log.reader.Log, &s.permits}
+	}
+	s.users++
+	return s.log, s.release, nil
+}
+
+func (s *sharedLog) release() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.users--; s.users == 0 {
+		s.log.close()
+		s.log = nil
+	}
+}
+
+// limitedLog holds a permit during each request that a lookup makes to the brokers.
+type limitedLog struct {
+	txnlog.Log
+	permits *readPermits
+}
+
+// End implements txnlog.Log.
+func (l limitedLog) End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	return l.Log.End(ctx, tps)
+}
+
+// Since implements txnlog.Log.
+func (l limitedLog) Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	return l.Log.Since(ctx, tps, at)
+}
+
+// Read implements txnlog.Log.
+func (l limitedLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	return l.Log.Read(ctx, from, until, fn)
+}
+
+// readPermits is a semaphore with maxLogReads permits, of which each end user gets at most maxLogReadsPerUser. The
+// zero value is ready to use.
+type readPermits struct {
+	once  sync.Once
+	held  chan struct{}
+	users semaphore.Keyed[txn.Caller]
+}
+
+// enter waits for a permit for the caller in ctx. If it succeeds, the caller must call leave.
+func (p *readPermits) enter(ctx context.Context) (leave func(), err error) {
+	p.once.Do(func() { p.held, p.users.Slots = make(chan struct{}, maxLogReads), maxLogReadsPerUser })
+	release := func() {}
+	if caller := access.CallerFrom(ctx); caller.EndUser {
+		release, err = p.users.Acquire(ctx, caller)
+	}
+	if err == nil {
+		select {
+		case p.held <- struct{}{}:
+			return func() {
+				<-p.held
+				release()
+			}, nil
+		case <-ctx.Done():
+			release()
+		}
+	}
+	return nil, txn.Errorf(errcode.Unavailable, "the request ended while it was waiting to read the log; try again later")
+}
