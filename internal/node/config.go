@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Roles selects the components that a node runs; see the package documentation.
@@ -139,6 +140,8 @@ type Target interface {
 	processor.Loader
 	processor.Follower
 	processor.TableScanner
+	// Load is LoadWithDeleted without the deleted versions.
+	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 	// Bind makes reads fail if the database belongs to another log, or has diverged from this one.
 	Bind(log storage.Log)
 	// CheckSchema returns an error if the tables do not match the mappings. The code is

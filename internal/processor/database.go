@@ -15,7 +15,7 @@ import (
 // KeyLoader reads completed idempotency records from a database. It must be safe for concurrent use.
 type KeyLoader interface {
 	// LoadKeys returns the idempotency records that were written for keys within the window, and
-	// the start of the window by the database's clock. It reports errors as Loader.Load does.
+	// the start of the window by the database's clock. It reports errors as Loader.LoadWithDeleted does.
 	LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
 	// ScanKeys reads the data for a partition's Bloom filter of idempotency keys. It calls add with
 	// the index terms (see idempotency.Row) of each row that is indexed by key hashes and belongs
@@ -30,7 +30,7 @@ type TableScanner interface {
 	// changes whenever rows may have been inserted nevertheless; see engine.Input.Stamps.
 	Stamps(ctx context.Context) (map[string]string, error)
 	// ScanInstanceKeys calls add with the keys of all instances of a Concern, in batches, and stops if add fails. It
-	// fails under the same conditions as Loader.Load. It may repeat keys, and include those of deleted instances.
+	// fails under the same conditions as Loader.LoadWithDeleted. It may repeat keys, and include deleted ones.
 	ScanInstanceKeys(ctx context.Context, concern string, add func(keys []string) error) error
 }
 
@@ -94,16 +94,7 @@ func (d *database) fill(in *engine.Input) {
 func (d *database) Load(concern string, keys []string) engine.Rows {
 	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
 	defer cancel()
-	rows := d.member.p.load(ctx, concern, keys)
-	missing := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return rows.Instances[key] != nil || rows.ErrOf(key) != nil })
-	if len(missing) == 0 {
-		return rows
-	}
-	var err error
-	if rows.Deleted, err = d.member.cfg.Loader.LoadDeleted(ctx, concern, missing); err != nil {
-		return engine.Rows{Err: loadError(d.member.cfg.Logger, concern, len(missing), err)}
-	}
-	return rows
+	return d.member.p.load(ctx, concern, keys, record.DeletedVersions{})
 }
 
 // LoadKeys implements engine.Database.
@@ -159,7 +150,7 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	if scan.Concern != "" {
 		err := cfg.Tables.ScanInstanceKeys(ctx, scan.Concern, scan.AddKeys)
 		if err == nil {
-			scan.Deleted, err = cfg.Loader.LoadDeleted(ctx, scan.Concern, nil)
+			scan.Deleted, err = cfg.Loader.LoadDeleted(ctx, scan.Concern)
 		}
 		if err != nil {
 			cfg.Logger.Debug("cannot scan the keys of a table; retrying", "concern", scan.Concern, "error", err)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -24,7 +25,7 @@ type damagedDatabase struct {
 	mixed *atomic.Bool
 }
 
-func (d damagedDatabase) Load(_ context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+func (d damagedDatabase) LoadWithDeleted(_ context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	var errs []error
 	for _, key := range keys {
 		if strings.HasPrefix(key, "bad") {
@@ -89,7 +90,7 @@ type blockingDatabase struct {
 	release chan struct{}
 }
 
-func (d blockingDatabase) Load(ctx context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+func (d blockingDatabase) LoadWithDeleted(ctx context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	if slices.Contains(keys, "slow") {
 		d.blocked.Store(true)
 		select {

@@ -202,16 +202,16 @@ func loadError(logger *slog.Logger, concern string, instances int, err error) er
 
 // load reads instances with the Loader. It logs errors, and replaces them with redacted errors that
 // are safe to show to clients.
-func (p *Processor) load(ctx context.Context, concern string, keys []string) engine.Rows {
-	found, err := p.cfg.Loader.Load(ctx, concern, keys)
+func (p *Processor) load(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) engine.Rows {
+	found, err := p.cfg.Loader.LoadWithDeleted(ctx, concern, keys, deleted)
 	if err == nil {
-		return engine.Rows{Instances: found}
+		return engine.Rows{Instances: found, Deleted: deleted}
 	}
 	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a top-level errors.Join has per-row errors
 	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), func(err error) bool { return keyOf(err) == "" }) {
 		return engine.Rows{Err: loadError(p.cfg.Logger, concern, len(keys), err)}
 	}
-	rows := engine.Rows{Instances: found, KeyErrs: map[string]error{}}
+	rows := engine.Rows{Instances: found, Deleted: deleted, KeyErrs: map[string]error{}}
 	for _, err := range joined.Unwrap() {
 		rows.KeyErrs[keyOf(err)] = loadError(p.cfg.Logger, concern, 1, err)
 	}
@@ -243,7 +243,7 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.LoadTimeout)
 	defer cancel()
 	slices.Sort(keys)
-	rows := p.load(ctx, concern, slices.Compact(keys))
+	rows := p.load(ctx, concern, slices.Compact(keys), nil)
 	for _, m := range misses {
 		p.readMisses.Add(1)
 		if err := rows.ErrOf(m.key); err != nil {

@@ -218,7 +218,7 @@ func (d *sharedDatabase) insert(key string, m proto.Message) error {
 	return err
 }
 
-func (d *sharedDatabase) Load(_ context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+func (d *sharedDatabase) LoadWithDeleted(_ context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	found := map[string]*rkcyv1.Instance{}

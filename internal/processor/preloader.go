@@ -141,7 +141,7 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 	}
 	ctx, cancel := context.WithTimeout(ctx, pl.p.cfg.LoadTimeout)
 	defer cancel()
-	rows, err := pl.p.cfg.Loader.Load(ctx, concern, missing)
+	rows, err := pl.p.cfg.Loader.LoadWithDeleted(ctx, concern, missing, nil)
 	if err != nil && rows == nil { // unreadable rows are reported when a transaction needs them
 		return nil, err
 	}

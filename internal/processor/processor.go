@@ -31,16 +31,16 @@ type Loader interface {
 	// Require makes all later reads fail with errcode.Unavailable while the database has not reached
 	// a read epoch, as happens when it is restored from a backup. It ignores a lower epoch than before.
 	Require(readEpoch uint64)
-	// Load returns the instances that exist for keys. It should return within a bounded time. An
-	// error aborts the transactions that need the instances, and should be a *txn.Error, with
-	// errcode.Unavailable if the database cannot be reached.
+	// LoadWithDeleted returns the instances that exist for keys. Unless deleted is nil, it adds to it the last versions
+	// of the deleted instances that may have had one of the keys. It should return within a bounded time. An error
+	// aborts the transactions that need the instances, and should be a *txn.Error, with errcode.Unavailable if the
+	// database cannot be reached.
 	//
-	// If only some rows are unreadable, Load returns the other instances and the errors.Join of one
+	// If only some rows are unreadable, it returns the other instances and the errors.Join of one
 	// *txn.Error per row, each with the detail errdetail.Key.
-	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
-	// LoadDeleted returns the last versions of the deleted instances that may have had one of the keys or, if keys is
-	// nil, any key. It reports errors as Load does.
-	LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error)
+	LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error)
+	// LoadDeleted returns all the deleted versions of a Concern. It reports errors as LoadWithDeleted does.
+	LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error)
 }
 
 // Served is a Concern that a processor serves.

@@ -84,11 +84,11 @@ type emptyDatabase struct{}
 
 func (emptyDatabase) Require(uint64) {}
 
-func (emptyDatabase) LoadDeleted(context.Context, string, []string) (record.DeletedVersions, error) {
+func (emptyDatabase) LoadDeleted(context.Context, string) (record.DeletedVersions, error) {
 	return record.DeletedVersions{}, nil
 }
 
-func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
+func (emptyDatabase) LoadWithDeleted(context.Context, string, []string, record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }
 
@@ -300,7 +300,7 @@ func TestProcessorRunsTransactions(t *testing.T) {
 // unavailableDatabase fails like the PostgreSQL client when it cannot connect.
 type unavailableDatabase struct{ emptyDatabase }
 
-func (unavailableDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
+func (unavailableDatabase) LoadWithDeleted(context.Context, string, []string, record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	return nil, txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w", errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
 }
 

@@ -35,7 +35,7 @@ type memoryDatabase struct {
 
 func newMemoryDatabase() *memoryDatabase { return &memoryDatabase{rows: map[string]*rkcyv1.Instance{}} }
 
-func (db *memoryDatabase) Load(_ context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+func (db *memoryDatabase) LoadWithDeleted(_ context.Context, _ string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	if db.down.Load() {
 		return nil, txn.Errorf(errcode.Unavailable, "the database is down")
 	}
@@ -314,9 +314,9 @@ type slowLoader struct {
 	meanwhile func()
 }
 
-func (l slowLoader) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
+func (l slowLoader) LoadWithDeleted(ctx context.Context, concern string, keys []string, _ record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	defer l.meanwhile()
-	return l.memoryDatabase.Load(ctx, concern, keys)
+	return l.memoryDatabase.LoadWithDeleted(ctx, concern, keys, nil)
 }
 
 // An instance is deleted, and leaves the standby's copy again, while its row is being preloaded.

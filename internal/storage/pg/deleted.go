@@ -41,13 +41,28 @@ func queueDeleted(work *pgx.Batch, changes []batchChange) {
 }
 
 // LoadDeleted implements processor.Loader.
-func (t *Target) LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error) {
-	deleted := record.DeletedVersions{}
+func (t *Target) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
 	tbl, err := t.tableOf(concern)
-	if err != nil || tbl.mapping.Index != nil { // the versions of an index's entries start afresh
-		return deleted, err
+	if err != nil {
+		return nil, err
 	}
-	query, args := selectAllDeleted, []any{concern}
+	deleted := record.DeletedVersions{}
+	err = t.guarded(ctx, concern, func(ctx context.Context) error {
+		work := &pgx.Batch{}
+		t.queueCheck(work)
+		tbl.queueReadDeleted(work, nil, deleted)
+		return t.pool.SendBatch(ctx, work).Close()
+	})
+	return deleted, err
+}
+
+// queueReadDeleted adds the statement that reads the deleted versions for keys, or all of them if keys is nil. It adds
+// nothing if deleted is nil.
+func (t *table) queueReadDeleted(work *pgx.Batch, keys []string, deleted record.DeletedVersions) {
+	if deleted == nil || t.mapping.Index != nil { // the versions of an index's entries start afresh
+		return
+	}
+	query, args := selectAllDeleted, []any{t.mapping.Concern}
 	if keys != nil {
 		groups := make([]int32, len(keys))
 		for i, key := range keys {
@@ -55,19 +70,13 @@ func (t *Target) LoadDeleted(ctx context.Context, concern string, keys []string)
 		}
 		query, args = selectDeleted, append(args, groups)
 	}
-	err = t.guarded(ctx, concern, func(ctx context.Context) error {
-		work := &pgx.Batch{}
-		t.queueCheck(work)
-		work.Queue(query, args...).Query(func(rows pgx.Rows) error {
-			var group uint16
-			var version uint64
-			_, err := pgx.ForEachRow(rows, []any{&group, &version}, func() error {
-				deleted[record.KeyGroup(group)] = version
-				return nil
-			})
-			return err
+	work.Queue(query, args...).Query(func(rows pgx.Rows) error {
+		var group uint16
+		var version uint64
+		_, err := pgx.ForEachRow(rows, []any{&group, &version}, func() error {
+			deleted[record.KeyGroup(group)] = version
+			return nil
 		})
-		return t.pool.SendBatch(ctx, work).Close()
+		return err
 	})
-	return deleted, err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -27,6 +28,11 @@ import (
 // tables or rows do not match the mapping. If only some rows are unreadable, Load returns the other
 // instances and the errors.Join of one error per row, each with the detail errdetail.Key.
 func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	return t.LoadWithDeleted(ctx, concern, keys, nil)
+}
+
+// LoadWithDeleted implements processor.Loader.
+func (t *Target) LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	tbl, err := t.tableOf(concern)
 	if err != nil {
 		return nil, err
@@ -41,7 +47,7 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 	var found map[string]*rkcyv1.Instance
 	var unreadable []error
 	err = t.guarded(ctx, concern, func(ctx context.Context) (err error) {
-		found, unreadable, err = t.read(ctx, tbl, ask)
+		found, unreadable, err = t.read(ctx, tbl, ask, deleted)
 		return err
 	})
 	if err != nil {
@@ -159,12 +165,12 @@ type scanError struct{ error }
 
 func (e scanError) Unwrap() error { return e.error }
 
-// read returns the readable instances, and an error for each unreadable one.
-func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+// read returns the readable instances, and an error for each unreadable one. deleted is as for LoadWithDeleted.
+func (t *Target) read(ctx context.Context, tbl *table, keys []string, deleted record.DeletedVersions) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	found := map[string]*loaded{}
-	rejected, err := t.readTables(ctx, tbl, keys, found)
+	rejected, err := t.readTables(ctx, tbl, keys, found, deleted)
 	if _, ok := errors.AsType[scanError](err); ok {
-		return tbl.bisect(ctx, t, keys, err)
+		return tbl.bisect(ctx, t, keys, deleted, err)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -204,13 +210,13 @@ func (t *table) assemble(found map[string]*loaded, rejected map[string]*rkcyv1.I
 }
 
 // bisect isolates the keys whose rows caused a scanError, and reads the others.
-func (t *table) bisect(ctx context.Context, target *Target, keys []string, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+func (t *table) bisect(ctx context.Context, target *Target, keys []string, deleted record.DeletedVersions, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	out = map[string]*rkcyv1.Instance{}
 	if len(keys) == 1 {
 		return out, []error{t.errUnreadable(keys[0], cause)}, nil
 	}
 	for half := range slices.Chunk(keys, (len(keys)+1)/2) {
-		found, more, err := target.read(ctx, t, half)
+		found, more, err := target.read(ctx, t, half, deleted)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -229,7 +235,7 @@ func (t *table) errUnreadable(key string, err error) error {
 // spans several tables, it uses a snapshot, because a writer may commit between two statements.
 // Otherwise it is enough to read rejected changes first: a row read afterward is at least as
 // recent.
-func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded) (rejected map[string]*rkcyv1.Instance, err error) {
+func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded, deleted record.DeletedVersions) (rejected map[string]*rkcyv1.Instance, err error) {
 	work := &pgx.Batch{}
 	if tbl.several() {
 		work.Queue(beginRead)
@@ -243,6 +249,7 @@ func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, foun
 	args, _ := tbl.keyArgs(keys)
 	work.Queue(tbl.selectRows, args...).Query(func(rows pgx.Rows) error { return tbl.collect(rows, found) })
 	tbl.queueOthers(work, keys, found)
+	tbl.queueReadDeleted(work, keys, deleted) // after the rows, so that it sees the deletion of each missing one
 	if tbl.several() {
 		work.Queue("COMMIT")
 	}

@@ -80,7 +80,7 @@ func (b relatedRebuilder) run(ctx context.Context, copies map[string]CopyFunc) e
 // and a rejected change is passed twice.
 func (b relatedRebuilder) scan(ctx context.Context, tbl *table, fn func(keys []string, found map[string]*rkcyv1.Instance) error) error {
 	load := func(keys []string) error {
-		found, unreadable, err := b.target.read(ctx, tbl, keys)
+		found, unreadable, err := b.target.read(ctx, tbl, keys, nil)
 		if err := errors.Join(append(unreadable, err)...); err != nil {
 			return err
 		}

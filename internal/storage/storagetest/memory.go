@@ -242,11 +242,19 @@ func (m *Memory) check() error {
 }
 
 // Load returns the instances with the given keys. A rejected change supersedes the row.
-func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
+func (m *Memory) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	return m.LoadWithDeleted(ctx, concern, keys, nil)
+}
+
+// LoadWithDeleted is like Load, and adds all the deleted versions of the Concern to deleted, unless that is nil.
+func (m *Memory) LoadWithDeleted(_ context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err := m.check(); err != nil {
 		return nil, err
+	}
+	if deleted != nil {
+		maps.Copy(deleted, m.deleted[concern])
 	}
 	out := map[string]*rkcyv1.Instance{}
 	for _, k := range keys {
@@ -268,8 +276,8 @@ func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[str
 	return out, nil
 }
 
-// LoadDeleted returns the last versions of a Concern's deleted instances, whatever their keys.
-func (m *Memory) LoadDeleted(_ context.Context, concern string, _ []string) (record.DeletedVersions, error) {
+// LoadDeleted returns the last versions of a Concern's deleted instances.
+func (m *Memory) LoadDeleted(_ context.Context, concern string) (record.DeletedVersions, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.deleted[concern]), m.check()

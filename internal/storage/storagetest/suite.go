@@ -24,7 +24,8 @@ import (
 type Target interface {
 	storage.Target
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
-	LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error)
+	LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error)
+	LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error)
 	Bind(log storage.Log)
 	Require(readEpoch uint64)
 }
@@ -142,11 +143,13 @@ func (s *suite) deletedVersions() {
 	s.apply(First, deletion("a", 7), deletion("b", 2))
 	s.apply(First, deletion("a", 5), deletion("b", 3)) // as for another key of the same group
 	s.apply(Second, deletion("c", 9))
-	for _, keys := range [][]string{nil, {"a", "b", "c"}} {
-		got, err := s.target.LoadDeleted(s.Context(), First, keys)
-		if want := (record.DeletedVersions{record.GroupOf("a"): 7, record.GroupOf("b"): 3}); err != nil || !maps.Equal(got, want) {
-			s.Errorf("LoadDeleted(%q) = %v, %v; want %v", keys, got, err, want)
-		}
+	want := record.DeletedVersions{record.GroupOf("a"): 7, record.GroupOf("b"): 3}
+	if got, err := s.target.LoadDeleted(s.Context(), First); err != nil || !maps.Equal(got, want) {
+		s.Errorf("LoadDeleted = %v, %v; want %v", got, err, want)
+	}
+	got := record.DeletedVersions{}
+	if _, err := s.target.LoadWithDeleted(s.Context(), First, []string{"a", "b", "c"}, got); err != nil || !maps.Equal(got, want) {
+		s.Errorf("LoadWithDeleted has read %v, %v; want %v", got, err, want)
 	}
 }
 

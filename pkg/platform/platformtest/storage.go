@@ -113,20 +113,25 @@ func (o outage) Read(ctx context.Context, complete bool, fn func(postgres.Tx) er
 	return o.Target.Read(ctx, complete, fn)
 }
 
-// Load implements processor.Loader.
+// Load implements node.Target.
 func (o outage) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	return o.LoadWithDeleted(ctx, concern, keys, nil)
+}
+
+// LoadWithDeleted implements processor.Loader.
+func (o outage) LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
-	return o.Target.Load(ctx, concern, keys)
+	return o.Target.LoadWithDeleted(ctx, concern, keys, deleted)
 }
 
 // LoadDeleted implements processor.Loader.
-func (o outage) LoadDeleted(ctx context.Context, concern string, keys []string) (record.DeletedVersions, error) {
+func (o outage) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
-	return o.Target.LoadDeleted(ctx, concern, keys)
+	return o.Target.LoadDeleted(ctx, concern)
 }
 
 // LoadKeys implements processor.KeyLoader.

@@ -15,12 +15,12 @@ type emptyDatabase struct{}
 // epoch. This workload runs no storage worker, so the database never advances and Require does nothing.
 func (emptyDatabase) Require(uint64) {}
 
-func (emptyDatabase) LoadDeleted(context.Context, string, []string) (record.DeletedVersions, error) {
+func (emptyDatabase) LoadDeleted(context.Context, string) (record.DeletedVersions, error) {
 	return record.DeletedVersions{}, nil
 }
 
-// Load implements processor.Loader.
-func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
+// LoadWithDeleted implements processor.Loader.
+func (emptyDatabase) LoadWithDeleted(context.Context, string, []string, record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }
 
