@@ -38,8 +38,8 @@ func newTable(m storage.Mapping) *table {
 	for _, c := range m.Children {
 		t.children = append(t.children, newChildTable(c))
 	}
-	var selected, names, params, values, set, key, selectedKey []string
-	for i, c := range written(m) {
+	var selected, set, key, selectedKey []string
+	for _, c := range written(m) {
 		name := quote(c.Name)
 		if c.Key {
 			key, selectedKey = append(key, name), append(selectedKey, readAs(c, name))
@@ -49,11 +49,8 @@ func newTable(m storage.Mapping) *table {
 		if c.Name != storage.TimeColumn {
 			selected = append(selected, readAs(c, name))
 		}
-		names = append(names, name)
-		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
-		values = append(values, writeAs(c, "u."+name))
 	}
-	list, table := strings.Join(names, ", "), nameOf(m)
+	in, table := inputOf(written(m)), nameOf(m)
 	overriding, onConflict := "", "NOTHING"
 	if m.Existing {
 		overriding = "OVERRIDING SYSTEM VALUE " // insert the instance's key even into an identity column
@@ -69,7 +66,7 @@ func newTable(m storage.Mapping) *table {
 	where := t.where(1)
 	t.selected = strings.Join(selected, ", ")
 	t.selectRows = fmt.Sprintf("SELECT %s FROM %s WHERE %s", t.selected, table, where)
-	t.insertRows = fmt.Sprintf("INSERT INTO %s (%s) %sSELECT %s FROM unnest(%s) AS u(%s)", table, list, overriding, strings.Join(values, ", "), strings.Join(params, ", "), list)
+	t.insertRows = fmt.Sprintf("INSERT INTO %s (%s) %sSELECT %s FROM %s", table, in.names, overriding, in.values, in.from)
 	t.upsertRows = fmt.Sprintf("%s ON CONFLICT (%s) DO %s", t.insertRows, strings.Join(key, ", "), onConflict)
 	t.mergeRows = mergeStatement(table, written(m), columnNames(m.KeyColumns()), overriding, false)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s", table, where)
@@ -77,11 +74,30 @@ func newTable(m storage.Mapping) *table {
 	// estimating the selectivity of every key.
 	t.selectKeys = fmt.Sprintf("SELECT %s FROM %s WHERE %s", strings.Join(selectedKey, ", "), table,
 		strings.Replace(where, "ANY($1::text[])", "ANY((SELECT $1::text[])::text[])", 1))
-	t.copyRows = copyStatement(table, list)
+	t.copyRows = copyStatement(table, in.names)
 	if m.InsertOnly {
 		t.makeInsertOnly()
 	}
 	return t
+}
+
+// input holds the SQL fragments with which a statement reads its new rows from one array parameter per column.
+type input struct {
+	// names lists the columns, and values the expressions that yield them.
+	names, values string
+	// from is the FROM item, whose alias is u.
+	from string
+}
+
+func inputOf(columns []storage.Column) input {
+	var names, values, params []string
+	for i, c := range columns {
+		name := quote(c.Name)
+		names, values = append(names, name), append(values, writeAs(c, "u."+name))
+		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
+	}
+	list := strings.Join(names, ", ")
+	return input{list, strings.Join(values, ", "), fmt.Sprintf("unnest(%s) AS u(%s)", strings.Join(params, ", "), list)}
 }
 
 // where returns the condition that matches the keys passed by keyArgs. first is the number of their

@@ -24,20 +24,17 @@ type childTable struct {
 
 func newChildTable(c storage.ChildTable) *childTable {
 	t := &childTable{child: c, key: c.KeyIndex(), rowKey: c.RowKeyIndex()}
-	var selected, names, params, values, set, have, want []string
+	var selected, set, have, want []string
 	for i, col := range c.Columns {
 		name := quote(col.Name)
 		selected = append(selected, readAs(col, name))
-		names = append(names, name)
-		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(col).sql))
-		values = append(values, writeAs(col, "u."+name))
 		if i != t.key && i != t.rowKey {
 			set = append(set, name+" = EXCLUDED."+name)
 			have = append(have, exactly(col, "c."+name))
 			want = append(want, exactly(col, "EXCLUDED."+name))
 		}
 	}
-	list := strings.Join(names, ", ")
+	in := inputOf(c.Columns)
 	key := quote(c.Columns[t.key].Name)
 	primary, order := key, key
 	ask, pair, same := "$2::text[]", key, "u."+key+" = c."+key
@@ -60,10 +57,10 @@ func newChildTable(c storage.ChildTable) *childTable {
 	}
 	name := quote(c.Table)
 	t.selectRows = fmt.Sprintf("SELECT %s FROM %s WHERE %s = ANY($1::text[]) ORDER BY %s", strings.Join(selected, ", "), name, key, order)
-	t.upsertRows = fmt.Sprintf("INSERT INTO %s AS c (%s) SELECT %s FROM unnest(%s) AS u(%s) ON CONFLICT (%s) DO %s",
-		name, list, strings.Join(values, ", "), strings.Join(params, ", "), list, primary, onConflict)
+	t.upsertRows = fmt.Sprintf("INSERT INTO %s AS c (%s) SELECT %s FROM %s ON CONFLICT (%s) DO %s",
+		name, in.names, in.values, in.from, primary, onConflict)
 	t.mergeRows = mergeStatement(name, c.Columns, []string{c.Columns[t.key].Name, c.RowKey}, "", true)
-	t.copyRows = copyStatement(name, list)
+	t.copyRows = copyStatement(name, in.names)
 	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s = ANY($1::text[])", name, key)
 	t.deleteOthers = fmt.Sprintf("DELETE FROM %s AS c WHERE c.%s = ANY($1::text[]) AND NOT EXISTS (SELECT FROM unnest(%s) AS u(%s) WHERE %s)",
 		name, key, ask, pair, same)

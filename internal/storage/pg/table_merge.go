@@ -56,12 +56,10 @@ func findMerged(ctx context.Context, db querier, tables map[string]*table) error
 // mergeStatement returns a MERGE that writes rows to a table. Like an upsert, it takes one array per column. If onlyChanged
 // is true, it leaves the rows alone that already have the values.
 func mergeStatement(table string, columns []storage.Column, key []string, overriding string, onlyChanged bool) string {
-	var names, params, values, same, set, have, want []string
-	for i, c := range columns {
+	var same, set, have, want []string
+	for _, c := range columns {
 		name := quote(c.Name)
 		value := writeAs(c, "u."+name)
-		names, values = append(names, name), append(values, value)
-		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
 		switch {
 		case slices.Contains(key, c.Name):
 			same = append(same, "p."+name+" = "+value)
@@ -76,6 +74,7 @@ func mergeStatement(table string, columns []storage.Column, key []string, overri
 	if len(set) > 0 && onlyChanged {
 		matched = fmt.Sprintf("AND ROW(%s) IS DISTINCT FROM ROW(%s) %s", strings.Join(have, ", "), strings.Join(want, ", "), matched)
 	}
-	return fmt.Sprintf("MERGE INTO %s AS p USING unnest(%s) AS u(%[3]s) ON %s WHEN MATCHED %s WHEN NOT MATCHED THEN INSERT (%[3]s) %[6]sVALUES (%s)",
-		table, strings.Join(params, ", "), strings.Join(names, ", "), strings.Join(same, " AND "), matched, overriding, strings.Join(values, ", "))
+	in := inputOf(columns)
+	return fmt.Sprintf("MERGE INTO %s AS p USING %s ON %s WHEN MATCHED %s WHEN NOT MATCHED THEN INSERT (%s) %sVALUES (%s)",
+		table, in.from, strings.Join(same, " AND "), matched, in.names, overriding, in.values)
 }
