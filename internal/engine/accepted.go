@@ -23,12 +23,12 @@ func (env *environment) retryTime(n uint32) int64 {
 	return env.nowMs + min(retryPauseMs*int64(n), maxRetryPauseMs)
 }
 
-// rejectOrRetry rejects a visit for a transient reason: the database is down, memory is full, or
+// failTransient rejects a visit for a transient reason: the database is down, memory is full, or
 // the deadline has passed. Accepted work is retried instead: the transaction releases its locks and
 // restarts or, if it is a saga whose earlier steps have committed, repeats only the current step.
-func (x *executor) rejectOrRetry(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+func (x *executor) failTransient(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if !protocol.IsAccepted(v) || protocol.Undoing(v) || !protocol.MayRunAgain(err.ToProto()) {
-		x.sagas.retryOrReject(p, v, err)
+		x.sagas.failPersistent(p, v, err)
 		return
 	}
 	p.touched = true

@@ -51,7 +51,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	case p.cancels.applies(v, env.nowMs):
 		x.reject(p, v, errCancelled(v))
 	case protocol.DeadlineMs(v) < env.nowMs:
-		x.rejectOrRetry(p, v, errDeadline(v))
+		x.failTransient(p, v, errDeadline(v))
 	case mayWrite && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
 	case x.loads.awaitInstances(p, v):
@@ -77,7 +77,7 @@ func deletesUnflushed(p *partition, v *rkcyv1.Visit) bool {
 // shed rejects a visit because a memory limit is reached.
 func (x *executor) shed(p *partition, v *rkcyv1.Visit, format string, args ...any) {
 	x.env.stats.Shed++
-	x.rejectOrRetry(p, v, txn.Errorf(errcode.ResourceExhausted, format, args...))
+	x.failTransient(p, v, txn.Errorf(errcode.ResourceExhausted, format, args...))
 }
 
 // requestLock applies wait-die to a visit.
@@ -147,7 +147,7 @@ func (x *executor) wake(p *partition, s *locktable.Slot) {
 		case w.Placeholder:
 			x.start(p, v)
 		case protocol.DeadlineMs(v) < x.env.nowMs:
-			x.rejectOrRetry(p, v, errDeadline(v))
+			x.failTransient(p, v, errDeadline(v))
 		case accessChanged(p, w):
 			x.admit(p, v)
 		default:
@@ -174,7 +174,7 @@ func (x *executor) expireWaiters(p *partition) {
 		if w.Err != nil {
 			x.rejectInvalid(p, w.Visit, w.Err)
 		} else {
-			x.rejectOrRetry(p, w.Visit, errDeadline(w.Visit))
+			x.failTransient(p, w.Visit, errDeadline(w.Visit))
 		}
 		x.env.stats.Expired++
 		x.scheduleWake(p, s)

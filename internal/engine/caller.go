@@ -45,7 +45,7 @@ func (c *caller) begin(p *partition, v *rkcyv1.Visit) {
 	}
 	_, key := protocol.Instance(v)
 	if err := c.loader.errOf(p, key); err != nil && p.instances.Peek(key) == nil && !protocol.Undoing(v) {
-		c.executor.rejectOrRetry(p, v, errNotLoaded(v, err))
+		c.executor.failTransient(p, v, errNotLoaded(v, err))
 		return
 	}
 	accept(v, c.env.nowMs)
@@ -89,7 +89,7 @@ func (c *caller) try(p *partition, t *timers.Timer) {
 		}
 		c.end(p, t)
 		c.recordUncertain(t, nil)
-		c.executor.sagas.retryOrReject(p, v, err)
+		c.executor.sagas.failPersistent(p, v, err)
 		return
 	}
 	set := p.concern.Commands

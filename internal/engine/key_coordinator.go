@@ -172,6 +172,11 @@ func runningRecord(v *rkcyv1.Visit) *rkcyv1.IdempotencyRecord {
 	}
 }
 
+// isAwaited returns idempotency.IsAwaited(runningRecord(v)), without building the record.
+func isAwaited(v *rkcyv1.Visit) bool {
+	return !protocol.IsAccepted(v) && v.GetTxn().GetMode() != rkcyv1.Mode_MODE_SAGA
+}
+
 // repeat handles a request whose idempotency key already has the record rec. A retry receives the stored
 // response, or waits for the original transaction to end. A different request that reuses the key is rejected.
 func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.IdempotencyRecord) {
@@ -292,7 +297,7 @@ func outcomeRecord(key string, r *rkcyv1.Response) *rkcyv1.ProcessRecord {
 // has held the outcome meanwhile.
 func (k *keyCoordinator) receive(p *partition, o *rkcyv1.Outcome) bool {
 	r := o.GetResponse()
-	pending := isPendingOutcome(p.keys.running.Of(o.GetKey(), r.GetTxnId()), r)
+	pending := isPendingOutcome(idempotency.IsAwaited(p.keys.running.Of(o.GetKey(), r.GetTxnId())), r)
 	done := k.complete(p, o.GetKey(), r)
 	if done && pending {
 		k.out.endPending(p, r.GetTxnId())

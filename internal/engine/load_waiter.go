@@ -321,7 +321,7 @@ func (lw *loadWaiters) expire(p *partition) {
 			lw.executor.keys.respondError(v, txn.Errorf(errcode.Unavailable, "the deadline passed before the database had been searched for idempotency key %q; retry with the same key",
 				v.GetTxn().GetIdempotency().GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 		} else {
-			lw.executor.rejectOrRetry(p, v, errDeadline(v))
+			lw.executor.failTransient(p, v, errDeadline(v))
 		}
 	}
 }

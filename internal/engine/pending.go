@@ -3,7 +3,6 @@ package engine
 import (
 	"encoding/binary"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
@@ -44,10 +43,10 @@ func (o *output) savePending(p *partition, next *rkcyv1.SuspendedVisit) {
 }
 
 // isPendingOutcome reports whether a Pending record must hold the response r while that is sent to the coordinator
-// partition, whose running record is rec or nil. Cuts do not wait for such a response, so a cut could otherwise have the
-// changes of a transaction, but no trace of its idempotency key.
-func isPendingOutcome(rec *rkcyv1.IdempotencyRecord, r *rkcyv1.Response) bool {
-	return !idempotency.IsAwaited(rec) && !protocol.MayRunAgain(r.GetError()) && !isStuck(r)
+// partition. If cuts do not wait for the response (see idempotency.IsAwaited), a cut could otherwise have the changes
+// of a transaction, but no trace of its idempotency key.
+func isPendingOutcome(awaited bool, r *rkcyv1.Response) bool {
+	return !awaited && !protocol.MayRunAgain(r.GetError()) && !isStuck(r)
 }
 
 // saveOutcome writes the Pending record of a transaction that has ended. The coordinator partition of its idempotency

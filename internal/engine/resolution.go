@@ -35,7 +35,7 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool, viaLog ...record.TopicP
 func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	p.touched = true
 	switch sent := x.respond(v, r); {
-	case sent && isPendingOutcome(runningRecord(v), r) && !x.env.cfg.outcomesOff:
+	case sent && isPendingOutcome(isAwaited(v), r) && !x.env.cfg.outcomesOff:
 		x.out.saveOutcome(p, v, r)
 	case v.GetTxn().GetPending():
 		x.out.endPending(p, v.GetTxn().GetId())
@@ -127,5 +127,5 @@ func (x *executor) rejectUnroutable(p *partition, v *rkcyv1.Visit, err *txn.Erro
 		x.forward(p, next)
 		return
 	}
-	x.sagas.retryOrReject(p, v, err)
+	x.sagas.failPersistent(p, v, err)
 }

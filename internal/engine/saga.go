@@ -218,9 +218,9 @@ func (d *sagaDriver) markStuck(p *partition, v *rkcyv1.Visit, cause *txn.Error) 
 	d.executor.respond(v, protocol.Stuck(v, cause))
 }
 
-// retryOrReject handles a failure of the platform that is unlikely to end soon, such as an unreadable row. That is no
+// failPersistent handles a failure of the platform that is unlikely to end soon, such as an unreadable row. That is no
 // reason to undo a saga with effects, which tries again and is then stuck. Any other transaction is rejected.
-func (d *sagaDriver) retryOrReject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+func (d *sagaDriver) failPersistent(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if !protocol.HasEffects(v) {
 		d.executor.reject(p, v, err)
 		return

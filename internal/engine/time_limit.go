@@ -58,7 +58,7 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 func (r *run) rejectInterrupted() {
 	x, p, v := r.x, r.p, r.v
 	if r.interrupted == missedDeadline {
-		x.rejectOrRetry(p, v, errDeadline(v))
+		x.failTransient(p, v, errDeadline(v))
 		return
 	}
 	name := r.unit.GetFunction()

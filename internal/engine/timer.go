@@ -30,7 +30,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 		if startMs > env.nowMs {
 			x.reject(p, v, err)
 		} else { // the transaction is already due, and waits only because of the backlog after an outage
-			x.rejectOrRetry(p, v, err)
+			x.failTransient(p, v, err)
 		}
 	default:
 		x.out.suspend(p, &timers.Timer{Visit: v, DueMs: max(startMs, v.GetTxn().GetSubmitTimeMs())})

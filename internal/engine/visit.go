@@ -48,10 +48,10 @@ func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 func (x *executor) rejectUnloaded(p *partition, v *rkcyv1.Visit) {
 	_, key := protocol.Instance(v)
 	if err := x.loader.errOf(p, key); err != nil {
-		x.rejectOrRetry(p, v, errNotLoaded(v, err))
+		x.failTransient(p, v, errNotLoaded(v, err))
 		return
 	}
-	x.sagas.retryOrReject(p, v, txn.Errorf(errcode.Internal,
+	x.sagas.failPersistent(p, v, txn.Errorf(errcode.Internal,
 		"%s %q was not loaded from the database before its step ran; this is a bug, please report it", p.concern.Name(), key))
 }
 
@@ -105,7 +105,7 @@ func (x *executor) rejectUnlessOutdated(p *partition, v *rkcyv1.Visit, err *txn.
 	name := v.GetTxn().GetCall().GetFunction()
 	switch {
 	case err.Code == errcode.DataLoss:
-		x.sagas.retryOrReject(p, v, err)
+		x.sagas.failPersistent(p, v, err)
 	case err.Code != errcode.Unimplemented, name == "", name == function.ListName, name == function.SagaListName, x.env.cfg.StrictReplay:
 		x.reject(p, v, err)
 	case protocol.HasEffects(v):
@@ -121,7 +121,7 @@ func (x *executor) awaitUpgrade(p *partition, v *rkcyv1.Visit, err *txn.Error, t
 	switch {
 	case !protocol.IsAccepted(v):
 	case tries < maxUpgradeTries && !x.env.cfg.StrictReplay:
-		x.rejectOrRetry(p, v, txn.Errorf(errcode.Aborted, "%s", err.Message))
+		x.failTransient(p, v, txn.Errorf(errcode.Aborted, "%s", err.Message))
 		return
 	default:
 		x.out.deadLetterStep(p, v, v.GetTxn().GetCall(), err.Message)
