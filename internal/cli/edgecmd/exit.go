@@ -7,12 +7,12 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 )
 
 // Exit codes of a program that runs these commands.
@@ -50,10 +50,8 @@ func exitCode(s *status.Status) int {
 	case codes.Unavailable, codes.DeadlineExceeded:
 		return ExitUnavailable
 	case codes.ResourceExhausted:
-		for _, d := range s.Details() {
-			if _, ok := d.(*errdetails.RetryInfo); ok {
-				return ExitUnavailable
-			}
+		if _, retry := outcome.RetryDelay(s); retry {
+			return ExitUnavailable
 		}
 		return ExitRefused
 	case codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition, codes.Aborted, codes.OutOfRange,
@@ -87,17 +85,12 @@ func (e *statusError) Error() string {
 		message = printable(message)
 	}
 	_, _ = terminal.Fprintf(&b, "%s: %s", name, message)
-	for _, d := range e.status.Details() {
-		info, ok := d.(*errdetails.ErrorInfo)
-		if !ok {
-			continue
-		}
-		if r := info.GetReason(); r != "" && r != name {
-			_, _ = terminal.Fprintf(&b, "\n  reason: %s", printable(r))
-		}
-		for _, k := range slices.Sorted(maps.Keys(info.GetMetadata())) {
-			_, _ = terminal.Fprintf(&b, "\n  %s: %s", printable(k), printable(info.GetMetadata()[k]))
-		}
+	info := outcome.Info(e.status)
+	if r := info.GetReason(); r != "" && r != name {
+		_, _ = terminal.Fprintf(&b, "\n  reason: %s", printable(r))
+	}
+	for _, k := range slices.Sorted(maps.Keys(info.GetMetadata())) {
+		_, _ = terminal.Fprintf(&b, "\n  %s: %s", printable(k), printable(info.GetMetadata()[k]))
 	}
 	if e.hint != "" {
 		b.WriteString("\n" + e.hint)
@@ -109,15 +102,10 @@ func (e *statusError) Error() string {
 // returns as an error.
 func planOf(err error) (string, bool) {
 	e, ok := errors.AsType[*statusError](err)
-	if !ok {
+	if !ok || outcome.Info(e.status).GetReason() != "EXPLAINED" {
 		return "", false
 	}
-	for _, d := range e.status.Details() {
-		if info, ok := d.(*errdetails.ErrorInfo); ok && info.GetReason() == "EXPLAINED" {
-			return terminal.Lines(e.status.Message()), true
-		}
-	}
-	return "", false
+	return terminal.Lines(e.status.Message()), true
 }
 
 // codeName returns the name of a code as it appears in the documentation and in JSON errors, e.g.
