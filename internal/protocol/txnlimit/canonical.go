@@ -6,6 +6,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 )
 
 const (
@@ -55,18 +57,8 @@ var anyTypes sync.Map // protoreflect.MessageDescriptor to bool
 func mayContainAny(d protoreflect.MessageDescriptor) bool {
 	known, ok := anyTypes.Load(d)
 	if !ok {
-		known = reachesAny(d, map[protoreflect.MessageDescriptor]bool{})
+		known = d.FullName() == anyName || protowalk.HasField(d, protowalk.IsAny)
 		anyTypes.Store(d, known)
 	}
 	return known.(bool) //nolint:forcetypeassert // the map holds no other type
-}
-
-func reachesAny(d protoreflect.MessageDescriptor, seen map[protoreflect.MessageDescriptor]bool) bool {
-	seen[d] = true
-	for _, fd := range nestedOf(d) {
-		if !seen[fd.Message()] && reachesAny(fd.Message(), seen) {
-			return true
-		}
-	}
-	return d.FullName() == anyName
 }

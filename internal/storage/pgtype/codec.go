@@ -63,7 +63,7 @@ func (c *Codec) plan() {
 	c.planned, c.doubtful = make([]plannedField, len(c.fields)), make([]bool, len(c.fields))
 	for i, fd := range c.fields {
 		if c.described[i] == nil && Type(fd) == JSONB {
-			c.doubtful[i] = doubtfulField(fd, map[protoreflect.FullName]bool{})
+			c.doubtful[i] = doubtfulField(fd)
 			if f, ok := known.field(fd); ok {
 				c.planned[i] = f
 			}

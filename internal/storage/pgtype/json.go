@@ -10,6 +10,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 )
 
 const (
@@ -92,25 +94,13 @@ func takenName(fd protoreflect.FieldDescriptor) bool {
 
 // doubtfulField reports whether a field may fail to round-trip through protojson. This is the case if it or a nested
 // field has a name collision (see takenName), or is a NullValue, whose numbers all become null. It is also the case for
-// a message with extensions, and for an Any, which may contain anything. seen holds the types already visited.
-func doubtfulField(fd protoreflect.FieldDescriptor, seen map[protoreflect.FullName]bool) bool {
-	if takenName(fd) || fd.Enum() != nil && fd.Enum().FullName() == "google.protobuf.NullValue" {
-		return true
+// a message with extensions, and for an Any, which may contain anything.
+func doubtfulField(fd protoreflect.FieldDescriptor) bool {
+	doubtful := func(fd protoreflect.FieldDescriptor) bool {
+		return takenName(fd) || fd.Enum() != nil && fd.Enum().FullName() == "google.protobuf.NullValue" ||
+			protowalk.IsAny(fd) || fd.Message() != nil && fd.Message().ExtensionRanges().Len() > 0
 	}
-	m := fd.Message()
-	if m == nil || seen[m.FullName()] {
-		return false
-	}
-	seen[m.FullName()] = true
-	if m.FullName() == "google.protobuf.Any" || m.ExtensionRanges().Len() > 0 {
-		return true
-	}
-	for i := range m.Fields().Len() {
-		if doubtfulField(m.Fields().Get(i), seen) {
-			return true
-		}
-	}
-	return false
+	return doubtful(fd) || protowalk.HasField(fd.Message(), doubtful)
 }
 
 // storable reports whether PostgreSQL preserves the value of a JSON text, and the text cannot be

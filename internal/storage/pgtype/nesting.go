@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -17,26 +18,13 @@ const maxNesting = 100
 
 // nestingFields returns the fields of a message whose types allow any depth.
 func nestingFields(desc protoreflect.MessageDescriptor) (fields []protoreflect.FieldDescriptor) {
-	bounded := map[protoreflect.FullName]bool{} // false for the types that are being visited, and for unbounded ones
-	var isBounded func(m protoreflect.MessageDescriptor) bool
-	isBounded = func(m protoreflect.MessageDescriptor) bool {
-		if m == nil {
-			return true
-		}
-		if known, seen := bounded[m.FullName()]; seen {
-			return known
-		}
-		bounded[m.FullName()] = false
-		for i := range m.Fields().Len() {
-			if !isBounded(m.Fields().Get(i).Message()) {
-				return false
-			}
-		}
-		bounded[m.FullName()] = m.FullName() != "google.protobuf.Any"
-		return bounded[m.FullName()]
+	unbounded := func(fd protoreflect.FieldDescriptor) bool { // an Any, or a field that contains itself
+		return protowalk.IsAny(fd) || protowalk.HasField(fd.Message(), func(inner protoreflect.FieldDescriptor) bool {
+			return inner.FullName() == fd.FullName()
+		})
 	}
 	for i := range desc.Fields().Len() {
-		if fd := desc.Fields().Get(i); !isBounded(fd.Message()) {
+		if fd := desc.Fields().Get(i); unbounded(fd) || protowalk.HasField(fd.Message(), unbounded) {
 			fields = append(fields, fd)
 		}
 	}
