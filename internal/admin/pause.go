@@ -184,7 +184,7 @@ func (s *Service) failingChanges(ctx context.Context, name string) (out []*admin
 		if topology.ChangeHandlerOf(c, name) == nil {
 			continue
 		}
-		at, err := brokers.GroupPositions(ctx, names.HandlerGroup(c.GetName(), name), partitionsOf(names.StorageTopic(c.GetName()), c.GetPartitions()))
+		at, err := brokers.GroupPositions(ctx, names.HandlerGroup(c.GetName(), name), record.Partitions(names.StorageTopic(c.GetName()), c.GetPartitions()))
 		if err != nil {
 			return nil, kafkalog.Unavailable(err)
 		}

@@ -226,12 +226,12 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 	var all, state []record.TopicPartition
 	for _, c := range l.service.Router.Config().GetConcerns() {
 		if topic := names.ProcessTopic(c.GetName()); l.usable(topic, c.GetPartitions()) {
-			of[names.ProcessGroup()] = append(of[names.ProcessGroup()], partitionsOf(topic, c.GetPartitions())...)
+			of[names.ProcessGroup()] = append(of[names.ProcessGroup()], record.Partitions(topic, c.GetPartitions())...)
 		}
 		if topic := names.StateTopic(c.GetName()); l.usable(topic, c.GetPartitions()) {
-			state = append(state, partitionsOf(topic, c.GetPartitions())...)
+			state = append(state, record.Partitions(topic, c.GetPartitions())...)
 		}
-		storage := partitionsOf(names.StorageTopic(c.GetName()), c.GetPartitions())
+		storage := record.Partitions(names.StorageTopic(c.GetName()), c.GetPartitions())
 		usable := l.usable(names.StorageTopic(c.GetName()), c.GetPartitions())
 		readers := topology.Readers(l.service.Router.Config(), c)
 		for _, t := range readers {
@@ -252,7 +252,7 @@ func (l *statusCollector) measure(ctx context.Context, databases []databaseState
 		group := names.SourceGroup(c.GetName())
 		groups = append(groups, group)
 		if n := l.topics[c.GetTopic()]; n > 0 {
-			of[group] = partitionsOf(c.GetTopic(), int32(n))                                                      //nolint:gosec // the count is too small to overflow
+			of[group] = record.Partitions(c.GetTopic(), int32(n))                                                 //nolint:gosec // the count is too small to overflow
 			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() }) // another source may read the same topic
 			all = append(all, of[group]...)
 		}
@@ -341,14 +341,6 @@ func (l *statusCollector) close() {
 	reader.Wait()
 }
 
-func partitionsOf(topic string, n int32) []record.TopicPartition {
-	tps := make([]record.TopicPartition, n)
-	for p := range n {
-		tps[p] = record.TopicPartition{Topic: topic, Partition: p}
-	}
-	return tps
-}
-
 // lag returns the number of records that a group has yet to process. Above countLimit it returns an
 // estimate, from sequence numbers if possible and otherwise from offsets.
 func (l *statusCollector) lag(group string, tp record.TopicPartition) (n int64, exact bool) {
@@ -426,7 +418,7 @@ func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners
 	if !l.usable(topic, n) {
 		return
 	}
-	tps := partitionsOf(topic, n)
+	tps := record.Partitions(topic, n)
 	committed, low, end := l.positions.committed[names.ProcessGroup()], l.positions.low, l.positions.end
 	var orphans []int32
 	for _, tp := range tps {
@@ -467,7 +459,7 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 			"fix the error; "+l.service.command("skip "+target+" ID")+" skips a change that can never succeed"))
 	}
 	if l.usable(topic, n) {
-		for _, tp := range partitionsOf(topic, n) {
+		for _, tp := range record.Partitions(topic, n) {
 			lag, exact := l.lag(group, tp)
 			out.Lag += lag
 			out.Exact = out.GetExact() && exact
