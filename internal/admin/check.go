@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -28,20 +27,9 @@ const (
 	maxRate     = 1000
 	// maxDeadline is the longest timeout of a redriven transaction.
 	maxDeadline = 10 * time.Minute
-	// activityAge is how far back an activity watch can start. Responses are retained at least this
-	// long.
-	activityAge = time.Hour
 	// MaxReason is the maximum length of a reason in the audit log, in bytes.
 	MaxReason = 1000
 )
-
-// States returns the states that a transaction can have in an activity list.
-func States() []string {
-	return []string{
-		txnlog.StateRunning, txnlog.StateWaiting, txnlog.StateDelayed, txnlog.StateSleeping, txnlog.StateAwaiting, txnlog.StateCalling,
-		txnlog.StateStuck, txnlog.StateCommitted, txnlog.StateAborted,
-	}
-}
 
 // recordKinds lists the kinds of topics that can be watched, and purgeKinds the kinds that can be
 // purged.
@@ -58,13 +46,9 @@ func Values(in proto.Message, field string) []string {
 		if field == "states" {
 			return waitingStates()
 		}
-	case *adminv1.SearchTransactionsRequest:
+	case *adminv1.SearchTransactionsRequest, *adminv1.FollowTransactionsRequest:
 		if field == "states" {
 			return endedStates
-		}
-	case *adminv1.WatchActivityRequest:
-		if field == "states" {
-			return States()
 		}
 	case *adminv1.WatchRecordsRequest:
 		if field == "kinds" {
@@ -110,14 +94,8 @@ func Check(in proto.Message) error {
 		return firstError(notNegative("partition", int64(in.GetPartition())), notNegative("offset", in.GetOffset()), within("count", int64(in.GetCount()), maxBulk))
 	case *adminv1.WatchRecordsRequest:
 		return firstError(checkOnce(in.GetOnce(), in.GetSinceMs() > 0 || in.GetTxnId() != ""), oneOf("kinds", in.GetKinds(), recordKinds...), transactionID("txn_id", in.GetTxnId()))
-	case *adminv1.WatchActivityRequest:
-		if in.GetSinceMs() > 0 && time.Since(time.UnixMilli(in.GetSinceMs())) > activityAge+time.Minute {
-			return invalid("since_ms", "must be at most %v ago; use a search for older transactions", activityAge)
-		}
-		return firstError(checkOnce(in.GetOnce(), in.GetSinceMs() > 0), oneOf("states", in.GetStates(), States()...), notNegative("count", int64(in.GetCount())))
-	case *adminv1.ListActivityRequest:
-		return firstError(oneOf("states", in.GetStates(), States()...), notNegative("older_than_ms", in.GetOlderThanMs()), notNegative("newer_than_ms", in.GetNewerThanMs()),
-			notNegative("skip", int64(in.GetSkip())), transactionID("not_after", in.GetNotAfter()))
+	case *adminv1.FollowTransactionsRequest:
+		return firstError(oneOf("states", in.GetStates(), endedStates...), notNegative("count", int64(in.GetCount())))
 	case *adminv1.TraceTransactionRequest:
 		return transactionID("id", cmp.Or(in.GetId(), "none"))
 	case *adminv1.GetDeadLetterRequest:

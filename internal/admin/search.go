@@ -183,9 +183,7 @@ func endedActivity(e history.Ended) *adminv1.Activity {
 		Function: cmp.Or(e.Txn.GetCall().GetFunction(), e.Answer.GetFunction()), Saga: protocol.IsSaga(e.Txn), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(),
 		StepCount: int32(len(calls)), //nolint:gosec // the count is too small to overflow
 	}
-	if original, err := protocol.IDFromBytes(e.Answer.GetOriginalTxnId()); err == nil {
-		a.OriginalTxnId = original.String()
-	}
+	a.OriginalTxnId = originalOf(e.Answer)
 	for _, s := range calls[:min(len(calls), maxSteps)] {
 		a.Steps = append(a.Steps, &adminv1.ActivityStep{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand()})
 	}

@@ -73,7 +73,7 @@ func Summary(t *adminv1.TransactionTrace) string {
 		}
 		return what + " took effect on " + count(countWritten(t), "instance") + "."
 	case txnlog.StateUnknown:
-		return what + ": the outcome is no longer known."
+		return what + ": the outcome is not known. It has expired, or the transaction is in transit."
 	case txnlog.StateAborted:
 		return what + describeFailure(t)
 	case txnlog.StateStuck:

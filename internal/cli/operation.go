@@ -61,7 +61,7 @@ type operation struct {
 // descriptor returns the descriptor of the operation's method.
 func (o *operation) descriptor() protoreflect.MethodDescriptor {
 	service, method, _ := strings.Cut(o.method, ".")
-	for _, file := range []protoreflect.FileDescriptor{adminv1.File_rkcy_admin_v1_admin_proto, adminv1.File_rkcy_admin_v1_platform_proto, adminv1.File_rkcy_admin_v1_activity_proto, adminv1.File_rkcy_admin_v1_cluster_proto} {
+	for _, file := range []protoreflect.FileDescriptor{adminv1.File_rkcy_admin_v1_admin_proto, adminv1.File_rkcy_admin_v1_platform_proto, adminv1.File_rkcy_admin_v1_cluster_proto} {
 		if s := file.Services().ByName(protoreflect.Name(service)); s != nil {
 			return s.Methods().ByName(protoreflect.Name(method))
 		}

@@ -71,8 +71,8 @@ func operations() []operation {
 		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
-		{use: "txn show ID", method: "ActivityService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: printerFor(printTrace), failure: unknownTransaction},
-		{use: "txn tail", method: "ActivityService.WatchActivity", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, text: printerFor(printActivity)},
+		{use: "txn show ID", method: "PlatformService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: printerFor(printTrace), failure: unknownTransaction},
+		{use: "txn tail", method: "PlatformService.FollowTransactions", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, databases: true, text: printerFor(printActivity)},
 	}
 }
 
@@ -100,7 +100,7 @@ func clusterOperations() []operation {
 
 // adminComments returns the comments of the admin services. Parsing them takes about 10 ms.
 var adminComments = sync.OnceValue(func() edgecmd.Comments {
-	return edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ActivityOpenAPI, adminv1.ClusterOpenAPI)
+	return edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ClusterOpenAPI)
 })
 
 // addOperations adds each operation to root, or to the command group named by the first word of
@@ -448,7 +448,7 @@ func printTrace(w io.Writer, t *adminv1.TransactionTrace) {
 		line(fmt.Sprintf("%s[%d] @%d", r.GetTopic(), r.GetPartition(), r.GetOffset()), fmt.Sprintf("%s  %s %q %s", formatTimeMillis(r.GetTimeMs()), r.GetWhat(), r.GetKey(), r.GetText()))
 	}
 	if t.GetTruncated() {
-		_, _ = terminal.Fprintf(w, "some records are omitted\n")
+		_, _ = terminal.Fprintf(w, "some records may be omitted\n")
 	}
 }
 
@@ -499,18 +499,10 @@ func printSearchResults(w io.Writer, out *adminv1.SearchTransactionsResponse) {
 // printActivity prints a transaction on one line: its end time (or its submission time, if it is
 // still open), state, ID, duration, request, caller, instances and error.
 func printActivity(w io.Writer, t *adminv1.Activity) {
-	if t.GetKnownSinceMs() > 0 {
-		_, _ = terminal.Fprintf(w, "transactions that ended before %s are not shown; use \"txn search\" to find them\n", formatTime(t.GetKnownSinceMs()))
+	if t.GetAfterGap() {
+		_, _ = terminal.Fprintf(w, "some transactions are not shown, because too many have ended at once; add a filter\n")
 	}
-	if t.GetMissed() > 0 {
-		_, _ = terminal.Fprintf(w, "%d transactions were dropped because the output could not keep up\n", t.GetMissed())
-	}
-	at, took := t.GetEndedMs(), "-"
-	if at == 0 {
-		at = t.GetSubmittedMs()
-	} else {
-		took = (time.Duration(t.GetEndedMs()-t.GetSubmittedMs()) * time.Millisecond).String()
-	}
+	at, took := t.GetEndedMs(), (time.Duration(t.GetEndedMs()-t.GetSubmittedMs()) * time.Millisecond).String()
 	var commands, instances []string
 	add := func(list *[]string, one string) {
 		if !slices.Contains(*list, one) {

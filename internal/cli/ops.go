@@ -27,7 +27,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/portal/activity"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -195,9 +194,6 @@ func (f *opsFlags) call(cmd *cobra.Command, app node.Application, m protoreflect
 		return f.atEdge(cmd, app, do)
 	}
 	return f.withPlatform(cmd, app, func(ctx context.Context, l *platformAccess) error {
-		if m.Parent().Name() == "ActivityService" {
-			return l.activities(ctx, do)
-		}
 		s, done, err := l.admin()
 		if err != nil {
 			return err
@@ -230,57 +226,6 @@ func (f *opsFlags) atEdge(cmd *cobra.Command, app node.Application, do func(cont
 			}
 			return asked.Error(err)
 		})
-	})
-}
-
-// activities runs the callback with a caller for an in-process ActivityService. The service reads
-// the log until the callback returns.
-func (l *platformAccess) activities(ctx context.Context, do func(context.Context, caller) error) error {
-	journal, err := activity.NewJournal(activity.Config{Log: l.log, Router: l.router})
-	if err != nil {
-		return err
-	}
-	types := l.app.Types()
-	if l.flags.reveal {
-		types = types.Revealed()
-	}
-	operators, done, err := l.admin()
-	if err != nil {
-		return err
-	}
-	defer done()
-	s := &activity.Service{}
-	s.Start(activity.ServiceConfig{Journal: journal, Types: types, History: operators.History})
-	return l.withLiveRouter(ctx, func(ctx context.Context) error {
-		ctx, stop := context.WithCancelCause(ctx)
-		var reading sync.WaitGroup
-		defer reading.Wait()
-		defer stop(nil)
-		var failure error
-		reading.Go(func() {
-			failure = journal.Run(ctx)
-			stop(failure)
-		})
-		ask := local(&adminv1.ActivityService_ServiceDesc, s)
-		err := do(ctx, func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
-			for {
-				err := ask(ctx, m, in, began, each)
-				if txn.CodeOf(err) != errcode.Unavailable {
-					return err
-				}
-				select { // Unavailable means that the service is still reading the log, so retry shortly
-				case <-ctx.Done():
-					return err
-				case <-time.After(100 * time.Millisecond):
-				}
-			}
-		})
-		stop(nil)
-		reading.Wait()
-		if failure != nil {
-			return failure
-		}
-		return err
 	})
 }
 

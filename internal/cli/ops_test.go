@@ -254,9 +254,6 @@ func TestInspectionCommands(t *testing.T) {
 		t.Fatalf("the third transaction is not the aborted one: %s", ended.out)
 	}
 	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked", "character.Fund c1, write: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", `error ""`}, "txn", "show", fields[2])
-	s.want(t, 2, []string{"--since", "use a search for older transactions"}, "txn", "tail", "--since", "2h")
-	s.want(t, 2, []string{"--since", "requires a start time"}, "txn", "tail", "--once")
-	s.want(t, 0, []string{fields[2]}, "txn", "tail", "--once", "--since", "1h", "--state", "aborted")
 	eventually(t, "the search finds ended transactions", func() error {
 		r := s.game(t.Context(), "txn", "search", "anna", "-f", s.file)
 		if lines := strings.Split(r.out, "\n"); r.code != 0 || len(lines) < 2 || !strings.Contains(lines[0], fields[2]) {

@@ -15,7 +15,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/portal"
-	"github.com/rocketcycle/rocketcycle/internal/portal/activity"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -35,9 +34,6 @@ type PortalConfig struct {
 	TraceURL string
 	// Hosts are the host names under which a proxy on this machine serves the portal.
 	Hosts []string
-	// MaxTransactions limits the number of recent transactions that the portal keeps. The default
-	// is 20,000.
-	MaxTransactions int
 }
 
 func (c PortalConfig) validate() error {
@@ -53,15 +49,11 @@ func (c PortalConfig) validate() error {
 			errs = append(errs, fmt.Errorf("portal: trace URL %q must start with http:// or https:// and contain {trace_id}", c.TraceURL))
 		}
 	}
-	if c.MaxTransactions < 0 {
-		errs = append(errs, errors.New("portal: MaxTransactions must not be negative"))
-	}
 	return errors.Join(errs...)
 }
 
 // portalRole holds the portal of a node.
 type portalRole struct {
-	activity activity.Service
 	// server is nil until the portal is serving.
 	server atomic.Pointer[edge.Server]
 }
@@ -89,8 +81,8 @@ func (n *Node) newPortal(addr string) (*edge.Server, error) {
 		return nil, err
 	}
 	return edge.New(n.security.Apply(n.portalServer(addr)), append(services, edge.Service{
-		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterActivityServiceServer(r, &n.portal.activity) },
-		OpenAPI:  adminv1.ActivityOpenAPI,
+		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterPortalServiceServer(r, portalService{node: n}) },
+		OpenAPI:  adminv1.PortalOpenAPI,
 	})...)
 }
 
@@ -112,17 +104,8 @@ func (n *Node) portalServer(addr string) edge.Config {
 
 // startPortal starts the portal and returns once it is serving. The portal stops when ctx is done.
 func (n *Node) startPortal(ctx context.Context, router *topology.Router, c *components) error {
-	journal, err := activity.NewJournal(activity.Config{
-		Log: n.cfg.log(), Router: router, MaxTransactions: n.cfg.Portal.MaxTransactions, Logger: n.cfg.Logger,
-	})
-	if err != nil {
-		return err
-	}
 	n.startAdmin(router)
-	n.portal.activity.Start(activity.ServiceConfig{
-		Journal: journal, Types: n.cfg.Application.Types(), History: n.history(),
-		About: func(ctx context.Context) *adminv1.Portal { return n.about(ctx, router) },
-	})
+	var err error
 	addrs := []string{n.cfg.Portal.HTTP}
 	if n.cfg.Portal.HTTP == "" {
 		addrs = []string{DefaultPortalAddr, "127.0.0.1:0"}
@@ -135,7 +118,6 @@ func (n *Node) startPortal(ctx context.Context, router *topology.Router, c *comp
 	if err != nil {
 		return fmt.Errorf("portal: %w", err)
 	}
-	c.supervise(ctx, "activity", journal.Run)
 	return nil
 }
 
@@ -164,12 +146,18 @@ func (n *Node) servePortal(ctx context.Context, addr string, c *components) erro
 	}
 }
 
-// about describes the platform and the caller.
-func (n *Node) about(ctx context.Context, router *topology.Router) *adminv1.Portal {
-	p := router.Config()
+// portalService implements adminv1.PortalServiceServer.
+type portalService struct {
+	adminv1.UnimplementedPortalServiceServer
+	node *Node
+}
+
+// GetPortal implements adminv1.PortalServiceServer.
+func (s portalService) GetPortal(ctx context.Context, _ *adminv1.GetPortalRequest) (*adminv1.Portal, error) {
+	n, p := s.node, s.node.published()
 	out := &adminv1.Portal{
 		Application: n.cfg.Application.Name, Platform: p.GetName(), Environment: p.GetEnvironment(), Version: n.versions.Version().GetVersion(),
-		StorageTargets: p.GetStorageTargets(), TraceUrl: n.cfg.Portal.TraceURL, User: author(ctx),
+		StorageTargets: p.GetStorageTargets(), TraceUrl: n.cfg.Portal.TraceURL, User: author(ctx), NowMs: time.Now().UnixMilli(),
 	}
 	if caller, known := auth.PrincipalFrom(ctx); known {
 		out.User, out.Role = caller.ID(), caller.Role.String()
@@ -177,5 +165,5 @@ func (n *Node) about(ctx context.Context, router *topology.Router) *adminv1.Port
 	for _, c := range p.GetConcerns() {
 		out.Concerns = append(out.Concerns, c.GetName())
 	}
-	return out
+	return out, nil
 }

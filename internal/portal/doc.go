@@ -4,7 +4,7 @@
 //
 // The pages are plain HTML, CSS and JavaScript modules embedded in the program. They contact only
 // the host that served them, and get all data from its API: TransactionService, PlatformService and
-// ActivityService (see package activity). They have no more access than any other client, because
+// PortalService. They have no more access than any other client, because
 // the wrapped server makes all authorization decisions.
 //
 // The package does not depend on the rest of the platform.

@@ -30,9 +30,6 @@ type Entry struct {
 	Wait *Wait
 	// Released identifies a wait that has ended.
 	Released *WaitKey
-	// Broadcast is true if the record is an operator's request to cancel or retry the transaction.
-	// Such requests go to every partition, so they do not prove that the transaction exists.
-	Broadcast bool
 }
 
 // WaitKey identifies a state record.
@@ -53,14 +50,6 @@ type Wait struct {
 	Record  *rkcyv1.StateRecord
 }
 
-// First reports whether e is the record that submitted the transaction: its first visit, or the
-// idempotency check that precedes it.
-func (e *Entry) First() bool {
-	v := e.Visit
-	return v != nil && e.Wait == nil && v.GetAttempt() == 1 && v.GetVisit() == 0 && v.GetSaga() == nil && v.GetReloads() == 0 &&
-		(v.GetCheckIdempotency() || v.GetTxn().GetIdempotency().GetCoordinator() == nil)
-}
-
 // Decode decodes a record of a process, storage, dead-letter or response topic. The records of
 // state topics depend on each other, so they need a Decoder.
 func Decode(kind Kind, r *record.Record) (*Entry, error) {
@@ -71,7 +60,7 @@ func Decode(kind Kind, r *record.Record) (*Entry, error) {
 	case KindProcess:
 		m := &rkcyv1.ProcessRecord{}
 		err = proto.Unmarshal(r.Value, m)
-		id, e.Visit, e.Broadcast = processID(m), m.GetVisit(), m.GetCancel() != nil || m.GetRetry() != nil
+		id, e.Visit = processID(m), m.GetVisit()
 	case KindStorage:
 		m := &rkcyv1.Change{}
 		if err = proto.Unmarshal(r.Value, m); m.GetKey() != "" {

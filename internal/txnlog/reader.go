@@ -3,7 +3,6 @@ package txnlog
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,9 +18,6 @@ import (
 
 // Reader searches a Log for the records of transactions. It is safe for concurrent use.
 type Reader struct{ Log Log }
-
-// ErrStop, when returned by the callback of a scan, ends the scan without an error.
-var ErrStop = errors.New("txnlog: stop scanning")
 
 // Range is a range of offsets in each of several partitions. Until is exclusive.
 type Range struct{ From, Until Offsets }
@@ -69,30 +65,10 @@ func (r Reader) Scan(ctx context.Context, s Range, fn func(*record.Record) error
 		}
 		return nil
 	})
-	switch {
-	case errors.Is(err, ErrStop):
-		return nil
-	case err == nil && ctx.Err() != nil:
+	if err == nil && ctx.Err() != nil {
 		return txn.Errorf(errcode.Unavailable, "reading the log: %w", ctx.Err())
 	}
 	return err
-}
-
-// Entries calls fn for each entry of the given transaction in the topics of one kind, which must
-// not be KindState. In process topics, it finds only visits. It returns an error if one of the
-// transaction's records is malformed.
-func (r Reader) Entries(ctx context.Context, id txn.ID, kind Kind, fn func(*Entry) error) error {
-	s, err := r.Since(ctx, r.Log.Layout().Partitions(kind), id.Time().Add(-ClockSkew))
-	if err != nil {
-		return err
-	}
-	return r.Scan(ctx, s, func(in *record.Record) error {
-		e, err := decodeFor(id, kind, in)
-		if e == nil {
-			return err
-		}
-		return fn(e)
-	})
 }
 
 // decodeFor decodes a record if it belongs to transaction id, and otherwise returns nil.
@@ -214,40 +190,4 @@ func (r Reader) WaitsOf(ctx context.Context, id txn.ID) ([]*Wait, error) {
 		}
 		return w
 	})
-}
-
-// fetchGap is the largest distance between two offsets that Fetch reads in one range.
-const fetchGap = 500
-
-// Fetch calls fn for the records at the given locations. It skips records that have been deleted.
-func (r Reader) Fetch(ctx context.Context, locations []Location, fn func(*record.Record)) error {
-	wanted, left := map[Location]bool{}, map[record.TopicPartition][]int64{}
-	for _, l := range locations {
-		wanted[l], left[l.TopicPartition] = true, append(left[l.TopicPartition], l.Offset)
-	}
-	for len(left) > 0 {
-		// Read the next run of nearby offsets from every partition at once.
-		s := Range{From: Offsets{}, Until: Offsets{}}
-		for tp, offsets := range left {
-			slices.Sort(offsets)
-			n := 1
-			for n < len(offsets) && offsets[n]-offsets[n-1] < fetchGap {
-				n++
-			}
-			s.From[tp], s.Until[tp] = offsets[0], offsets[n-1]+1
-			if left[tp] = offsets[n:]; n == len(offsets) {
-				delete(left, tp)
-			}
-		}
-		err := r.Scan(ctx, s, func(in *record.Record) error {
-			if at := LocationOf(in); wanted[at] && at.Offset >= s.From[at.TopicPartition] {
-				fn(in)
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -2,16 +2,13 @@ package txnlog_test
 
 import (
 	"context"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // An interrupted scan must not look like a scan that found nothing.
@@ -38,42 +35,6 @@ func TestOnlyOwnMalformedResponseIsAnError(t *testing.T) {
 	}
 	if _, err := reader.Lookup(t.Context(), bad); err == nil {
 		t.Error("Lookup ignored a malformed response")
-	}
-}
-
-func TestEntriesReturnsOnlyOwnRecords(t *testing.T) {
-	l, id, other := newLog(), txn.NewID(), txn.NewID()
-	for _, owner := range []txn.ID{other, id, id} {
-		l.append(process, "k", 0, visitRecord(owner))
-		l.append(storage, "k", 0, &rkcyv1.Change{Key: "k", TxnId: owner[:], After: &rkcyv1.Instance{Value: id[:]}})
-		l.respond(owner, committed)
-	}
-	for _, kind := range []txnlog.Kind{txnlog.KindProcess, txnlog.KindStorage, txnlog.KindResponse} {
-		var offsets []int64
-		err := txnlog.Reader{Log: l}.Entries(t.Context(), id, kind, func(e *txnlog.Entry) error {
-			offsets = append(offsets, e.Offset)
-			return txnlog.ErrStop
-		})
-		if err != nil || !slices.Equal(offsets, []int64{1}) {
-			t.Errorf("kind %d: offsets %v, %v; want [1]", kind, offsets, err)
-		}
-	}
-}
-
-func TestFetchReturnsEachLocationOnce(t *testing.T) {
-	l := newLog()
-	for range 2000 {
-		l.appendRaw(process, "", 0, nil)
-	}
-	l.start[process] = 5
-	var locations []txnlog.Location
-	for _, offset := range []int64{1900, 2, 10, 12, 10, 1000} {
-		locations = append(locations, txnlog.Location{TopicPartition: process, Offset: offset})
-	}
-	var got []int64
-	err := txnlog.Reader{Log: l}.Fetch(t.Context(), locations, func(r *record.Record) { got = append(got, r.Offset) })
-	if want := []int64{10, 12, 1000, 1900}; err != nil || !slices.Equal(got, want) {
-		t.Errorf("got %v, %v; want %v", got, err, want)
 	}
 }
 

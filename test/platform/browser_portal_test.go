@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
@@ -22,12 +21,6 @@ func TestPages(t *testing.T) {
 	heroes := ids(12)
 	w.characters(heroes...)
 	w.load(400, heroes...)
-	if *screenshots != "" { // generate traffic for the charts
-		for i := range 40 {
-			w.load(60+30*(i%7), heroes...)
-			time.Sleep(time.Second)
-		}
-	}
 	if err := w.trade(heroes[0], heroes[1], 42); err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +34,7 @@ func TestPages(t *testing.T) {
 	p.scheme("light")
 
 	p.shows("Transactions", "Committed", "Aborted", "Trade")
-	p.await("all transactions are counted", "[...document.querySelectorAll('.pill')].some((b) => b.textContent.startsWith('Aborted') && parseInt(b.querySelector('.count').textContent.replace(',', '')) >= 100)")
+	p.await("the newest transactions are listed", "document.querySelector('.page-head').innerText.includes('older ones are in the history')")
 	p.accessible("transactions")
 	p.picture("transactions")
 
@@ -218,51 +211,20 @@ func TestPages(t *testing.T) {
 	p.shows("purge", "they were looked at")
 }
 
-// The list scrolls through ten thousand transactions while rendering only a few rows.
-func TestListScrollsTenThousandTransactions(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs ten thousand transactions")
-	}
-	const n = 10_000
+// The list renders only its visible rows, and a filter applies to all transactions, not only to the listed ones.
+func TestListFiltersAllTransactions(t *testing.T) {
 	w := newSite(t, false)
-	heroes := ids(50)
+	heroes := ids(4)
 	w.characters(heroes...)
-	w.load(n, heroes...)
+	w.load(300, heroes[1:]...)
 	p := w.open(t)
-	rows := "document.querySelectorAll('.vrow').length"
-	total := func(least int) string {
-		return fmt.Sprintf("Number(document.querySelector('[role=table]')?.getAttribute('aria-rowcount')) >= %d", least)
-	}
-	p.await("all transactions are listed", total(n+60))
-	p.await("the first ones are drawn", rows+" > 10 && !document.querySelector('.vrow.waiting')")
-	first := eval[int](p, "Number(document.querySelector('[role=table]').getAttribute('aria-rowcount'))")
-
-	// Scroll to the end and back. Visible rows are loaded, and others are not rendered.
-	for _, at := range []string{"1", "0.5", "0.83", "1"} {
-		eval[string](p, "{ const s = document.querySelector('.vscroll'); s.scrollTop = (s.scrollHeight - s.clientHeight) * "+at+"; } ''")
-		p.await("the rows at "+at+" are loaded", fmt.Sprintf(
-			"(() => { const s = document.querySelector('.vscroll'), first = Math.floor(s.scrollTop / 40) + 2; const row = [...document.querySelectorAll('.vrow')].find((r) => Number(r.getAttribute('aria-rowindex')) === first); return row && !row.classList.contains('waiting') && %s < 80; })()", rows))
-	}
-	p.await("the oldest transaction is the last row", fmt.Sprintf("[...document.querySelectorAll('.vrow')].at(-1) && [...document.querySelectorAll('.vrow')].some((r) => Number(r.getAttribute('aria-rowindex')) === %d && r.innerText.includes('CreatePlayer'))", first))
-
-	// New transactions do not shift the visible rows.
-	seen := eval[string](p, "[...document.querySelectorAll('.vrow')].map((r) => r.innerText).join('|')")
-	if err := w.fund(heroes[0], 1); err != nil {
-		t.Fatal(err)
-	}
-	p.await("there is a new one", "!document.querySelector('.newer').hidden && document.querySelector('.newer').textContent.includes('new')")
-	if now := eval[string](p, "[...document.querySelectorAll('.vrow')].map((r) => r.innerText).join('|')"); now != seen {
-		t.Error("the rows moved while they were read")
-	}
-	eval[string](p, "document.querySelector('.newer').click(); ''")
-	p.await("it is on top", total(first+1)+" && document.querySelector('.vscroll').scrollTop === 0 && document.querySelector('.newer').hidden")
-
-	// A filter applies to all transactions, not only the rendered ones.
+	p.await("a page of transactions is listed", "Number(document.querySelector('[role=table]')?.getAttribute('aria-rowcount')) >= 200")
+	p.await("the first ones are drawn", "document.querySelectorAll('.vrow').length > 10 && document.querySelectorAll('.vrow').length < 80")
 	p.key("/")
-	p.press(heroes[7])
-	p.await("a key is found", "document.querySelector('.page-head').innerText.includes('match') && !document.querySelector('.vrow.waiting') && "+
-		"[...document.querySelectorAll('.vrow')].length > 5 && [...document.querySelectorAll('.vrow .keys')].every((r) => r.title.includes("+quote(heroes[7])+"))")
-	p.await("it is in the address", "location.hash.includes('key="+heroes[7]+"')")
+	p.press(heroes[0])
+	p.await("a key is found", "document.querySelector('.page-head').innerText.includes('match') && document.querySelector('.vrow') && "+
+		"[...document.querySelectorAll('.vrow .keys')].every((r) => r.title.includes("+quote(heroes[0])+"))")
+	p.await("it is in the address", "location.hash.includes('key="+heroes[0]+"')")
 }
 
 // Every page can be used with the keyboard.

@@ -111,7 +111,7 @@ func TestToolsFollowLongSaga(t *testing.T) {
 			return list, len(list.GetTransactions()) == 1 && list.GetTransactions()[0].GetState() == state
 		})
 		return list.GetTransactions()[0], poll(t, func() (*adminv1.TransactionTrace, bool) {
-			trace, _ := adminv1.NewActivityServiceClient(conn).TraceTransaction(ctx, &adminv1.TraceTransactionRequest{Id: id})
+			trace, _ := adminv1.NewPlatformServiceClient(conn).TraceTransaction(ctx, &adminv1.TraceTransactionRequest{Id: id})
 			return trace, trace.GetState() == state
 		})
 	}
@@ -158,7 +158,7 @@ func TestToolsFollowLongSaga(t *testing.T) {
 	}
 	w.wantGold(p, 100, 95)
 	trace = poll(t, func() (*adminv1.TransactionTrace, bool) {
-		trace, _ := adminv1.NewActivityServiceClient(conn).TraceTransaction(ctx, &adminv1.TraceTransactionRequest{Id: id})
+		trace, _ := adminv1.NewPlatformServiceClient(conn).TraceTransaction(ctx, &adminv1.TraceTransactionRequest{Id: id})
 		changes := 0
 		for _, r := range trace.GetRecords() {
 			if r.GetKind() == "storage" && r.GetKey() == "c1" {

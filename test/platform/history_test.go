@@ -16,12 +16,11 @@ import (
 )
 
 // Searching by a player's name finds the transactions of that player's characters, such as the
-// trade of a sword, even after the portal has evicted them from memory and only the history
-// contains them.
+// trade of a sword.
 func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n := w.withPortal(t, func(c *node.Config) { c.Portal.MaxTransactions = 1 })
+	n := w.withPortal(t, func(*node.Config) {})
 	c := client(t, n)
 	sword := []*rpgv1.Item{{Id: "s1", Description: "a rusty sword"}}
 	for name, player := range map[string]string{"anna": "p1", "bert": "p2"} {
@@ -66,7 +65,7 @@ func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	first := search(url.Values{"key": {"anna"}, "page_size": {"3"}}, "Trade aborted", "Trade committed", "CreateCharacter committed")
 	search(url.Values{"key": {"anna"}, "page_size": {"3"}, "page_token": {first.GetNextPageToken()}}, "CreatePlayer committed")
 	trace := &adminv1.TransactionTrace{}
-	ask(t, n, "/v1/activity/transactions/"+found.GetTxnId(), trace)
+	ask(t, n, "/v1/platform/transactions/"+found.GetTxnId(), trace)
 	if trace.GetSummary() != "Trade, requested by 127.0.0.1, took effect on 2 instances." || trace.GetSteps()[0].GetOutcome() != "done" || !trace.GetSteps()[2].GetChanged() || len(trace.GetRecords()) < 4 {
 		t.Errorf("%q, %v", trace.GetSummary(), trace.GetSteps())
 	}
@@ -92,18 +91,16 @@ func TestListsMarkIdempotentRetries(t *testing.T) {
 	trades := func(list []*adminv1.Activity) []*adminv1.Activity {
 		return slices.DeleteFunc(slices.Clone(list), func(a *adminv1.Activity) bool { return a.GetRequest() != "Trade" || a.GetState() != "committed" })
 	}
-	history, recent := &adminv1.SearchTransactionsResponse{}, &adminv1.ListActivityResponse{}
+	history := &adminv1.SearchTransactionsResponse{}
 	await(t, n, "/v1/platform/transactions:search", history, func(r *adminv1.SearchTransactionsResponse) bool { return len(trades(r.GetTransactions())) == 2 })
-	await(t, n, "/v1/activity/transactions", recent, func(r *adminv1.ListActivityResponse) bool { return len(trades(r.GetTransactions())) == 2 })
-	for name, list := range map[string][]*adminv1.Activity{"history": trades(history.GetTransactions()), "activity": trades(recent.GetTransactions())} {
-		retry, original := list[0], list[1]
-		if retry.GetOriginalTxnId() != original.GetTxnId() || original.GetOriginalTxnId() != "" {
-			t.Errorf("%s: got %v, want the first marked as a retry of the second", name, list)
-		}
-		trace := &adminv1.TransactionTrace{}
-		ask(t, n, "/v1/activity/transactions/"+retry.GetTxnId(), trace)
-		if want := "Trade, requested by 127.0.0.1, repeated the idempotency key of transaction " + original.GetTxnId() + " and had no effect of its own."; trace.GetSummary() != want {
-			t.Errorf("%s: summary %q, want %q", name, trace.GetSummary(), want)
-		}
+	list := trades(history.GetTransactions())
+	retry, original := list[0], list[1]
+	if retry.GetOriginalTxnId() != original.GetTxnId() || original.GetOriginalTxnId() != "" {
+		t.Errorf("got %v, want the first marked as a retry of the second", list)
+	}
+	trace := &adminv1.TransactionTrace{}
+	ask(t, n, "/v1/platform/transactions/"+retry.GetTxnId(), trace)
+	if want := "Trade, requested by 127.0.0.1, repeated the idempotency key of transaction " + original.GetTxnId() + " and had no effect of its own."; trace.GetSummary() != want {
+		t.Errorf("summary %q, want %q", trace.GetSummary(), want)
 	}
 }

@@ -3,6 +3,7 @@ package platform
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -38,14 +39,14 @@ func (w *world) withPortal(t *testing.T, change func(*node.Config)) *node.Node {
 	return n
 }
 
-func activityClient(t *testing.T, n *node.Node) adminv1.ActivityServiceClient {
+func portalClient(t *testing.T, n *node.Node) adminv1.PlatformServiceClient {
 	t.Helper()
 	conn, err := grpc.NewClient(n.PortalGRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	return adminv1.NewActivityServiceClient(conn)
+	return adminv1.NewPlatformServiceClient(conn)
 }
 
 // ask calls the portal's HTTP API.
@@ -128,21 +129,34 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		t.Errorf("about: %v", about)
 	}
 
-	all := &adminv1.ListActivityResponse{}
-	await(t, n, "/v1/activity/transactions", all, func(l *adminv1.ListActivityResponse) bool {
-		return l.GetCounts()["committed"] == 4 && l.GetCounts()["aborted"] == 1 && !l.GetLoading()
-	})
-	if got := all.GetTransactions()[0]; got.GetState() != "aborted" || got.GetTxnId() != all.GetNewest() || all.GetTotal() != 5 {
-		t.Errorf("the newest is %v of %d", got, all.GetTotal())
+	all := &adminv1.SearchTransactionsResponse{}
+	await(t, n, "/v1/platform/transactions:search", all, func(l *adminv1.SearchTransactionsResponse) bool { return len(l.GetTransactions()) == 5 })
+	if got := all.GetTransactions()[0]; got.GetState() != "aborted" {
+		t.Errorf("the newest is %v", got)
 	}
-	traded := &adminv1.ListActivityResponse{}
-	ask(t, n, "/v1/activity/transactions?states=committed&concern=character&key=c2&page_size=1", traded)
-	if traded.GetTotal() != 2 || len(traded.GetTransactions()) != 1 {
+	traded := &adminv1.SearchTransactionsResponse{}
+	ask(t, n, "/v1/platform/transactions:search?states=committed&concern=character&key=c2&page_size=1", traded)
+	if traded.GetNextPageToken() == "" || len(traded.GetTransactions()) != 1 {
 		t.Fatalf("c2 has %v", traded)
+	}
+	// A stream starts in the past, oldest first, and continues with new transactions.
+	stream, err := portalClient(t, n).FollowTransactions(t.Context(), &adminv1.FollowTransactionsRequest{States: []string{"aborted"}, SinceMs: 1, Count: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := stream.Recv(); err != nil || got.GetTxnId() != all.GetTransactions()[0].GetTxnId() {
+		t.Errorf("the stream starts with %v, %v", got, err)
+	}
+	_ = trade(2000)
+	if got, err := stream.Recv(); err != nil || !strings.Contains(got.GetError().GetMessage(), "2000") {
+		t.Errorf("the stream continues with %v, %v", got, err)
+	}
+	if got, err := stream.Recv(); !errors.Is(err, io.EOF) {
+		t.Errorf("after its count, the stream has %v, %v", got, err)
 	}
 
 	trace := &adminv1.TransactionTrace{}
-	await(t, n, "/v1/activity/transactions/"+traded.GetTransactions()[0].GetTxnId(), trace, func(x *adminv1.TransactionTrace) bool {
+	await(t, n, "/v1/platform/transactions/"+traded.GetTransactions()[0].GetTxnId(), trace, func(x *adminv1.TransactionTrace) bool {
 		return len(x.GetSteps()) == 4 && x.GetSteps()[2].GetChanged() && x.GetSteps()[3].GetChanged()
 	})
 	if trace.GetState() != "committed" || trace.GetAttempts() != 1 || trace.GetEndedMs() < trace.GetSubmittedMs() {
@@ -172,26 +186,12 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		t.Errorf("records: %v", kinds)
 	}
 
-	rates := &adminv1.Throughput{}
-	await(t, n, "/v1/activity/throughput", rates, func(r *adminv1.Throughput) bool {
-		var committed, changes uint32
-		for _, v := range r.GetCommitted() {
-			committed += v
-		}
-		for _, p := range r.GetPartitions() {
-			for _, v := range p.GetChanges() {
-				changes += v
-			}
-		}
-		return committed == 4 && changes >= 5
-	})
-
 	// Errors keep their codes over both HTTP and gRPC.
 	var failed struct {
 		Code    codes.Code
 		Message string
 	}
-	if err := json.Unmarshal(fetch(t, n, "/v1/activity/transactions?states=gone", http.StatusBadRequest), &failed); err != nil || !strings.Contains(failed.Message, "committed") {
+	if err := json.Unmarshal(fetch(t, n, "/v1/platform/transactions:search?states=gone", http.StatusBadRequest), &failed); err != nil || !strings.Contains(failed.Message, "committed") {
 		t.Errorf("%v, %v", failed, err)
 	}
 	for _, path := range []string{"/v1/platform/instances/character/", "/v1/platform/instances/character//history"} {
@@ -199,50 +199,41 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 			t.Errorf("%s: %v, %v", path, failed, err)
 		}
 	}
-	_, err := activityClient(t, n).TraceTransaction(t.Context(), &adminv1.TraceTransactionRequest{Id: "what"})
+	_, err = portalClient(t, n).TraceTransaction(t.Context(), &adminv1.TraceTransactionRequest{Id: "what"})
 	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a bad id: %v", err)
 	}
 	var gone txn.ID
 	gone[0], gone[6], gone[8] = 1, 0x70, 0x80
-	unknown, err := activityClient(t, n).TraceTransaction(t.Context(), &adminv1.TraceTransactionRequest{Id: gone.String()})
+	unknown, err := portalClient(t, n).TraceTransaction(t.Context(), &adminv1.TraceTransactionRequest{Id: gone.String()})
 	if err != nil || unknown.GetState() != "unknown" {
 		t.Errorf("unknown transaction: %v, %v", unknown, err)
 	}
-	if document := fetch(t, n, "/openapi.json", http.StatusOK); !strings.Contains(string(document), "/v1/activity/throughput") || !strings.Contains(string(document), "/v1/platform/status") {
+	if document := fetch(t, n, "/openapi.json", http.StatusOK); !strings.Contains(string(document), "/v1/portal") || !strings.Contains(string(document), "/v1/platform/status") {
 		t.Error("the API is not described")
 	}
 }
 
-// A portal can run without other roles. It keeps only a limited number of transactions in memory,
-// and looks up older ones in the log.
+// A portal can run without other roles.
 func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
 	c := client(t, n)
-	for i := range 30 {
-		if _, err := c.CreatePlayer(t.Context(), newPlayer(fmt.Sprint("p", i), fmt.Sprint("name", i))); err != nil {
-			t.Fatal(err)
-		}
+	if _, err := c.CreatePlayer(t.Context(), newPlayer("p0", "name0")); err != nil {
+		t.Fatal(err)
 	}
 	p := w.withPortal(t, func(c *node.Config) {
 		c.Roles = node.Roles{Portal: true}
-		c.Portal.MaxTransactions = 10
 		c.Portal.TraceURL = "https://traces.example/{trace_id}"
 	})
 	if p.HTTPAddr() != "" || p.PortalAddr() == "" {
 		t.Error("it serves an edge")
 	}
-	list := &adminv1.ListActivityResponse{}
-	await(t, p, "/v1/activity/transactions", list, func(l *adminv1.ListActivityResponse) bool { return !l.GetLoading() })
-	if list.GetTotal() < 10 || list.GetTotal() > 11 {
-		t.Errorf("it remembers %d", list.GetTotal())
-	}
 	history := &adminv1.InstanceHistoryResponse{}
-	ask(t, p, "/v1/platform/instances/player/p0/history", history)
+	await(t, p, "/v1/platform/instances/player/p0/history", history, func(h *adminv1.InstanceHistoryResponse) bool { return len(h.GetChanges()) > 0 })
 	trace := &adminv1.TransactionTrace{}
-	ask(t, p, "/v1/activity/transactions/"+history.GetChanges()[0].GetTxnId(), trace)
+	ask(t, p, "/v1/platform/transactions/"+history.GetChanges()[0].GetTxnId(), trace)
 	if trace.GetState() != "committed" || trace.GetSteps()[0].GetKey() != "p0" || trace.GetSteps()[0].GetAfterVersion() != 1 {
 		t.Errorf("the first transaction: %v", trace)
 	}
@@ -282,7 +273,7 @@ func TestPortalFallsBackOnlyFromDefaultAddress(t *testing.T) {
 	if err := busy.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), n.PortalAddr()) {
 		t.Errorf("a port in use: %v", err)
 	}
-	for _, bad := range []node.PortalConfig{{HTTP: "nowhere"}, {GRPC: "nowhere"}, {TraceURL: "https://traces.example/"}, {TraceURL: "javascript:{trace_id}"}, {MaxTransactions: -1}} {
+	for _, bad := range []node.PortalConfig{{HTTP: "nowhere"}, {GRPC: "nowhere"}, {TraceURL: "https://traces.example/"}, {TraceURL: "javascript:{trace_id}"}} {
 		_, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Portal: true}, Portal: bad})
 		if txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%+v: %v", bad, err)

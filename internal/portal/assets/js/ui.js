@@ -1,6 +1,6 @@
 // Shared UI components.
-import { h, s, put, icon } from './dom.js';
-import { ago, clock, code, full, num, shortId } from './format.js';
+import { h, put, icon } from './dom.js';
+import { ago, clock, code, full, shortId } from './format.js';
 
 export const states = ['running', 'waiting', 'delayed', 'sleeping', 'awaiting', 'calling', 'stuck', 'committed', 'aborted'];
 const tones = {
@@ -104,22 +104,6 @@ export function select(label, options, value, onchange) {
   el.value = value;
   return el;
 }
-
-// spark draws a sparkline of a series, with a text alternative.
-export function spark(values, { bucketMs = 5000, width = 120, height = 26, tone = 'accent', label = 'per second', max } = {}) {
-  const list = (values ?? []).slice(0, -1).map((v) => Number(v) * 1000 / Number(bucketMs)); // the last bucket is incomplete
-  if (!list.length) list.push(0, 0); // nothing was counted yet
-  const top = Math.max(max ?? 0, ...list, 0.001);
-  const x = (i) => (i * width) / Math.max(1, list.length - 1);
-  const y = (v) => height - 1.5 - (v / top) * (height - 4);
-  const line = list.map((v, i) => `${i ? 'L' : 'M'}${x(i).toFixed(1)} ${y(v).toFixed(1)}`).join('');
-  const last = list.at(-1) ?? 0;
-  return h('span', { class: 'spark' },
-    s('svg', { width, height, viewBox: `0 0 ${width} ${height}`, class: tone, role: 'img', 'aria-label': `${rate(last)} ${label} now, at most ${rate(top > 0.001 ? top : 0)} in the last minutes`, preserveAspectRatio: 'none' },
-      s('path', { class: 'area', d: `${line}L${width} ${height}L0 ${height}Z` }), s('path', { class: 'line', d: line })),
-    h('span', { class: 'now' }, rate(last)));
-}
-export const rate = (v) => `${v >= 100 || v === 0 ? num(Math.round(v)) : v.toFixed(1)}/s`;
 
 // tree shows decoded data as a collapsible tree.
 export function tree(value, depth = 0) {

@@ -6,7 +6,7 @@ const headHeight = 35; // height of the sticky header row
 
 export class VirtualList {
   // options: height of a row, label, render(item, index) → children of a row,
-  // open(item), need(from, to), empty() → element, head → children of the header,
+  // open(item), empty() → element, head → children of the header,
   // id(item) → text by which the selection is kept.
   constructor(options) {
     this.o = options;
@@ -49,7 +49,6 @@ export class VirtualList {
     this.el.setAttribute('aria-rowcount', String(this.total));
     put(this.blank, this.total === 0 ? this.o.empty() : null);
     let [from, to] = this.range();
-    this.o.need?.(from, to);
     from = Math.max(0, from - overscan);
     to = Math.min(this.total, to + overscan);
     for (const [i, row] of this.rows) {

@@ -12,7 +12,7 @@ var OpenAPI []byte
 //go:embed platform.openapi.json
 var PlatformOpenAPI []byte
 
-// ActivityOpenAPI describes the HTTP mapping of ActivityService.
+// PortalOpenAPI describes the HTTP mapping of PortalService.
 //
-//go:embed activity.openapi.json
-var ActivityOpenAPI []byte
+//go:embed portal.openapi.json
+var PortalOpenAPI []byte

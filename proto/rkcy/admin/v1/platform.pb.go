@@ -2367,32 +2367,26 @@ func (x *InstanceName) GetKey() string {
 	return ""
 }
 
-// Activity summarizes a transaction.
+// Activity summarizes a transaction that has ended or is stuck.
 type Activity struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	TxnId       string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	State       string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	SubmittedMs int64                  `protobuf:"varint,3,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
-	// 0 if the transaction has not ended.
-	EndedMs int64 `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	// The first 64 commands that the transaction has called, in order. Until it has called any, the commands
-	// that it is expected to call first.
+	EndedMs     int64                  `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
+	// The first 64 commands that the transaction has called, in order.
 	Steps    []*ActivityStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
 	Attempts uint32          `protobuf:"varint,6,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	Error    *v1.Error       `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
 	Saga     bool            `protobuf:"varint,8,opt,name=saga,proto3" json:"saga,omitempty"`
 	// Total number of such commands.
 	StepCount int32 `protobuf:"varint,9,opt,name=step_count,json=stepCount,proto3" json:"step_count,omitempty"`
-	// In a stream, the number of transactions dropped before this one because the client read too
-	// slowly.
-	Missed int32 `protobuf:"varint,10,opt,name=missed,proto3" json:"missed,omitempty"`
+	// In a stream, earlier transactions have been left out, because too many have ended at once.
+	AfterGap bool `protobuf:"varint,10,opt,name=after_gap,json=afterGap,proto3" json:"after_gap,omitempty"`
 	// Name of the edge method that submitted the transaction.
 	Request string `protobuf:"bytes,11,opt,name=request,proto3" json:"request,omitempty"`
 	// The authenticated principal or, if authentication is off, the client's IP address.
 	Caller string `protobuf:"bytes,12,opt,name=caller,proto3" json:"caller,omitempty"`
-	// Set in a stream if the requested start time is older than the in-memory index. Transactions
-	// that ended before this time are missing from the stream.
-	KnownSinceMs int64 `protobuf:"varint,13,opt,name=known_since_ms,json=knownSinceMs,proto3" json:"known_since_ms,omitempty"`
 	// The function that the transaction calls; empty for a single command.
 	Function string `protobuf:"bytes,14,opt,name=function,proto3" json:"function,omitempty"`
 	// If the transaction repeated the idempotency key of an earlier one, the ID of that transaction.
@@ -2495,11 +2489,11 @@ func (x *Activity) GetStepCount() int32 {
 	return 0
 }
 
-func (x *Activity) GetMissed() int32 {
+func (x *Activity) GetAfterGap() bool {
 	if x != nil {
-		return x.Missed
+		return x.AfterGap
 	}
-	return 0
+	return false
 }
 
 func (x *Activity) GetRequest() string {
@@ -2514,13 +2508,6 @@ func (x *Activity) GetCaller() string {
 		return x.Caller
 	}
 	return ""
-}
-
-func (x *Activity) GetKnownSinceMs() int64 {
-	if x != nil {
-		return x.KnownSinceMs
-	}
-	return 0
 }
 
 func (x *Activity) GetFunction() string {
@@ -2597,6 +2584,600 @@ func (x *ActivityStep) GetCommand() string {
 	return ""
 }
 
+type FollowTransactionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Show only these outcomes: committed, aborted, stuck.
+	States []string `protobuf:"bytes,1,rep,name=states,proto3" json:"states,omitempty"`
+	// Show only transactions with a step on this Concern.
+	Concern string `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
+	// Show only transactions with a step on the instance with this key.
+	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// Show only transactions whose error code or message contains all of these words.
+	Error string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	// Start at this time instead of now.
+	SinceMs int64 `protobuf:"varint,5,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// Stop after this many transactions.
+	Count         int32 `protobuf:"varint,6,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowTransactionsRequest) Reset() {
+	*x = FollowTransactionsRequest{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowTransactionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowTransactionsRequest) ProtoMessage() {}
+
+func (x *FollowTransactionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowTransactionsRequest.ProtoReflect.Descriptor instead.
+func (*FollowTransactionsRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *FollowTransactionsRequest) GetStates() []string {
+	if x != nil {
+		return x.States
+	}
+	return nil
+}
+
+func (x *FollowTransactionsRequest) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *FollowTransactionsRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *FollowTransactionsRequest) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *FollowTransactionsRequest) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *FollowTransactionsRequest) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+type TraceTransactionRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TraceTransactionRequest) Reset() {
+	*x = TraceTransactionRequest{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TraceTransactionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TraceTransactionRequest) ProtoMessage() {}
+
+func (x *TraceTransactionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TraceTransactionRequest.ProtoReflect.Descriptor instead.
+func (*TraceTransactionRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *TraceTransactionRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// TransactionTrace is the detailed record of one transaction.
+type TransactionTrace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	// One of running, waiting, delayed, sleeping, awaiting, calling, stuck, committed and aborted, or
+	// "unknown" if the transaction was not found.
+	State       string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	SubmittedMs int64  `protobuf:"varint,3,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
+	EndedMs     int64  `protobuf:"varint,4,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
+	DeadlineMs  int64  `protobuf:"varint,5,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
+	// For a delayed transaction, its earliest start. The waits of a saga are in its steps.
+	NotBeforeMs    int64     `protobuf:"varint,6,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
+	Attempts       uint32    `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	Saga           bool      `protobuf:"varint,8,opt,name=saga,proto3" json:"saga,omitempty"`
+	Error          *v1.Error `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	IdempotencyKey string    `protobuf:"bytes,10,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	// If the request was a retry with a known idempotency key, the ID of the original transaction.
+	OriginalTxnId string `protobuf:"bytes,11,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
+	// The OpenTelemetry trace ID, if any.
+	TraceId string `protobuf:"bytes,12,opt,name=trace_id,json=traceId,proto3" json:"trace_id,omitempty"`
+	// The calls that the transaction is known to have made: those of its last attempt, or the steps of a saga.
+	Steps []*TracedStep `protobuf:"bytes,13,rep,name=steps,proto3" json:"steps,omitempty"`
+	// The transaction's log records, in chronological order.
+	Records []*WatchedRecord `protobuf:"bytes,14,rep,name=records,proto3" json:"records,omitempty"`
+	// The transaction may have more records than are listed.
+	Truncated bool `protobuf:"varint,15,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// Name of the edge method that submitted the transaction.
+	Request string `protobuf:"bytes,16,opt,name=request,proto3" json:"request,omitempty"`
+	// Who submitted the transaction; see Activity.caller.
+	Caller string `protobuf:"bytes,17,opt,name=caller,proto3" json:"caller,omitempty"`
+	// A human-readable summary of the request, its caller and its outcome.
+	Summary string `protobuf:"bytes,18,opt,name=summary,proto3" json:"summary,omitempty"`
+	// The function that the transaction calls; empty for a single command.
+	Function string `protobuf:"bytes,19,opt,name=function,proto3" json:"function,omitempty"`
+	// The request of the function.
+	Payload *structpb.Value `protobuf:"bytes,20,opt,name=payload,proto3" json:"payload,omitempty"`
+	// The response of the function, if the transaction has committed.
+	Response *structpb.Value `protobuf:"bytes,21,opt,name=response,proto3" json:"response,omitempty"`
+	// For a saga, why the last try of its compensation or replay has failed.
+	Cause         string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransactionTrace) Reset() {
+	*x = TransactionTrace{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransactionTrace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransactionTrace) ProtoMessage() {}
+
+func (x *TransactionTrace) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransactionTrace.ProtoReflect.Descriptor instead.
+func (*TransactionTrace) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *TransactionTrace) GetTxnId() string {
+	if x != nil {
+		return x.TxnId
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetSubmittedMs() int64 {
+	if x != nil {
+		return x.SubmittedMs
+	}
+	return 0
+}
+
+func (x *TransactionTrace) GetEndedMs() int64 {
+	if x != nil {
+		return x.EndedMs
+	}
+	return 0
+}
+
+func (x *TransactionTrace) GetDeadlineMs() int64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
+}
+
+func (x *TransactionTrace) GetNotBeforeMs() int64 {
+	if x != nil {
+		return x.NotBeforeMs
+	}
+	return 0
+}
+
+func (x *TransactionTrace) GetAttempts() uint32 {
+	if x != nil {
+		return x.Attempts
+	}
+	return 0
+}
+
+func (x *TransactionTrace) GetSaga() bool {
+	if x != nil {
+		return x.Saga
+	}
+	return false
+}
+
+func (x *TransactionTrace) GetError() *v1.Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *TransactionTrace) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetOriginalTxnId() string {
+	if x != nil {
+		return x.OriginalTxnId
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetTraceId() string {
+	if x != nil {
+		return x.TraceId
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetSteps() []*TracedStep {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
+func (x *TransactionTrace) GetRecords() []*WatchedRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *TransactionTrace) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
+func (x *TransactionTrace) GetRequest() string {
+	if x != nil {
+		return x.Request
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetCaller() string {
+	if x != nil {
+		return x.Caller
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetFunction() string {
+	if x != nil {
+		return x.Function
+	}
+	return ""
+}
+
+func (x *TransactionTrace) GetPayload() *structpb.Value {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
+func (x *TransactionTrace) GetResponse() *structpb.Value {
+	if x != nil {
+		return x.Response
+	}
+	return nil
+}
+
+func (x *TransactionTrace) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+// TracedStep is one step of a TransactionTrace.
+type TracedStep struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Concern   string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	Key       string                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Command   string                 `protobuf:"bytes,4,opt,name=command,proto3" json:"command,omitempty"`
+	// One of read, write, external, sleep and await.
+	Access string `protobuf:"bytes,5,opt,name=access,proto3" json:"access,omitempty"`
+	// Set instead of concern, key and command if a saga calls a function as one step.
+	Function string `protobuf:"bytes,6,opt,name=function,proto3" json:"function,omitempty"`
+	// True if the processor added this step for a constraint or an index.
+	Added bool `protobuf:"varint,7,opt,name=added,proto3" json:"added,omitempty"`
+	// Set if the step has failed. The function may have handled the error.
+	Error   *v1.Error       `protobuf:"bytes,8,opt,name=error,proto3" json:"error,omitempty"`
+	Payload *structpb.Value `protobuf:"bytes,9,opt,name=payload,proto3" json:"payload,omitempty"`
+	Result  *structpb.Value `protobuf:"bytes,10,opt,name=result,proto3" json:"result,omitempty"`
+	// The instance's state before the transaction, if it is still in the change feed. If several
+	// calls touch the same instance, the fields "before" and "after" are set only on the last of
+	// them. In a saga, they describe the change of one step, without that of its compensation, and
+	// are unset if the change cannot be identified.
+	Before *structpb.Value `protobuf:"bytes,11,opt,name=before,proto3" json:"before,omitempty"`
+	// The instance after the transaction.
+	After         *structpb.Value `protobuf:"bytes,12,opt,name=after,proto3" json:"after,omitempty"`
+	BeforeVersion uint64          `protobuf:"varint,13,opt,name=before_version,json=beforeVersion,proto3" json:"before_version,omitempty"`
+	AfterVersion  uint64          `protobuf:"varint,14,opt,name=after_version,json=afterVersion,proto3" json:"after_version,omitempty"`
+	Deleted       bool            `protobuf:"varint,15,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Human-readable differences between the fields "before" and "after".
+	Changes []string `protobuf:"bytes,16,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The previous version was not found in the part of the change feed that was searched.
+	BeforeUnknown bool `protobuf:"varint,17,opt,name=before_unknown,json=beforeUnknown,proto3" json:"before_unknown,omitempty"`
+	// True if the transaction changed the instance, and this step carries the states before and after
+	// the change.
+	Changed bool `protobuf:"varint,18,opt,name=changed,proto3" json:"changed,omitempty"`
+	// One of "done", "failed", "not run" and "without effect" (the transaction aborted). A saga's
+	// step can also be "sleeping", "awaiting", "interrupted" (a wait that did not end), "undone",
+	// "to be undone" or "kept" (it has no compensation). Empty while the outcome is open.
+	Outcome string `protobuf:"bytes,19,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	// For a sleep, its end; for an await, its timeout. 0 until the wait has begun.
+	UntilMs int64 `protobuf:"varint,20,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// For the step of a saga, the calls that it has made, without their payloads and results.
+	Calls []*TracedStep `protobuf:"bytes,21,rep,name=calls,proto3" json:"calls,omitempty"`
+	// For the step of a saga, the command or function that undoes it; empty if it has none.
+	Compensation  string `protobuf:"bytes,22,opt,name=compensation,proto3" json:"compensation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TracedStep) Reset() {
+	*x = TracedStep{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TracedStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TracedStep) ProtoMessage() {}
+
+func (x *TracedStep) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TracedStep.ProtoReflect.Descriptor instead.
+func (*TracedStep) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *TracedStep) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *TracedStep) GetPartition() int32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TracedStep) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *TracedStep) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
+func (x *TracedStep) GetAccess() string {
+	if x != nil {
+		return x.Access
+	}
+	return ""
+}
+
+func (x *TracedStep) GetFunction() string {
+	if x != nil {
+		return x.Function
+	}
+	return ""
+}
+
+func (x *TracedStep) GetAdded() bool {
+	if x != nil {
+		return x.Added
+	}
+	return false
+}
+
+func (x *TracedStep) GetError() *v1.Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *TracedStep) GetPayload() *structpb.Value {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
+func (x *TracedStep) GetResult() *structpb.Value {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *TracedStep) GetBefore() *structpb.Value {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *TracedStep) GetAfter() *structpb.Value {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *TracedStep) GetBeforeVersion() uint64 {
+	if x != nil {
+		return x.BeforeVersion
+	}
+	return 0
+}
+
+func (x *TracedStep) GetAfterVersion() uint64 {
+	if x != nil {
+		return x.AfterVersion
+	}
+	return 0
+}
+
+func (x *TracedStep) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+func (x *TracedStep) GetChanges() []string {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *TracedStep) GetBeforeUnknown() bool {
+	if x != nil {
+		return x.BeforeUnknown
+	}
+	return false
+}
+
+func (x *TracedStep) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *TracedStep) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+func (x *TracedStep) GetUntilMs() int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *TracedStep) GetCalls() []*TracedStep {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+func (x *TracedStep) GetCompensation() string {
+	if x != nil {
+		return x.Compensation
+	}
+	return ""
+}
+
 type BulkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Selects the transactions. Its paging fields are ignored.
@@ -2615,7 +3196,7 @@ type BulkRequest struct {
 
 func (x *BulkRequest) Reset() {
 	*x = BulkRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2627,7 +3208,7 @@ func (x *BulkRequest) String() string {
 func (*BulkRequest) ProtoMessage() {}
 
 func (x *BulkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2640,7 +3221,7 @@ func (x *BulkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkRequest.ProtoReflect.Descriptor instead.
 func (*BulkRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BulkRequest) GetFilter() *ListTransactionsRequest {
@@ -2691,7 +3272,7 @@ type BulkResponse struct {
 
 func (x *BulkResponse) Reset() {
 	*x = BulkResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2703,7 +3284,7 @@ func (x *BulkResponse) String() string {
 func (*BulkResponse) ProtoMessage() {}
 
 func (x *BulkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2716,7 +3297,7 @@ func (x *BulkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkResponse.ProtoReflect.Descriptor instead.
 func (*BulkResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BulkResponse) GetItems() []*BulkItem {
@@ -2752,7 +3333,7 @@ type BulkItem struct {
 
 func (x *BulkItem) Reset() {
 	*x = BulkItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2764,7 +3345,7 @@ func (x *BulkItem) String() string {
 func (*BulkItem) ProtoMessage() {}
 
 func (x *BulkItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2777,7 +3358,7 @@ func (x *BulkItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkItem.ProtoReflect.Descriptor instead.
 func (*BulkItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *BulkItem) GetTxnId() string {
@@ -2818,7 +3399,7 @@ type ListDeadLettersRequest struct {
 
 func (x *ListDeadLettersRequest) Reset() {
 	*x = ListDeadLettersRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2830,7 +3411,7 @@ func (x *ListDeadLettersRequest) String() string {
 func (*ListDeadLettersRequest) ProtoMessage() {}
 
 func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2843,7 +3424,7 @@ func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListDeadLettersRequest) GetConcern() string {
@@ -2891,7 +3472,7 @@ type ListDeadLettersResponse struct {
 
 func (x *ListDeadLettersResponse) Reset() {
 	*x = ListDeadLettersResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2903,7 +3484,7 @@ func (x *ListDeadLettersResponse) String() string {
 func (*ListDeadLettersResponse) ProtoMessage() {}
 
 func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2916,7 +3497,7 @@ func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersResponse.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListDeadLettersResponse) GetDeadLetters() []*DeadLetter {
@@ -2962,7 +3543,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3555,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3568,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeadLetter) GetConcern() string {
@@ -3092,7 +3673,7 @@ type GetDeadLetterRequest struct {
 
 func (x *GetDeadLetterRequest) Reset() {
 	*x = GetDeadLetterRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3685,7 @@ func (x *GetDeadLetterRequest) String() string {
 func (*GetDeadLetterRequest) ProtoMessage() {}
 
 func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3698,7 @@ func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDeadLetterRequest.ProtoReflect.Descriptor instead.
 func (*GetDeadLetterRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetDeadLetterRequest) GetConcern() string {
@@ -3172,7 +3753,7 @@ type RedriveRequest struct {
 
 func (x *RedriveRequest) Reset() {
 	*x = RedriveRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3184,7 +3765,7 @@ func (x *RedriveRequest) String() string {
 func (*RedriveRequest) ProtoMessage() {}
 
 func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3197,7 +3778,7 @@ func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveRequest.ProtoReflect.Descriptor instead.
 func (*RedriveRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RedriveRequest) GetConcern() string {
@@ -3311,7 +3892,7 @@ type RedriveResponse struct {
 
 func (x *RedriveResponse) Reset() {
 	*x = RedriveResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3904,7 @@ func (x *RedriveResponse) String() string {
 func (*RedriveResponse) ProtoMessage() {}
 
 func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3917,7 @@ func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveResponse.ProtoReflect.Descriptor instead.
 func (*RedriveResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RedriveResponse) GetItems() []*RedriveItem {
@@ -3379,7 +3960,7 @@ type RedriveItem struct {
 
 func (x *RedriveItem) Reset() {
 	*x = RedriveItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3972,7 @@ func (x *RedriveItem) String() string {
 func (*RedriveItem) ProtoMessage() {}
 
 func (x *RedriveItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3985,7 @@ func (x *RedriveItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveItem.ProtoReflect.Descriptor instead.
 func (*RedriveItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RedriveItem) GetConcern() string {
@@ -3457,7 +4038,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3469,7 +4050,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3482,7 +4063,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
 }
 
 type ListSchedulesResponse struct {
@@ -3494,7 +4075,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +4087,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +4100,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleStatus {
@@ -3540,7 +4121,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3552,7 +4133,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3565,7 +4146,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RunScheduleRequest) GetSchedule() string {
@@ -3604,7 +4185,7 @@ type ScheduleStatus struct {
 
 func (x *ScheduleStatus) Reset() {
 	*x = ScheduleStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +4197,7 @@ func (x *ScheduleStatus) String() string {
 func (*ScheduleStatus) ProtoMessage() {}
 
 func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +4210,7 @@ func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleStatus.ProtoReflect.Descriptor instead.
 func (*ScheduleStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ScheduleStatus) GetName() string {
@@ -3713,7 +4294,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3725,7 +4306,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3738,7 +4319,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Scope) GetConcern() string {
@@ -3787,7 +4368,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3799,7 +4380,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3812,7 +4393,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PauseRequest) GetScope() *Scope {
@@ -3841,7 +4422,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3853,7 +4434,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3866,7 +4447,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PauseResponse) GetPauses() []*PauseState {
@@ -3895,7 +4476,7 @@ type PauseState struct {
 
 func (x *PauseState) Reset() {
 	*x = PauseState{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3907,7 +4488,7 @@ func (x *PauseState) String() string {
 func (*PauseState) ProtoMessage() {}
 
 func (x *PauseState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3920,7 +4501,7 @@ func (x *PauseState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseState.ProtoReflect.Descriptor instead.
 func (*PauseState) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PauseState) GetScope() *Scope {
@@ -3964,7 +4545,7 @@ type SkipRequest struct {
 
 func (x *SkipRequest) Reset() {
 	*x = SkipRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3976,7 +4557,7 @@ func (x *SkipRequest) String() string {
 func (*SkipRequest) ProtoMessage() {}
 
 func (x *SkipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3989,7 +4570,7 @@ func (x *SkipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipRequest.ProtoReflect.Descriptor instead.
 func (*SkipRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SkipRequest) GetChangeHandler() string {
@@ -4023,7 +4604,7 @@ type SkipResponse struct {
 
 func (x *SkipResponse) Reset() {
 	*x = SkipResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4035,7 +4616,7 @@ func (x *SkipResponse) String() string {
 func (*SkipResponse) ProtoMessage() {}
 
 func (x *SkipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,7 +4629,7 @@ func (x *SkipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipResponse.ProtoReflect.Descriptor instead.
 func (*SkipResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SkipResponse) GetFailing() []*SkippableChange {
@@ -4070,7 +4651,7 @@ type SkippableChange struct {
 
 func (x *SkippableChange) Reset() {
 	*x = SkippableChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4082,7 +4663,7 @@ func (x *SkippableChange) String() string {
 func (*SkippableChange) ProtoMessage() {}
 
 func (x *SkippableChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4095,7 +4676,7 @@ func (x *SkippableChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippableChange.ProtoReflect.Descriptor instead.
 func (*SkippableChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SkippableChange) GetConcern() string {
@@ -4145,7 +4726,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4157,7 +4738,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4170,7 +4751,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PurgeRequest) GetConcern() string {
@@ -4218,7 +4799,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4230,7 +4811,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4243,7 +4824,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PurgeResponse) GetPartitions() []*PurgedPartition {
@@ -4276,7 +4857,7 @@ type PurgedPartition struct {
 
 func (x *PurgedPartition) Reset() {
 	*x = PurgedPartition{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4288,7 +4869,7 @@ func (x *PurgedPartition) String() string {
 func (*PurgedPartition) ProtoMessage() {}
 
 func (x *PurgedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4301,7 +4882,7 @@ func (x *PurgedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgedPartition.ProtoReflect.Descriptor instead.
 func (*PurgedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PurgedPartition) GetTopic() string {
@@ -4352,7 +4933,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4945,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,7 +4958,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListAuditRequest) GetSinceMs() int64 {
@@ -4411,7 +4992,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4423,7 +5004,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4436,7 +5017,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListAuditResponse) GetEntries() []*AuditEntry {
@@ -4472,7 +5053,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4484,7 +5065,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4497,7 +5078,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AuditEntry) GetId() string {
@@ -4566,7 +5147,7 @@ type ListInstancesRequest struct {
 
 func (x *ListInstancesRequest) Reset() {
 	*x = ListInstancesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +5159,7 @@ func (x *ListInstancesRequest) String() string {
 func (*ListInstancesRequest) ProtoMessage() {}
 
 func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +5172,7 @@ func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesRequest.ProtoReflect.Descriptor instead.
 func (*ListInstancesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListInstancesRequest) GetConcern() string {
@@ -4643,7 +5224,7 @@ type ListInstancesResponse struct {
 
 func (x *ListInstancesResponse) Reset() {
 	*x = ListInstancesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +5236,7 @@ func (x *ListInstancesResponse) String() string {
 func (*ListInstancesResponse) ProtoMessage() {}
 
 func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +5249,7 @@ func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesResponse.ProtoReflect.Descriptor instead.
 func (*ListInstancesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListInstancesResponse) GetInstances() []*ListedInstance {
@@ -4703,7 +5284,7 @@ type ListedInstance struct {
 
 func (x *ListedInstance) Reset() {
 	*x = ListedInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +5296,7 @@ func (x *ListedInstance) String() string {
 func (*ListedInstance) ProtoMessage() {}
 
 func (x *ListedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +5309,7 @@ func (x *ListedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedInstance.ProtoReflect.Descriptor instead.
 func (*ListedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListedInstance) GetKey() string {
@@ -4762,7 +5343,7 @@ type ShowInstanceRequest struct {
 
 func (x *ShowInstanceRequest) Reset() {
 	*x = ShowInstanceRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4774,7 +5355,7 @@ func (x *ShowInstanceRequest) String() string {
 func (*ShowInstanceRequest) ProtoMessage() {}
 
 func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4787,7 +5368,7 @@ func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ShowInstanceRequest) GetConcern() string {
@@ -4826,7 +5407,7 @@ type InstanceView struct {
 
 func (x *InstanceView) Reset() {
 	*x = InstanceView{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4838,7 +5419,7 @@ func (x *InstanceView) String() string {
 func (*InstanceView) ProtoMessage() {}
 
 func (x *InstanceView) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4851,7 +5432,7 @@ func (x *InstanceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceView.ProtoReflect.Descriptor instead.
 func (*InstanceView) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *InstanceView) GetConcern() string {
@@ -4947,7 +5528,7 @@ type DatabaseRow struct {
 
 func (x *DatabaseRow) Reset() {
 	*x = DatabaseRow{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4959,7 +5540,7 @@ func (x *DatabaseRow) String() string {
 func (*DatabaseRow) ProtoMessage() {}
 
 func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4972,7 +5553,7 @@ func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseRow.ProtoReflect.Descriptor instead.
 func (*DatabaseRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DatabaseRow) GetTarget() string {
@@ -5023,7 +5604,7 @@ type InstanceHistoryRequest struct {
 
 func (x *InstanceHistoryRequest) Reset() {
 	*x = InstanceHistoryRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5035,7 +5616,7 @@ func (x *InstanceHistoryRequest) String() string {
 func (*InstanceHistoryRequest) ProtoMessage() {}
 
 func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5048,7 +5629,7 @@ func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryRequest.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *InstanceHistoryRequest) GetConcern() string {
@@ -5091,7 +5672,7 @@ type InstanceHistoryResponse struct {
 
 func (x *InstanceHistoryResponse) Reset() {
 	*x = InstanceHistoryResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5684,7 @@ func (x *InstanceHistoryResponse) String() string {
 func (*InstanceHistoryResponse) ProtoMessage() {}
 
 func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5697,7 @@ func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryResponse.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *InstanceHistoryResponse) GetChanges() []*InstanceChange {
@@ -5159,7 +5740,7 @@ type InstanceChange struct {
 
 func (x *InstanceChange) Reset() {
 	*x = InstanceChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5171,7 +5752,7 @@ func (x *InstanceChange) String() string {
 func (*InstanceChange) ProtoMessage() {}
 
 func (x *InstanceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5184,7 +5765,7 @@ func (x *InstanceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceChange.ProtoReflect.Descriptor instead.
 func (*InstanceChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *InstanceChange) GetOffset() int64 {
@@ -5258,7 +5839,7 @@ type ReadRecordsRequest struct {
 
 func (x *ReadRecordsRequest) Reset() {
 	*x = ReadRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5851,7 @@ func (x *ReadRecordsRequest) String() string {
 func (*ReadRecordsRequest) ProtoMessage() {}
 
 func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5864,7 @@ func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReadRecordsRequest) GetTopic() string {
@@ -5323,7 +5904,7 @@ type ReadRecordsResponse struct {
 
 func (x *ReadRecordsResponse) Reset() {
 	*x = ReadRecordsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5335,7 +5916,7 @@ func (x *ReadRecordsResponse) String() string {
 func (*ReadRecordsResponse) ProtoMessage() {}
 
 func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5348,7 +5929,7 @@ func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReadRecordsResponse) GetRecords() []*WatchedRecord {
@@ -5380,7 +5961,7 @@ type WatchRecordsRequest struct {
 
 func (x *WatchRecordsRequest) Reset() {
 	*x = WatchRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5392,7 +5973,7 @@ func (x *WatchRecordsRequest) String() string {
 func (*WatchRecordsRequest) ProtoMessage() {}
 
 func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5405,7 +5986,7 @@ func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRecordsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WatchRecordsRequest) GetConcern() string {
@@ -5477,7 +6058,7 @@ type WatchedRecord struct {
 
 func (x *WatchedRecord) Reset() {
 	*x = WatchedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5489,7 +6070,7 @@ func (x *WatchedRecord) String() string {
 func (*WatchedRecord) ProtoMessage() {}
 
 func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5502,7 +6083,7 @@ func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedRecord.ProtoReflect.Descriptor instead.
 func (*WatchedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WatchedRecord) GetTimeMs() int64 {
@@ -5789,7 +6370,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\tinstances\x18\x03 \x03(\v2\x1b.rkcy.admin.v1.InstanceNameR\tinstances\":\n" +
 	"\fInstanceName\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\"\xd1\x03\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\"\xb0\x03\n" +
 	"\bActivity\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12!\n" +
@@ -5800,18 +6381,76 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x05error\x18\a \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\x12\x12\n" +
 	"\x04saga\x18\b \x01(\bR\x04saga\x12\x1d\n" +
 	"\n" +
-	"step_count\x18\t \x01(\x05R\tstepCount\x12\x16\n" +
-	"\x06missed\x18\n" +
-	" \x01(\x05R\x06missed\x12\x18\n" +
+	"step_count\x18\t \x01(\x05R\tstepCount\x12\x1b\n" +
+	"\tafter_gap\x18\n" +
+	" \x01(\bR\bafterGap\x12\x18\n" +
 	"\arequest\x18\v \x01(\tR\arequest\x12\x16\n" +
-	"\x06caller\x18\f \x01(\tR\x06caller\x12$\n" +
-	"\x0eknown_since_ms\x18\r \x01(\x03R\fknownSinceMs\x12\x1a\n" +
+	"\x06caller\x18\f \x01(\tR\x06caller\x12\x1a\n" +
 	"\bfunction\x18\x0e \x01(\tR\bfunction\x12&\n" +
 	"\x0foriginal_txn_id\x18\x0f \x01(\tR\roriginalTxnId\"T\n" +
 	"\fActivityStep\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
 	"\acommand\x18\x03 \x01(\tR\acommand\"\xa6\x01\n" +
+	"\x19FollowTransactionsRequest\x12\x16\n" +
+	"\x06states\x18\x01 \x03(\tR\x06states\x12\x18\n" +
+	"\aconcern\x18\x02 \x01(\tR\aconcern\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x14\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12\x19\n" +
+	"\bsince_ms\x18\x05 \x01(\x03R\asinceMs\x12\x14\n" +
+	"\x05count\x18\x06 \x01(\x05R\x05count\")\n" +
+	"\x17TraceTransactionRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xef\x05\n" +
+	"\x10TransactionTrace\x12\x15\n" +
+	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12!\n" +
+	"\fsubmitted_ms\x18\x03 \x01(\x03R\vsubmittedMs\x12\x19\n" +
+	"\bended_ms\x18\x04 \x01(\x03R\aendedMs\x12\x1f\n" +
+	"\vdeadline_ms\x18\x05 \x01(\x03R\n" +
+	"deadlineMs\x12\"\n" +
+	"\rnot_before_ms\x18\x06 \x01(\x03R\vnotBeforeMs\x12\x1a\n" +
+	"\battempts\x18\a \x01(\rR\battempts\x12\x12\n" +
+	"\x04saga\x18\b \x01(\bR\x04saga\x12$\n" +
+	"\x05error\x18\t \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\x12'\n" +
+	"\x0fidempotency_key\x18\n" +
+	" \x01(\tR\x0eidempotencyKey\x12&\n" +
+	"\x0foriginal_txn_id\x18\v \x01(\tR\roriginalTxnId\x12\x19\n" +
+	"\btrace_id\x18\f \x01(\tR\atraceId\x12/\n" +
+	"\x05steps\x18\r \x03(\v2\x19.rkcy.admin.v1.TracedStepR\x05steps\x126\n" +
+	"\arecords\x18\x0e \x03(\v2\x1c.rkcy.admin.v1.WatchedRecordR\arecords\x12\x1c\n" +
+	"\ttruncated\x18\x0f \x01(\bR\ttruncated\x12\x18\n" +
+	"\arequest\x18\x10 \x01(\tR\arequest\x12\x16\n" +
+	"\x06caller\x18\x11 \x01(\tR\x06caller\x12\x18\n" +
+	"\asummary\x18\x12 \x01(\tR\asummary\x12\x1a\n" +
+	"\bfunction\x18\x13 \x01(\tR\bfunction\x120\n" +
+	"\apayload\x18\x14 \x01(\v2\x16.google.protobuf.ValueR\apayload\x122\n" +
+	"\bresponse\x18\x15 \x01(\v2\x16.google.protobuf.ValueR\bresponse\x12\x14\n" +
+	"\x05cause\x18\x16 \x01(\tR\x05cause\"\xeb\x05\n" +
+	"\n" +
+	"TracedStep\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x18\n" +
+	"\acommand\x18\x04 \x01(\tR\acommand\x12\x16\n" +
+	"\x06access\x18\x05 \x01(\tR\x06access\x12\x1a\n" +
+	"\bfunction\x18\x06 \x01(\tR\bfunction\x12\x14\n" +
+	"\x05added\x18\a \x01(\bR\x05added\x12$\n" +
+	"\x05error\x18\b \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\x120\n" +
+	"\apayload\x18\t \x01(\v2\x16.google.protobuf.ValueR\apayload\x12.\n" +
+	"\x06result\x18\n" +
+	" \x01(\v2\x16.google.protobuf.ValueR\x06result\x12.\n" +
+	"\x06before\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06before\x12,\n" +
+	"\x05after\x18\f \x01(\v2\x16.google.protobuf.ValueR\x05after\x12%\n" +
+	"\x0ebefore_version\x18\r \x01(\x04R\rbeforeVersion\x12#\n" +
+	"\rafter_version\x18\x0e \x01(\x04R\fafterVersion\x12\x18\n" +
+	"\adeleted\x18\x0f \x01(\bR\adeleted\x12\x18\n" +
+	"\achanges\x18\x10 \x03(\tR\achanges\x12%\n" +
+	"\x0ebefore_unknown\x18\x11 \x01(\bR\rbeforeUnknown\x12\x18\n" +
+	"\achanged\x18\x12 \x01(\bR\achanged\x12\x18\n" +
+	"\aoutcome\x18\x13 \x01(\tR\aoutcome\x12\x19\n" +
+	"\buntil_ms\x18\x14 \x01(\x03R\auntilMs\x12/\n" +
+	"\x05calls\x18\x15 \x03(\v2\x19.rkcy.admin.v1.TracedStepR\x05calls\x12\"\n" +
+	"\fcompensation\x18\x16 \x01(\tR\fcompensation\"\xa6\x01\n" +
 	"\vBulkRequest\x12>\n" +
 	"\x06filter\x18\x01 \x01(\v2&.rkcy.admin.v1.ListTransactionsRequestR\x06filter\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x16\n" +
@@ -6051,7 +6690,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03key\x18\t \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\n" +
 	" \x01(\tR\x04text\x12.\n" +
-	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xd5\x1a\n" +
+	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xe7\x1c\n" +
 	"\x0fPlatformService\x12`\n" +
 	"\vGetPlatform\x12!.rkcy.admin.v1.GetPlatformRequest\x1a\x18.rkcy.v1.PlatformVersion\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/platform\x12v\n" +
 	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12{\n" +
@@ -6060,7 +6699,9 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x10RollbackPlatform\x12&.rkcy.admin.v1.RollbackPlatformRequest\x1a%.rkcy.admin.v1.UpdatePlatformResponse\"&\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/platform:rollback\x12h\n" +
 	"\tGetStatus\x12\x1f.rkcy.admin.v1.GetStatusRequest\x1a\x1d.rkcy.admin.v1.PlatformStatus\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1/platform/status\x12\x86\x01\n" +
 	"\x10ListTransactions\x12&.rkcy.admin.v1.ListTransactionsRequest\x1a'.rkcy.admin.v1.ListTransactionsResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/platform/transactions\x12\x93\x01\n" +
-	"\x12SearchTransactions\x12(.rkcy.admin.v1.SearchTransactionsRequest\x1a).rkcy.admin.v1.SearchTransactionsResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/transactions:search\x12\x80\x01\n" +
+	"\x12SearchTransactions\x12(.rkcy.admin.v1.SearchTransactionsRequest\x1a).rkcy.admin.v1.SearchTransactionsResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/transactions:search\x12\x89\x01\n" +
+	"\x12FollowTransactions\x12(.rkcy.admin.v1.FollowTransactionsRequest\x1a\x17.rkcy.admin.v1.Activity\".\xf2\x86\x19\x02\x10\x01\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/transactions:follow0\x01\x12\x83\x01\n" +
+	"\x10TraceTransaction\x12&.rkcy.admin.v1.TraceTransactionRequest\x1a\x1f.rkcy.admin.v1.TransactionTrace\"&\x82\xd3\xe4\x93\x02 \x12\x1e/v1/platform/transactions/{id}\x12\x80\x01\n" +
 	"\x12CancelTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"1\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02%:\x01*\" /v1/platform/transactions:cancel\x12~\n" +
 	"\x11RetryTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"0\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/platform/transactions:retry\x12\x9d\x01\n" +
 	"\x12ResolveTransaction\x12(.rkcy.admin.v1.ResolveTransactionRequest\x1a).rkcy.admin.v1.ResolveTransactionResponse\"2\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/platform/transactions:resolve\x12\x83\x01\n" +
@@ -6093,7 +6734,7 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
@@ -6126,168 +6767,187 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*InstanceName)(nil),               // 28: rkcy.admin.v1.InstanceName
 	(*Activity)(nil),                   // 29: rkcy.admin.v1.Activity
 	(*ActivityStep)(nil),               // 30: rkcy.admin.v1.ActivityStep
-	(*BulkRequest)(nil),                // 31: rkcy.admin.v1.BulkRequest
-	(*BulkResponse)(nil),               // 32: rkcy.admin.v1.BulkResponse
-	(*BulkItem)(nil),                   // 33: rkcy.admin.v1.BulkItem
-	(*ListDeadLettersRequest)(nil),     // 34: rkcy.admin.v1.ListDeadLettersRequest
-	(*ListDeadLettersResponse)(nil),    // 35: rkcy.admin.v1.ListDeadLettersResponse
-	(*DeadLetter)(nil),                 // 36: rkcy.admin.v1.DeadLetter
-	(*GetDeadLetterRequest)(nil),       // 37: rkcy.admin.v1.GetDeadLetterRequest
-	(*RedriveRequest)(nil),             // 38: rkcy.admin.v1.RedriveRequest
-	(*RedriveResponse)(nil),            // 39: rkcy.admin.v1.RedriveResponse
-	(*RedriveItem)(nil),                // 40: rkcy.admin.v1.RedriveItem
-	(*ListSchedulesRequest)(nil),       // 41: rkcy.admin.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 42: rkcy.admin.v1.ListSchedulesResponse
-	(*RunScheduleRequest)(nil),         // 43: rkcy.admin.v1.RunScheduleRequest
-	(*ScheduleStatus)(nil),             // 44: rkcy.admin.v1.ScheduleStatus
-	(*Scope)(nil),                      // 45: rkcy.admin.v1.Scope
-	(*PauseRequest)(nil),               // 46: rkcy.admin.v1.PauseRequest
-	(*PauseResponse)(nil),              // 47: rkcy.admin.v1.PauseResponse
-	(*PauseState)(nil),                 // 48: rkcy.admin.v1.PauseState
-	(*SkipRequest)(nil),                // 49: rkcy.admin.v1.SkipRequest
-	(*SkipResponse)(nil),               // 50: rkcy.admin.v1.SkipResponse
-	(*SkippableChange)(nil),            // 51: rkcy.admin.v1.SkippableChange
-	(*PurgeRequest)(nil),               // 52: rkcy.admin.v1.PurgeRequest
-	(*PurgeResponse)(nil),              // 53: rkcy.admin.v1.PurgeResponse
-	(*PurgedPartition)(nil),            // 54: rkcy.admin.v1.PurgedPartition
-	(*ListAuditRequest)(nil),           // 55: rkcy.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 56: rkcy.admin.v1.ListAuditResponse
-	(*AuditEntry)(nil),                 // 57: rkcy.admin.v1.AuditEntry
-	(*ListInstancesRequest)(nil),       // 58: rkcy.admin.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),      // 59: rkcy.admin.v1.ListInstancesResponse
-	(*ListedInstance)(nil),             // 60: rkcy.admin.v1.ListedInstance
-	(*ShowInstanceRequest)(nil),        // 61: rkcy.admin.v1.ShowInstanceRequest
-	(*InstanceView)(nil),               // 62: rkcy.admin.v1.InstanceView
-	(*DatabaseRow)(nil),                // 63: rkcy.admin.v1.DatabaseRow
-	(*InstanceHistoryRequest)(nil),     // 64: rkcy.admin.v1.InstanceHistoryRequest
-	(*InstanceHistoryResponse)(nil),    // 65: rkcy.admin.v1.InstanceHistoryResponse
-	(*InstanceChange)(nil),             // 66: rkcy.admin.v1.InstanceChange
-	(*ReadRecordsRequest)(nil),         // 67: rkcy.admin.v1.ReadRecordsRequest
-	(*ReadRecordsResponse)(nil),        // 68: rkcy.admin.v1.ReadRecordsResponse
-	(*WatchRecordsRequest)(nil),        // 69: rkcy.admin.v1.WatchRecordsRequest
-	(*WatchedRecord)(nil),              // 70: rkcy.admin.v1.WatchedRecord
-	nil,                                // 71: rkcy.admin.v1.PlatformAction.SettingsEntry
-	nil,                                // 72: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 73: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 74: rkcy.admin.v1.WaitingTransaction
-	(*v1.Error)(nil),                   // 75: rkcy.v1.Error
-	(TransactionStatus_State)(0),       // 76: rkcy.admin.v1.TransactionStatus.State
-	(*structpb.Value)(nil),             // 77: google.protobuf.Value
-	(*v1.ScheduleRun)(nil),             // 78: rkcy.v1.ScheduleRun
+	(*FollowTransactionsRequest)(nil),  // 31: rkcy.admin.v1.FollowTransactionsRequest
+	(*TraceTransactionRequest)(nil),    // 32: rkcy.admin.v1.TraceTransactionRequest
+	(*TransactionTrace)(nil),           // 33: rkcy.admin.v1.TransactionTrace
+	(*TracedStep)(nil),                 // 34: rkcy.admin.v1.TracedStep
+	(*BulkRequest)(nil),                // 35: rkcy.admin.v1.BulkRequest
+	(*BulkResponse)(nil),               // 36: rkcy.admin.v1.BulkResponse
+	(*BulkItem)(nil),                   // 37: rkcy.admin.v1.BulkItem
+	(*ListDeadLettersRequest)(nil),     // 38: rkcy.admin.v1.ListDeadLettersRequest
+	(*ListDeadLettersResponse)(nil),    // 39: rkcy.admin.v1.ListDeadLettersResponse
+	(*DeadLetter)(nil),                 // 40: rkcy.admin.v1.DeadLetter
+	(*GetDeadLetterRequest)(nil),       // 41: rkcy.admin.v1.GetDeadLetterRequest
+	(*RedriveRequest)(nil),             // 42: rkcy.admin.v1.RedriveRequest
+	(*RedriveResponse)(nil),            // 43: rkcy.admin.v1.RedriveResponse
+	(*RedriveItem)(nil),                // 44: rkcy.admin.v1.RedriveItem
+	(*ListSchedulesRequest)(nil),       // 45: rkcy.admin.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 46: rkcy.admin.v1.ListSchedulesResponse
+	(*RunScheduleRequest)(nil),         // 47: rkcy.admin.v1.RunScheduleRequest
+	(*ScheduleStatus)(nil),             // 48: rkcy.admin.v1.ScheduleStatus
+	(*Scope)(nil),                      // 49: rkcy.admin.v1.Scope
+	(*PauseRequest)(nil),               // 50: rkcy.admin.v1.PauseRequest
+	(*PauseResponse)(nil),              // 51: rkcy.admin.v1.PauseResponse
+	(*PauseState)(nil),                 // 52: rkcy.admin.v1.PauseState
+	(*SkipRequest)(nil),                // 53: rkcy.admin.v1.SkipRequest
+	(*SkipResponse)(nil),               // 54: rkcy.admin.v1.SkipResponse
+	(*SkippableChange)(nil),            // 55: rkcy.admin.v1.SkippableChange
+	(*PurgeRequest)(nil),               // 56: rkcy.admin.v1.PurgeRequest
+	(*PurgeResponse)(nil),              // 57: rkcy.admin.v1.PurgeResponse
+	(*PurgedPartition)(nil),            // 58: rkcy.admin.v1.PurgedPartition
+	(*ListAuditRequest)(nil),           // 59: rkcy.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 60: rkcy.admin.v1.ListAuditResponse
+	(*AuditEntry)(nil),                 // 61: rkcy.admin.v1.AuditEntry
+	(*ListInstancesRequest)(nil),       // 62: rkcy.admin.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),      // 63: rkcy.admin.v1.ListInstancesResponse
+	(*ListedInstance)(nil),             // 64: rkcy.admin.v1.ListedInstance
+	(*ShowInstanceRequest)(nil),        // 65: rkcy.admin.v1.ShowInstanceRequest
+	(*InstanceView)(nil),               // 66: rkcy.admin.v1.InstanceView
+	(*DatabaseRow)(nil),                // 67: rkcy.admin.v1.DatabaseRow
+	(*InstanceHistoryRequest)(nil),     // 68: rkcy.admin.v1.InstanceHistoryRequest
+	(*InstanceHistoryResponse)(nil),    // 69: rkcy.admin.v1.InstanceHistoryResponse
+	(*InstanceChange)(nil),             // 70: rkcy.admin.v1.InstanceChange
+	(*ReadRecordsRequest)(nil),         // 71: rkcy.admin.v1.ReadRecordsRequest
+	(*ReadRecordsResponse)(nil),        // 72: rkcy.admin.v1.ReadRecordsResponse
+	(*WatchRecordsRequest)(nil),        // 73: rkcy.admin.v1.WatchRecordsRequest
+	(*WatchedRecord)(nil),              // 74: rkcy.admin.v1.WatchedRecord
+	nil,                                // 75: rkcy.admin.v1.PlatformAction.SettingsEntry
+	nil,                                // 76: rkcy.admin.v1.PlatformStatus.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 77: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 78: rkcy.admin.v1.WaitingTransaction
+	(*v1.Error)(nil),                   // 79: rkcy.v1.Error
+	(*structpb.Value)(nil),             // 80: google.protobuf.Value
+	(TransactionStatus_State)(0),       // 81: rkcy.admin.v1.TransactionStatus.State
+	(*v1.ScheduleRun)(nil),             // 82: rkcy.v1.ScheduleRun
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	73, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	77, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
 	9,  // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
 	21, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
 	21, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
 	21, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
 	10, // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
-	71, // 7: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
+	75, // 7: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
 	15, // 8: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
 	18, // 9: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
 	20, // 10: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
 	21, // 11: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
-	48, // 12: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	74, // 13: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	72, // 14: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
+	52, // 12: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
+	78, // 13: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	76, // 14: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
 	14, // 15: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
 	13, // 16: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
 	16, // 17: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
 	17, // 18: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
 	19, // 19: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	74, // 20: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	74, // 21: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 20: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 21: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
 	29, // 22: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
 	28, // 23: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
 	30, // 24: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	75, // 25: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	24, // 26: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
-	33, // 27: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	76, // 28: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	75, // 29: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	36, // 30: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	77, // 31: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
-	40, // 32: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	76, // 33: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	44, // 34: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	78, // 35: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
-	45, // 36: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
-	48, // 37: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
-	45, // 38: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
-	51, // 39: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	54, // 40: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
-	57, // 41: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	60, // 42: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	77, // 43: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	77, // 44: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	74, // 45: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	74, // 46: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	63, // 47: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	77, // 48: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	66, // 49: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	77, // 50: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	70, // 51: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
-	77, // 52: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 53: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 54: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 55: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
-	6,  // 56: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	7,  // 57: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
-	11, // 58: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	24, // 59: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	26, // 60: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	31, // 61: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	31, // 62: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	22, // 63: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	34, // 64: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	37, // 65: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	38, // 66: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	38, // 67: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	41, // 68: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	43, // 69: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	46, // 70: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	46, // 71: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	49, // 72: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	52, // 73: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
-	55, // 74: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	58, // 75: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	61, // 76: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	64, // 77: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	67, // 78: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
-	69, // 79: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	73, // 80: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 81: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 82: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
-	8,  // 83: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	8,  // 84: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	12, // 85: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	25, // 86: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	27, // 87: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	32, // 88: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	32, // 89: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	23, // 90: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	35, // 91: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	36, // 92: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	39, // 93: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	39, // 94: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	42, // 95: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	42, // 96: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	47, // 97: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	47, // 98: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	50, // 99: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	53, // 100: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
-	56, // 101: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	59, // 102: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	62, // 103: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	65, // 104: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	68, // 105: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
-	70, // 106: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	80, // [80:107] is the sub-list for method output_type
-	53, // [53:80] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	79, // 25: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	79, // 26: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
+	34, // 27: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
+	74, // 28: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
+	80, // 29: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
+	80, // 30: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
+	79, // 31: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	80, // 32: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	80, // 33: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	80, // 34: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	80, // 35: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	34, // 36: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
+	24, // 37: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
+	37, // 38: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
+	81, // 39: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	79, // 40: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	40, // 41: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
+	80, // 42: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	44, // 43: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
+	81, // 44: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	48, // 45: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
+	82, // 46: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	49, // 47: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
+	52, // 48: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
+	49, // 49: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
+	55, // 50: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
+	58, // 51: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
+	61, // 52: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
+	64, // 53: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	80, // 54: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	80, // 55: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	78, // 56: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 57: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	67, // 58: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	80, // 59: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	70, // 60: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	80, // 61: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	74, // 62: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
+	80, // 63: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 64: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 65: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 66: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
+	6,  // 67: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	7,  // 68: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
+	11, // 69: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	24, // 70: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	26, // 71: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	31, // 72: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	32, // 73: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	35, // 74: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	35, // 75: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	22, // 76: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	38, // 77: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	41, // 78: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	42, // 79: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	42, // 80: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	45, // 81: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	47, // 82: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	50, // 83: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	50, // 84: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	53, // 85: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	56, // 86: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
+	59, // 87: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	62, // 88: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	65, // 89: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	68, // 90: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	71, // 91: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
+	73, // 92: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	77, // 93: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 94: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 95: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
+	8,  // 96: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	8,  // 97: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	12, // 98: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	25, // 99: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	27, // 100: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	29, // 101: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	33, // 102: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	36, // 103: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	36, // 104: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	23, // 105: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	39, // 106: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	40, // 107: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	43, // 108: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	43, // 109: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	46, // 110: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	46, // 111: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	51, // 112: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	51, // 113: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	54, // 114: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	57, // 115: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
+	60, // 116: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	63, // 117: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	66, // 118: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	69, // 119: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	72, // 120: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
+	74, // 121: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	93, // [93:122] is the sub-list for method output_type
+	64, // [64:93] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -6298,14 +6958,14 @@ func file_rkcy_admin_v1_platform_proto_init() {
 	file_rkcy_admin_v1_admin_proto_init()
 	file_rkcy_admin_v1_platform_proto_msgTypes[6].OneofWrappers = []any{}
 	file_rkcy_admin_v1_platform_proto_msgTypes[7].OneofWrappers = []any{}
-	file_rkcy_admin_v1_platform_proto_msgTypes[45].OneofWrappers = []any{}
+	file_rkcy_admin_v1_platform_proto_msgTypes[49].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   73,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -30,6 +30,8 @@ const (
 	PlatformService_GetStatus_FullMethodName          = "/rkcy.admin.v1.PlatformService/GetStatus"
 	PlatformService_ListTransactions_FullMethodName   = "/rkcy.admin.v1.PlatformService/ListTransactions"
 	PlatformService_SearchTransactions_FullMethodName = "/rkcy.admin.v1.PlatformService/SearchTransactions"
+	PlatformService_FollowTransactions_FullMethodName = "/rkcy.admin.v1.PlatformService/FollowTransactions"
+	PlatformService_TraceTransaction_FullMethodName   = "/rkcy.admin.v1.PlatformService/TraceTransaction"
 	PlatformService_CancelTransactions_FullMethodName = "/rkcy.admin.v1.PlatformService/CancelTransactions"
 	PlatformService_RetryTransactions_FullMethodName  = "/rkcy.admin.v1.PlatformService/RetryTransactions"
 	PlatformService_ResolveTransaction_FullMethodName = "/rkcy.admin.v1.PlatformService/ResolveTransaction"
@@ -104,6 +106,14 @@ type PlatformServiceClient interface {
 	// Transactions appear in the primary database a few seconds after they end, and are kept
 	// for 30 days unless storage.history in the platform file sets another period.
 	SearchTransactions(ctx context.Context, in *SearchTransactionsRequest, opts ...grpc.CallOption) (*SearchTransactionsResponse, error)
+	// Follow transactions as they end or get stuck.
+	//
+	// They appear once they are in the history. At most 1,000 are shown per second.
+	FollowTransactions(ctx context.Context, in *FollowTransactionsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Activity], error)
+	// Show a transaction's steps, changes and log records.
+	//
+	// Parts that have been deleted from the log are omitted.
+	TraceTransaction(ctx context.Context, in *TraceTransactionRequest, opts ...grpc.CallOption) (*TransactionTrace, error)
 	// Cancel all transactions that match a filter.
 	//
 	// Sagas that are being undone or are stuck are skipped.
@@ -307,6 +317,35 @@ func (c *platformServiceClient) SearchTransactions(ctx context.Context, in *Sear
 	return out, nil
 }
 
+func (c *platformServiceClient) FollowTransactions(ctx context.Context, in *FollowTransactionsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Activity], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &PlatformService_ServiceDesc.Streams[0], PlatformService_FollowTransactions_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[FollowTransactionsRequest, Activity]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PlatformService_FollowTransactionsClient = grpc.ServerStreamingClient[Activity]
+
+func (c *platformServiceClient) TraceTransaction(ctx context.Context, in *TraceTransactionRequest, opts ...grpc.CallOption) (*TransactionTrace, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TransactionTrace)
+	err := c.cc.Invoke(ctx, PlatformService_TraceTransaction_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *platformServiceClient) CancelTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BulkResponse)
@@ -489,7 +528,7 @@ func (c *platformServiceClient) ReadRecords(ctx context.Context, in *ReadRecords
 
 func (c *platformServiceClient) WatchRecords(ctx context.Context, in *WatchRecordsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchedRecord], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &PlatformService_ServiceDesc.Streams[0], PlatformService_WatchRecords_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &PlatformService_ServiceDesc.Streams[1], PlatformService_WatchRecords_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -559,6 +598,14 @@ type PlatformServiceServer interface {
 	// Transactions appear in the primary database a few seconds after they end, and are kept
 	// for 30 days unless storage.history in the platform file sets another period.
 	SearchTransactions(context.Context, *SearchTransactionsRequest) (*SearchTransactionsResponse, error)
+	// Follow transactions as they end or get stuck.
+	//
+	// They appear once they are in the history. At most 1,000 are shown per second.
+	FollowTransactions(*FollowTransactionsRequest, grpc.ServerStreamingServer[Activity]) error
+	// Show a transaction's steps, changes and log records.
+	//
+	// Parts that have been deleted from the log are omitted.
+	TraceTransaction(context.Context, *TraceTransactionRequest) (*TransactionTrace, error)
 	// Cancel all transactions that match a filter.
 	//
 	// Sagas that are being undone or are stuck are skipped.
@@ -705,6 +752,12 @@ func (UnimplementedPlatformServiceServer) ListTransactions(context.Context, *Lis
 }
 func (UnimplementedPlatformServiceServer) SearchTransactions(context.Context, *SearchTransactionsRequest) (*SearchTransactionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SearchTransactions not implemented")
+}
+func (UnimplementedPlatformServiceServer) FollowTransactions(*FollowTransactionsRequest, grpc.ServerStreamingServer[Activity]) error {
+	return status.Error(codes.Unimplemented, "method FollowTransactions not implemented")
+}
+func (UnimplementedPlatformServiceServer) TraceTransaction(context.Context, *TraceTransactionRequest) (*TransactionTrace, error) {
+	return nil, status.Error(codes.Unimplemented, "method TraceTransaction not implemented")
 }
 func (UnimplementedPlatformServiceServer) CancelTransactions(context.Context, *BulkRequest) (*BulkResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CancelTransactions not implemented")
@@ -924,6 +977,35 @@ func _PlatformService_SearchTransactions_Handler(srv interface{}, ctx context.Co
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlatformServiceServer).SearchTransactions(ctx, req.(*SearchTransactionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlatformService_FollowTransactions_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(FollowTransactionsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(PlatformServiceServer).FollowTransactions(m, &grpc.GenericServerStream[FollowTransactionsRequest, Activity]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PlatformService_FollowTransactionsServer = grpc.ServerStreamingServer[Activity]
+
+func _PlatformService_TraceTransaction_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TraceTransactionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlatformServiceServer).TraceTransaction(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlatformService_TraceTransaction_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlatformServiceServer).TraceTransaction(ctx, req.(*TraceTransactionRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1303,6 +1385,10 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PlatformService_SearchTransactions_Handler,
 		},
 		{
+			MethodName: "TraceTransaction",
+			Handler:    _PlatformService_TraceTransaction_Handler,
+		},
+		{
 			MethodName: "CancelTransactions",
 			Handler:    _PlatformService_CancelTransactions_Handler,
 		},
@@ -1376,6 +1462,11 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "FollowTransactions",
+			Handler:       _PlatformService_FollowTransactions_Handler,
+			ServerStreams: true,
+		},
 		{
 			StreamName:    "WatchRecords",
 			Handler:       _PlatformService_WatchRecords_Handler,

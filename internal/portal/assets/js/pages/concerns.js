@@ -1,8 +1,8 @@
-// Concerns and their partitions: owners, lag and throughput.
+// Concerns and their partitions: owners, lag and load.
 import { h, put, icon } from '../dom.js';
 import { get, post } from '../api.js';
 import { num, plural, sum } from '../format.js';
-import { badge, callout, card, chip, empty, failure, loading, pageHead, spark, stale, table, when } from '../ui.js';
+import { badge, callout, card, chip, empty, failure, loading, pageHead, stale, table, when } from '../ui.js';
 import { confirm } from '../dialog.js';
 import { act } from '../session.js';
 import { poll } from '../poll.js';
@@ -53,14 +53,14 @@ function workers(list) {
 
 export const lagText = (n, exact) => h('span', { class: Number(n) ? 'lag' : 'muted' }, `${exact ? '' : 'up to '}${num(n)}`);
 
-// pollStatus periodically draws the status and throughput into body. If a refresh fails, the last
+// pollStatus periodically draws the status into body. If a refresh fails, the last
 // result stays visible, marked as stale.
 export function pollStatus(body, draw) {
   let at = 0;
   const turn = poll(4000, async (signal) => {
     try {
-      const [s, t, c] = await Promise.all(['/v1/platform/status', '/v1/activity/throughput', '/v1/cluster/callers'].map((path) => get(path, {}, { signal })));
-      draw(s, t, c.callers);
+      const [s, c] = await Promise.all(['/v1/platform/status', '/v1/cluster/callers'].map((path) => get(path, {}, { signal })));
+      draw(s, c.callers);
       at = Date.now();
     } catch (err) {
       if (err.name === 'AbortError') throw err;
@@ -75,29 +75,25 @@ export function concerns(root) {
   const sub = h('span', null, '');
   put(root, pageHead('Concerns', sub, h('button', { type: 'button', onclick: () => turn.now() }, icon('retry'), 'Refresh')), body);
   const turn = pollStatus(body, draw);
-  function draw(s, t, callers) {
-    const rates = new Map(t.partitions.map((p) => [`${p.concern}/${p.partition}`, p]));
+  function draw(s, callers) {
     const waiting = Object.entries(s.waiting).filter(([, n]) => Number(n));
     put(sub, `${plural(s.concerns.length, 'Concern')} · ${plural(s.workers.length, 'worker')} · ${plural(s.brokers, 'broker')}`);
     put(body, problems(s.problems), warnings(s.warnings), advice(s.advice), pauses(s.pauses),
       h('div', { class: 'tiles' },
-        tile('Committed', spark(t.committed, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'good' })), tile('Aborted', spark(t.aborted, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'bad' })),
+        tile('Transactions/s', h('b', { class: 'big' }, num(Math.round(sum(s.workers.flatMap((w) => w.loads.map((load) => load.transactions_per_second))))))),
         tile('Lag', h('b', { class: 'big' }, num(sum(s.concerns.flatMap((c) => c.partitions.map((p) => p.lag)))))),
         tile('Locks and waiters', waiting.length ? waiting.map(([k, n]) => h('span', { class: 'count-line' }, badge(k), num(n))) : h('b', { class: 'big' }, '0')),
         tile('Oldest open', s.oldest_open ? h('a', { href: `#/transactions/${s.oldest_open.txn_id}` }, when(s.oldest_open.submitted_ms)) : h('span', { class: 'muted' }, 'none'))),
       workers(s.workers),
       s.concerns.map((c) => {
         const whole = s.pauses.some((p) => p.scope.concern === c.name && p.scope.partition == null);
-        const all = total(c.partitions.map((p) => rates.get(`${c.name}/${p.partition}`)?.processed));
-        const top = Math.max(0, ...c.partitions.flatMap((p) => (rates.get(`${c.name}/${p.partition}`)?.processed ?? []).map((v) => (v * 1000) / t.bucket_ms)));
         return card([c.name, whole ? badge('paused') : null, h('span', { class: 'muted small' }, `${plural(c.partitions.length, 'partition')} · generation ${c.generation}`)],
-          { flush: true, actions: [spark(all, { bucketMs: t.bucket_ms, label: `records per second of ${c.name}` }), pauser({ concern: c.name }, whole, () => turn.now())] },
-          c.partitions.length ? table(`Partitions of ${c.name}`, [{ text: '#', class: 'num' }, 'Owner', { text: 'Lag', class: 'num' }, { text: 'Position', class: 'num' }, { text: 'End', class: 'num' }, 'Throughput', ''],
+          { flush: true, actions: [pauser({ concern: c.name }, whole, () => turn.now())] },
+          c.partitions.length ? table(`Partitions of ${c.name}`, [{ text: '#', class: 'num' }, 'Owner', { text: 'Lag', class: 'num' }, { text: 'Position', class: 'num' }, { text: 'End', class: 'num' }, ''],
             c.partitions.map((p) => {
               const own = s.pauses.some((x) => x.scope.concern === c.name && x.scope.partition === p.partition);
               return h('tr', null, h('td', { class: 'num mono' }, p.partition), h('td', null, p.owner ? h('span', { class: 'mono' }, p.owner) : badge('no owner', p.paused ? 'warn' : 'bad')), h('td', { class: 'num mono' }, lagText(p.lag, p.exact)),
                 h('td', { class: 'num mono muted' }, Number(p.committed) < 0 ? '—' : num(p.committed)), h('td', { class: 'num mono muted' }, num(p.end)),
-                h('td', null, spark(rates.get(`${c.name}/${p.partition}`)?.processed ?? t.committed.map(() => 0), { bucketMs: t.bucket_ms, max: top, label: 'records per second' })),
                 h('td', { class: 'end' }, p.paused && !own && !whole ? badge('paused') : null, own ? badge('paused') : null, pauser({ concern: c.name, partition: p.partition }, own, () => turn.now())));
             })) : empty('concerns', 'Its topics do not match the published configuration'));
       }),
@@ -111,8 +107,3 @@ export function concerns(root) {
 }
 
 export const tile = (title, ...body) => h('div', { class: 'tile' }, h('small', null, title), h('div', null, body));
-export function total(lists) {
-  const out = [];
-  for (const list of lists) (list ?? []).forEach((v, i) => { out[i] = (out[i] ?? 0) + Number(v); });
-  return out;
-}

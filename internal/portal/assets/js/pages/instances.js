@@ -79,7 +79,7 @@ function search(root) {
   let at = -1;
   const turn = poll(4000, async (signal) => {
     try {
-      const res = await get('/v1/activity/transactions', { page_size: 200 }, { signal });
+      const res = await get('/v1/platform/transactions:search', { page_size: 200 }, { signal });
       const seen = new Map();
       for (const t of res.transactions) for (const s of t.steps) {
         const id = `${s.concern}\n${s.key}`;

@@ -13,9 +13,9 @@ export function transaction(root, r) {
   const id = r.parts[0];
   let drawn = '', read = 0, open = new Set(), at = -1;
   put(root, loading());
-  const turn = poll(1500, async (signal) => {
+  const turn = poll(3000, async (signal) => {
     let t;
-    try { t = await get(`/v1/activity/transactions/${segment(id)}`, {}, { signal }); } catch (err) {
+    try { t = await get(`/v1/platform/transactions/${segment(id)}`, {}, { signal }); } catch (err) {
       if (err.name === 'AbortError') throw err;
       if (drawn && (err.status === 0 || err.status === 503)) return void stale(root, err, read);
       drawn = '';
@@ -27,13 +27,13 @@ export function transaction(root, r) {
     stale(root);
     const now = JSON.stringify(t);
     if (now !== drawn) { drawn = now; draw(t); }
-    // Changes reach the log shortly after the response, so keep polling for 5 s.
-    if (over.includes(t.state) && (t.state === 'unknown' || Date.now() - Number(t.ended_ms) > 5000)) turn.stop();
+    // Changes reach the log shortly after the response, so keep polling for 5 s. A new transaction that is unknown may be in transit.
+    if (t.state === 'unknown' ? Date.now() - Number(t.submitted_ms) > 60_000 : over.includes(t.state) && Date.now() - Number(t.ended_ms) > 5000) turn.stop();
   });
 
   function draw(t) {
     put(root, back(), head(t), t.summary ? h('p', { class: 'summary' }, t.summary) : null, t.error && Object.keys(t.error).length ? errorCallout(t.error) : null,
-      t.truncated ? callout('warn', 'Too many records', 'Only the first and the latest ones are shown.') : null,
+      t.truncated ? callout('warn', 'Records may be missing', 'Only a part of the log was searched. The state is not affected.') : null,
       t.state === 'unknown' && !t.records.length
         ? empty('search', 'Transaction not found', `According to its id, it was submitted at ${full(t.submitted_ms)}. Its records may have expired.`)
         : [call(t), steps(t), timeline(t, open)]);

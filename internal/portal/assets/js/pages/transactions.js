@@ -1,55 +1,50 @@
-// The live list of transactions.
+// The transactions that hold locks or wait, followed by those that have ended most recently.
 import { h, put, icon } from '../dom.js';
 import { get, post } from '../api.js';
-import { clock, code, duration, num, plural, full, functionName } from '../format.js';
-import { badge, callout, empty, failure, field, pageHead, select, shortKey, spark, states } from '../ui.js';
+import { clock, code, duration, plural, full, functionName } from '../format.js';
+import { badge, callout, empty, failure, pageHead, select, shortKey, states } from '../ui.js';
 import { confirm, dialog } from '../dialog.js';
 import { act, portal } from '../session.js';
 import { poll } from '../poll.js';
 import { VirtualList } from '../vlist.js';
 
-const pageSize = 100;
+const pageSize = 200;
+// waitStates maps each state of an open transaction to the states of its locks and waiting visits.
+const waitStates = { running: ['prepared'], waiting: ['waiting', 'restarting'], delayed: ['delayed'], sleeping: ['sleeping'], awaiting: ['awaiting'], calling: ['calling'], stuck: ['stuck'] };
+const endStates = ['committed', 'aborted'];
 const titles = { running: 'Running', waiting: 'Waiting', delayed: 'Delayed', sleeping: 'Sleeping', awaiting: 'Awaiting', calling: 'Calling', stuck: 'Stuck', committed: 'Committed', aborted: 'Aborted' };
 const ages = [['', 'Any age'], ['o1000', 'Older than 1 s'], ['o10000', 'Older than 10 s'], ['o60000', 'Older than 1 min'], ['o600000', 'Older than 10 min'], ['n60000', 'In the last minute'], ['n600000', 'In the last 10 min']];
 const live = { on: true, selected: '' }; // preserved while a transaction is open
 
 export function transactions(root, r) {
   const filter = { states: r.query.getAll('state'), concern: r.query.get('concern') ?? '', key: r.query.get('key') ?? '', age: r.query.get('age') ?? '', error: r.query.get('error') ?? '' };
-  const query = () => ({
-    states: filter.states, concern: filter.concern, key: filter.key, error: filter.error,
-    [filter.age.startsWith('n') ? 'newer_than_ms' : 'older_than_ms']: filter.age.slice(1),
-  });
-  let loadedPages = new Map(), total = 0, anchor = '', generation = 0, failed = null, known = false, loading = true;
-  const wanted = new Set();
+  let failed = null, known = false;
 
   const list = new VirtualList({
     name: 'txn', height: 40, label: 'Transactions', id: (t) => t.txn_id, render: cells, class: 'txns',
     head: [{ text: 'State' }, { text: 'Function or command' }, { text: 'Instances' }, { text: 'Transaction', class: 'wide-only' }, { text: 'Took', class: 'num' }, { text: 'Submitted', class: 'num' }],
     open: (t) => { location.hash = `#/transactions/${t.txn_id}`; },
     chosen: (t) => { live.selected = t.txn_id; },
-    need,
-    empty: () => (failed ? failure(failed, refresh) : !known || loading && total === 0 ? h('div', { class: 'loading' }, Array.from({ length: 8 }, () => h('div', { class: 'skeleton' })))
-      : isFiltered() ? empty('search', 'Nothing matches', 'No transaction in the last hour matches the filter.', h('button', { type: 'button', onclick: clear }, 'Clear the filter'), h('button', { type: 'button', onclick: past }, 'Search the history'))
-        : empty('inbox', 'No transactions yet', 'New transactions appear here as they are submitted.')),
+    empty: () => (failed ? failure(failed, refresh) : !known ? h('div', { class: 'loading' }, Array.from({ length: 8 }, () => h('div', { class: 'skeleton' })))
+      : isFiltered() ? empty('search', 'Nothing matches', 'No transaction matches the filter.', h('button', { type: 'button', onclick: clear }, 'Clear the filter'), h('button', { type: 'button', onclick: past }, 'Search the history'))
+        : empty('inbox', 'No transactions yet', 'New transactions appear here when they wait or end.')),
   });
   list.selected = live.selected;
 
   const tabs = h('div', { class: 'pills', role: 'group', 'aria-label': 'State' });
-  const pill = h('button', { type: 'button', class: 'newer', hidden: true, onclick: () => { list.scroller.scrollTop = 0; anchor = ''; turn.now(); } });
   const status = h('span', { class: 'muted small', role: 'status' });
   const toggle = h('button', { type: 'button', onclick: flip, title: 'Space' });
   const stuck = act('Retry stuck sagas…', 'operator', retryMany, { icon: icon('retry') });
   stuck.hidden = true;
-  const committed = h('div', { class: 'stat' }), aborted = h('div', { class: 'stat' });
-  const search = h('input', { type: 'search', 'data-search': true, placeholder: 'Key or id', 'aria-label': 'Key of an instance, or beginning of an id', value: filter.key, oninput: debounce((e) => change('key', e.target.value.trim())), onkeydown: (e) => { if (e.key === 'Enter') past(); } });
-  const errorBox = h('input', { type: 'search', placeholder: 'Error contains', 'aria-label': 'Part of the error', value: filter.error, oninput: debounce((e) => change('error', e.target.value.trim())) });
+  const search = h('input', { type: 'search', 'data-search': true, placeholder: 'Key', 'aria-label': 'Key of an instance', value: filter.key, oninput: debounce((e) => change('key', e.target.value.trim())), onkeydown: (e) => { if (e.key === 'Enter') past(); } });
+  const errorBox = h('input', { type: 'search', placeholder: 'Words in the error', 'aria-label': 'Words in the error', value: filter.error, oninput: debounce((e) => change('error', e.target.value.trim())) });
 
-  put(root, pageHead('Transactions', status, committed, aborted, toggle, stuck, act('Cancel many…', 'operator', cancelMany)),
+  put(root, pageHead('Transactions', status, toggle, stuck, act('Cancel many…', 'operator', cancelMany)),
     h('div', { class: 'filters' }, tabs), h('div', { class: 'filters' },
       h('div', { class: 'searchbox' }, icon('search', 15), search),
       select('Concern', [['', 'Any Concern'], ...portal.concerns.map((c) => [c, c])], filter.concern, (v) => change('concern', v)),
       select('Age', ages, filter.age, (v) => change('age', v)), errorBox),
-    h('div', { class: 'listbox' }, pill, list.el));
+    h('div', { class: 'listbox' }, list.el));
 
   function isFiltered() { return filter.states.length || filter.concern || filter.key || filter.age || filter.error; }
   // past repeats the search in the history.
@@ -64,8 +59,8 @@ export function transactions(root, r) {
     refresh();
   }
   function refresh() {
-    generation++;
-    loadedPages = new Map(); wanted.clear(); anchor = ''; known = false; failed = null;
+    known = false; failed = null;
+    drawTabs();
     list.scroller.scrollTop = 0;
     turn.now();
   }
@@ -73,83 +68,26 @@ export function transactions(root, r) {
   function drawToggle() { put(toggle, icon(live.on ? 'pause' : 'play'), live.on ? 'Live' : 'Stopped'); toggle.setAttribute('aria-pressed', String(live.on)); toggle.className = live.on ? 'live' : ''; }
   drawToggle();
 
-  function items() {
-    const out = new Map();
-    for (const [p, page] of loadedPages) page.forEach((t, i) => out.set(p * pageSize + i, t));
-    return out;
+  function drawTabs() {
+    const tab = (text, chosen) => h('button', { type: 'button', 'aria-pressed': String(chosen.length ? filter.states.includes(chosen[0]) : !filter.states.length), class: 'pill', onclick: () => change('states', chosen) }, text);
+    put(tabs, tab('All', []), states.map((s) => tab(titles[s], [s])));
   }
+  drawTabs();
 
-  // need loads the missing pages for the rows that are about to be shown.
-  function need(from, to) {
-    for (let p = Math.floor(from / pageSize); p <= Math.floor(Math.max(from, to - 1) / pageSize); p++) {
-      if (loadedPages.has(p) || wanted.has(p) || p * pageSize >= total) continue;
-      wanted.add(p);
-      const own = generation;
-      get('/v1/activity/transactions', { ...query(), page_size: pageSize, skip: p * pageSize, not_after: anchor }).then((res) => {
-        if (own !== generation) return;
-        loadedPages.set(p, res.transactions);
-        list.set(total, items());
-      }).catch((err) => { if (own === generation) { failed = err; status.textContent = err.message; } }).finally(() => { if (own === generation) wanted.delete(p); });
-    }
-  }
-
-  const turn = poll(1500, async (signal) => {
-    if (known && !live.on) return;
-    const own = generation;
-    rates(signal);
-    try {
-      if (list.top || !anchor) {
-        const res = await get('/v1/activity/transactions', { ...query(), page_size: pageSize }, { signal });
-        if (own !== generation) return;
-        generation++; wanted.clear(); // pending page requests now have stale positions
-        loadedPages = new Map([[0, res.transactions]]);
-        anchor = res.newest; total = Number(res.total);
-        done(res);
-        pill.hidden = true;
-        list.set(total, items());
-      } else {
-        // The user has scrolled down: keep the rows in place, and refresh the visible page.
-        const [from] = list.range();
-        const p = Math.floor(from / pageSize);
-        const [newest, page] = await Promise.all([
-          get('/v1/activity/transactions', { ...query(), page_size: 1 }, { signal }),
-          get('/v1/activity/transactions', { ...query(), page_size: pageSize, skip: p * pageSize, not_after: anchor }, { signal })]);
-        if (own !== generation) return;
-        total = Number(page.total);
-        loadedPages.set(p, page.transactions);
-        done(newest);
-        const more = Number(newest.total) - total;
-        pill.hidden = more <= 0;
-        put(pill, `${num(more)} new`, icon('back', 14));
-        list.set(total, items());
-      }
-    } catch (err) {
-      if (err.name === 'AbortError') throw err;
-      failed = err; known = true;
-      status.textContent = err.message;
-      if (total === 0) list.set(0, new Map());
-    }
+  const turn = poll(3000, async (signal) => {
+    if (known && (!live.on || !list.top)) return; // do not move the rows while they are being read
+    // The open transactions are listed even if the database, which has the ended ones, is down.
+    const parts = await Promise.allSettled([openTransactions(filter, signal), endedTransactions(filter, signal)]);
+    signal.throwIfAborted();
+    const [open, ended] = parts.map((p) => p.value ?? { rows: [] });
+    const over = new Set(ended.rows.map((t) => t.txn_id)); // locks are released after the outcome is known
+    const rows = [...open.rows.filter((t) => !over.has(t.txn_id)), ...ended.rows];
+    failed = parts.find((p) => p.reason)?.reason; known = true;
+    put(status, failed ? failed.message : [`${plural(rows.length, 'transaction')}${isFiltered() ? ' match' : ''}`, open.more ? ' · more are open' : '',
+      ended.more ? [' · older ones are in the ', h('a', { href: '#/history' }, 'history')] : '']);
+    stuck.hidden = !rows.some((t) => t.state === 'stuck');
+    list.set(rows.length, new Map(rows.entries()));
   });
-
-  function done(res) {
-    failed = null; known = true; loading = res.loading;
-    status.textContent = `${plural(res.total, 'transaction')}${isFiltered() ? ' match' : ''} · since ${clock(res.since_ms).slice(0, 5)}${res.loading ? ' · reading the log…' : ''}`;
-    stuck.hidden = !Number(res.counts.stuck);
-    const all = states.reduce((n, s) => n + Number(res.counts[s] ?? 0), 0);
-    put(tabs, tab('All', all, !filter.states.length, () => change('states', [])),
-      states.map((s) => tab(titles[s], res.counts[s], filter.states.includes(s), () => change('states', filter.states.includes(s) && filter.states.length === 1 ? [] : [s]), s)));
-  }
-  function tab(text, n, on, onclick, state) {
-    return h('button', { type: 'button', 'aria-pressed': String(Boolean(on)), class: `pill ${state ?? ''}${Number(n) ? '' : ' none'}`, onclick }, text, h('span', { class: 'count' }, num(n ?? 0)));
-  }
-
-  async function rates(signal) {
-    try {
-      const t = await get('/v1/activity/throughput', {}, { signal });
-      put(committed, h('small', null, 'committed'), spark(t.committed, { bucketMs: t.bucket_ms, tone: 'good', label: 'committed per second' }));
-      put(aborted, h('small', null, 'aborted'), spark(t.aborted, { bucketMs: t.bucket_ms, tone: 'bad', label: 'aborted per second' }));
-    } catch { /* the list already displays the error */ }
-  }
 
   // many previews and then cancels or retries all transactions that match the filter.
   function many({ path, states, title, action, tone, text, never, counted, done: said }) {
@@ -176,7 +114,7 @@ export function transactions(root, r) {
   }
   function cancelMany() {
     many({
-      path: '/v1/platform/transactions:cancel', states: { running: ['prepared'], waiting: ['waiting', 'restarting'], delayed: ['delayed'], sleeping: ['sleeping'], awaiting: ['awaiting'] },
+      path: '/v1/platform/transactions:cancel', states: { ...waitStates, calling: [], stuck: [] },
       title: 'Cancel transactions', action: 'Cancel them', tone: 'danger', text: (which) => `Cancels every transaction that holds a lock or is waiting${which}. A transaction that commits first stays committed.`,
       never: 'Ended and stuck transactions cannot be cancelled. Choose Running, Waiting, Delayed, Sleeping, Awaiting or All.', counted: ['STATE_ABORTED'], done: 'cancelled',
     });
@@ -197,19 +135,50 @@ export function transactions(root, r) {
   };
 }
 
+// limits returns the bounds in ms that an age filter sets. A bound that is not set is 0.
+const limits = (age) => ({ older: age.startsWith('o') ? Number(age.slice(1)) : 0, newer: age.startsWith('n') ? Number(age.slice(1)) : 0 });
+
+// openTransactions returns a row for each transaction that has a matching lock or waiting visit.
+async function openTransactions(filter, signal) {
+  const wanted = filter.states.flatMap((s) => waitStates[s] ?? []), { older, newer } = limits(filter.age);
+  if (filter.states.length && !wanted.length) return { rows: [] };
+  const res = await get('/v1/platform/transactions', { states: wanted, concern: filter.concern, key: filter.key, error: filter.error, older_than_ms: older, page_size: 1000 }, { signal });
+  const rows = new Map();
+  for (const w of res.transactions.filter((w) => !newer || Date.now() - w.submitted_ms <= newer)) {
+    const t = rows.get(w.txn_id) ?? { txn_id: w.txn_id, state: 'running', submitted_ms: w.submitted_ms, attempts: w.attempt, steps: [] };
+    const state = Object.keys(waitStates).find((s) => waitStates[s].includes(w.state));
+    if (states.indexOf(state) > states.indexOf(t.state)) t.state = state;
+    t.function ||= w.function;
+    if (w.cause || w.reason) t.error = { code: '', message: w.cause || w.reason };
+    if (w.key) t.steps.push({ concern: w.concern, key: w.key, command: '' });
+    rows.set(w.txn_id, t);
+  }
+  return { rows: [...rows.values()], more: res.next_page_token };
+}
+
+// endedTransactions returns the newest matches in the history.
+async function endedTransactions(filter, signal) {
+  const wanted = endStates.filter((s) => !filter.states.length || filter.states.includes(s)), { older, newer } = limits(filter.age);
+  if (!wanted.length) return { rows: [] };
+  const res = await get('/v1/platform/transactions:search', {
+    states: wanted, concern: filter.concern, key: filter.key, error: filter.error, since_ms: newer && Date.now() - newer, until_ms: older && Date.now() - older, page_size: pageSize,
+  }, { signal });
+  return { rows: res.transactions, more: res.next_page_token };
+}
+
 function cells(t) {
-  const commands = squeeze(t.steps.map((s) => s.command));
+  const commands = squeeze(t.steps.map((s) => s.command).filter(Boolean));
   const concerns = new Map();
   for (const s of t.steps) concerns.set(s.concern, (concerns.get(s.concern) ?? new Set()).add(s.key));
   return [
     h('div', { role: 'cell' }, badge(t.state)),
     h('div', { role: 'cell', class: 'commands' }, h('span', { title: t.function ? `${t.function}: ${commands}` : null }, functionName(t.function) || commands || '…'), t.saga ? h('span', { class: 'chip' }, 'saga') : null, t.attempts > 1 ? h('span', { class: 'chip', title: `${t.attempts} attempts` }, `×${t.attempts}`) : null,
       t.original_txn_id ? h('span', { class: 'chip', title: `Repeated the idempotency key of ${t.original_txn_id} and had no effect of its own` }, 'repeat') : null,
-      t.error ? h('span', { class: 'err', title: `${code(t.error)}: ${t.error.message}` }, t.error.message) : null),
+      t.error ? h('span', { class: 'err', title: [code(t.error), t.error.message].filter(Boolean).join(': ') }, t.error.message) : null),
     h('div', { role: 'cell', class: 'keys', title: [...concerns].map(([c, keys]) => `${c} ${[...keys].join(', ')}`).join('; ') },
       [...concerns].map(([c, keys]) => h('span', { class: 'inst' }, h('small', null, c), h('span', { class: 'mono' }, [...keys].map(shortKey).join(' '))))),
     h('div', { role: 'cell', class: 'mono muted wide-only' }, h('span', { class: 'id', title: t.txn_id }, h('bdi', null, t.txn_id))),
-    h('div', { role: 'cell', class: 'num mono' }, Number(t.ended_ms) ? duration(t.ended_ms - t.submitted_ms) : t.state === 'unknown' ? '' : h('span', { class: 'muted' }, icon('clock', 12))),
+    h('div', { role: 'cell', class: 'num mono' }, Number(t.ended_ms) ? duration(t.ended_ms - t.submitted_ms) : h('span', { class: 'muted' }, icon('clock', 12))),
     h('div', { role: 'cell', class: 'num muted mono', title: full(t.submitted_ms) }, clock(t.submitted_ms)),
   ];
 }

@@ -1,21 +1,21 @@
-package activity
+package admin
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -23,54 +23,29 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// trace reconstructs a transaction from its log records. It uses the locations in the journal if it
-// has them all, and otherwise scans the log. While the journal is still catching up, trace returns
-// errcode.Unavailable instead of reporting an unknown state.
-func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.TransactionTrace, error) {
-	var found *entry
-	var loading bool
-	cfg.Journal.read(ctx, func(m *memory, more bool) {
-		if loading = more; m != nil && m.entries[id] != nil {
-			e := *m.entries[id]
-			e.places, e.frozen = slices.Clone(e.places), m.stateOf(m.entries[id])
-			found = &e
-		}
-	})
-	log, err := cfg.Journal.openLog()
+// TraceTransaction implements adminv1.PlatformServiceServer. The state and the outcome are those that GetTransaction
+// reports. The log's other records only add detail.
+func (s *Service) TraceTransaction(ctx context.Context, in *adminv1.TraceTransactionRequest) (*adminv1.TransactionTrace, error) {
+	id, err := txn.ParseID(in.GetId())
 	if err != nil {
 		return nil, err
 	}
-	defer log.Close()
-	reader := txnlog.Reader{Log: log}
-	past := &history.Ended{Txn: &rkcyv1.Transaction{}}
-	scan := found == nil || found.incomplete || loading
-	if scan || found.frozen == txnlog.StateUnknown {
-		if past, err = cfg.past(ctx, id, past); err != nil {
-			return nil, err
-		}
-	}
-	if scan {
-		scanned, err := cfg.Journal.lookup(ctx, id, reader, past)
-		if err != nil {
-			return nil, err
-		}
-		found = mergeScan(found, scanned)
-	}
-	if past.State != "" {
-		if found == nil {
-			found = &entry{Transaction: txnlog.Transaction{ID: id}}
-		}
-		found.recall(past)
-	}
-	if loading && (found == nil || found.frozen == txnlog.StateUnknown || past.State == txnlog.StateStuck && !found.Ended()) {
-		return nil, txn.Errorf(errcode.Unavailable, "the log is still being read and the transaction's outcome has not been found yet; try again")
-	}
-	if found == nil {
-		return &adminv1.TransactionTrace{TxnId: id.String(), State: txnlog.StateUnknown, SubmittedMs: id.Time().UnixMilli()}, nil
-	}
-	t := &tracer{cfg: cfg, reader: reader, entry: found, txn: past.Txn, outcome: txnlog.Outcome{Response: past.Answer, Time: past.Ended}, changes: map[instance][]*change{}}
-	if err := t.readPlaces(ctx); err != nil {
+	log, release, err := s.shared.acquire(&s.Config)
+	if err != nil {
 		return nil, err
+	}
+	defer release()
+	found, err := log.find(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	t := &tracer{cfg: &s.Config, id: id, state: found.State(), outcome: found.Outcome, txn: &rkcyv1.Transaction{}, changes: map[instance][]*tracedChange{}}
+	_ = proto.Unmarshal(t.outcome.Response.GetTxn(), t.txn) // the trace is useful without it
+	if err := t.readRecords(ctx, log.reader); err != nil {
+		return nil, err
+	}
+	for _, w := range found.Waits {
+		t.suspended(w.Record.GetSuspendedVisit())
 	}
 	if err := t.findBefore(ctx); err != nil {
 		return nil, err
@@ -78,55 +53,8 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 	return t.result(), nil
 }
 
-// mergeScan combines the journal's entry for a transaction with the result of a log scan. Either may be nil. A scan
-// covers a limited range, so its state is used only if it is final or the journal has none.
-func mergeScan(known, scanned *entry) *entry {
-	if scanned == nil {
-		return known
-	}
-	if scanned.frozen = scanned.State(); scanned.Outcome.Response == nil {
-		scanned.frozen = txnlog.StateUnknown // the response may have expired
-	}
-	if known == nil {
-		return scanned
-	}
-	merged := known
-	if scanned.Ended() {
-		merged = scanned
-	}
-	merged.places = slices.Concat(known.places, scanned.places) // Reader.Fetch ignores duplicates
-	return merged
-}
-
-// past returns the transaction's entry in the history. If there is none, it returns the default
-// value given as its last argument. Database errors are only logged, so that the trace can still
-// show the log records.
-func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.Ended) (*history.Ended, error) {
-	if cfg.History == nil {
-		return nothing, nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	e, ok, err := cfg.History.Find(ctx, id)
-	if err != nil {
-		cfg.Journal.cfg.Logger.Warn("cannot query the transaction history", "error", err)
-	}
-	if err != nil || !ok {
-		return nothing, nil
-	}
-	return &e, nil
-}
-
-// recall fills in e from the transaction's entry in the history.
-func (e *entry) recall(past *history.Ended) {
-	e.Outcome.Add(past.Answer, past.Ended)
-	e.submitted, e.Attempt, e.saga, e.frozen = e.ID.Time(), past.Answer.GetAttempts(), protocol.IsSaga(past.Txn), e.State()
-}
-
-type instance struct{ concern, key string }
-
-// change is the effect of an isolated transaction, or of one step or compensation of a saga, on one instance.
-type change struct {
+// tracedChange is the effect of an isolated transaction, or of one step or compensation of a saga, on one instance.
+type tracedChange struct {
 	at            txnlog.Location
 	before, after *rkcyv1.Instance
 	unknown       bool
@@ -146,32 +74,81 @@ type write struct {
 
 // tracer builds one trace.
 type tracer struct {
-	cfg     *ServiceConfig
-	reader  txnlog.Reader
-	entry   *entry
+	cfg     *Config
+	id      txn.ID
+	state   string
 	records []record.Record
-	txn     *rkcyv1.Transaction
+	// truncated is true if the log may have more records of the transaction.
+	truncated bool
+	txn       *rkcyv1.Transaction
 	// latest is the most advanced visit in the records, or nil.
 	latest  *rkcyv1.Visit
 	outcome txnlog.Outcome
-	changes map[instance][]*change
+	changes map[instance][]*tracedChange
 	calls   string // description of the most recent external call
 	// startMs is the start time with which the transaction was submitted, if a record has it.
 	startMs int64
 }
 
-// readPlaces rereads the transaction's records. It skips records that have since been deleted, and
-// records of other transactions that share an offset with them.
-func (t *tracer) readPlaces(ctx context.Context) error {
-	id, decoder := t.entry.ID.String(), admin.NewDecoder(t.cfg.Types)
-	layout := t.reader.Log.Layout()
-	err := t.reader.Fetch(ctx, t.entry.places, func(r *record.Record) {
-		if decoder.Brief(*r).GetTxnId() == id {
-			t.records = append(t.records, *r)
+const (
+	// traceMargin widens the period in which a trace looks for records, to allow for skewed clocks and late flushes.
+	traceMargin = 5 * time.Second
+	// traceOffsets limits the offsets that a trace reads from each partition, at either end of that period.
+	traceOffsets = 5000
+	// maxTraceRecords limits the records in a trace.
+	maxTraceRecords = 1000
+)
+
+// ranges returns the parts of the log in which to look for the transaction's records: the beginning of its life and,
+// if it has ended, the end. A transaction can live for months, so the cost must not depend on its age.
+func (t *tracer) ranges(ctx context.Context, reader txnlog.Reader) (head, tail txnlog.Range, err error) {
+	tps := reader.Log.Layout().Partitions()
+	life, err := reader.Since(ctx, tps, t.id.Time().Add(-traceMargin))
+	ending := life.Until
+	if err == nil && t.outcome.Rank().Final() {
+		if ending, err = reader.Log.Since(ctx, tps, t.outcome.Time.Add(-traceMargin)); err == nil {
+			life.Until, err = reader.Log.Since(ctx, tps, t.outcome.Time.Add(traceMargin))
 		}
-	})
+	}
+	if err != nil {
+		return head, tail, err
+	}
+	head, tail = txnlog.Range{From: life.From, Until: txnlog.Offsets{}}, txnlog.Range{From: txnlog.Offsets{}, Until: txnlog.Offsets{}}
+	for tp, end := range life.Until {
+		head.Until[tp] = min(end, head.From[tp]+traceOffsets)
+		tail.From[tp] = max(head.Until[tp], ending[tp])
+		tail.Until[tp] = min(end, tail.From[tp]+traceOffsets)
+		t.truncated = t.truncated || head.Until[tp] < tail.From[tp] || tail.Until[tp] < end
+	}
+	return head, tail, nil
+}
+
+// readRecords finds the transaction's records in the log, without duplicates.
+func (t *tracer) readRecords(ctx context.Context, reader txnlog.Reader) error {
+	head, tail, err := t.ranges(ctx, reader)
 	if err != nil {
 		return err
+	}
+	id, decoder, layout := t.id.String(), NewDecoder(t.cfg.Types), reader.Log.Layout()
+	broadcast := map[string]bool{} // every partition has a record of an operator's request
+	for _, part := range []txnlog.Range{head, tail} {
+		var once order.Once
+		err := reader.Scan(ctx, part, func(r *record.Record) error {
+			if layout.Topic(r.Topic).Kind != txnlog.KindState && !once.Take(r) || !bytes.Contains(r.Value, t.id[:]) && !bytes.Contains(r.Key, t.id[:]) {
+				return nil
+			}
+			switch e := decoder.Brief(*r); {
+			case e.GetTxnId() != id || broadcast[e.GetWhat()]:
+			case len(t.records) == maxTraceRecords:
+				t.truncated = true
+			default:
+				t.records, broadcast[e.GetWhat()] = append(t.records, *r), e.GetWhat() == "cancel" || e.GetWhat() == "retry"
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
 	}
 	// Order causes before effects: sort records of the same millisecond by the order in which a
 	// transaction passes through the topics.
@@ -185,13 +162,12 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 	return nil
 }
 
-// take extracts the transaction, its changes and its response from a record.
+// take extracts the transaction and its changes from a record.
 func (t *tracer) take(topic txnlog.Topic, r *record.Record) {
 	if topic.Kind == txnlog.KindState {
 		m := &rkcyv1.StateRecord{}
 		if proto.Unmarshal(r.Value, m) == nil {
-			t.visit(m.GetSuspendedVisit().GetVisit())
-			t.calls = cmp.Or(admin.CallsText(m.GetSuspendedVisit()), t.calls)
+			t.suspended(m.GetSuspendedVisit())
 		}
 		return
 	}
@@ -200,16 +176,19 @@ func (t *tracer) take(topic txnlog.Topic, r *record.Record) {
 	case err != nil: // a malformed record adds nothing
 	case e.Visit != nil:
 		t.visit(e.Visit)
-	case e.Response != nil:
-		t.outcome.Add(e.Response, e.Time)
 	case e.Change != nil:
-		own := &change{at: e.Location, after: e.Change.GetAfter(), number: r.Sequence, attempt: e.Change.GetAttempt()}
+		own := &tracedChange{at: e.Location, after: e.Change.GetAfter(), number: r.Sequence, attempt: e.Change.GetAttempt()}
 		own.created = e.Change.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED
 		key := instance{topic.Concern, e.Change.GetKey()}
-		if !slices.ContainsFunc(t.changes[key], func(c *change) bool { return c.attempt == own.attempt }) { // a record may be written twice
+		if !slices.ContainsFunc(t.changes[key], func(c *tracedChange) bool { return c.attempt == own.attempt }) { // a record may be written twice
 			t.changes[key] = append(t.changes[key], own)
 		}
 	}
+}
+
+func (t *tracer) suspended(v *rkcyv1.SuspendedVisit) {
+	t.visit(v.GetVisit())
+	t.calls = cmp.Or(CallsText(v), t.calls)
 }
 
 func (t *tracer) visit(v *rkcyv1.Visit) {
@@ -253,7 +232,7 @@ const lookBack = 5000
 // findBefore finds the previous value of each changed instance by searching backward in its storage
 // partition, first over a short range and then over a long one.
 func (t *tracer) findBefore(ctx context.Context) error {
-	reader, err := kafka.NewReader(t.cfg.Journal.cfg.Log)
+	reader, err := kafka.NewReader(t.cfg.Log)
 	if err != nil {
 		return err
 	}
@@ -268,7 +247,7 @@ func (t *tracer) findBefore(ctx context.Context) error {
 	return nil
 }
 
-func (c *change) findBefore(ctx context.Context, reader *kafka.Reader, key string) error {
+func (c *tracedChange) findBefore(ctx context.Context, reader *kafka.Reader, key string) error {
 	if c.created || c.after.GetVersion() == 1 {
 		return nil
 	}
@@ -298,24 +277,22 @@ func (c *change) findBefore(ctx context.Context, reader *kafka.Reader, key strin
 }
 
 func (t *tracer) result() *adminv1.TransactionTrace {
-	e := t.entry
-	a := activityOf(e, e.frozen)
 	out := &adminv1.TransactionTrace{
-		TxnId: a.GetTxnId(), State: a.GetState(), SubmittedMs: a.GetSubmittedMs(), EndedMs: a.GetEndedMs(), DeadlineMs: t.txn.GetDeadlineMs(),
-		NotBeforeMs: t.txn.GetNotBeforeMs(), Attempts: a.GetAttempts(), Saga: a.GetSaga(),
-		IdempotencyKey: t.txn.GetIdempotency().GetKey(), TraceId: traceID(t.txn.GetHeaders()[txnctx.HeaderTraceparent]), Truncated: e.lost,
+		TxnId: t.id.String(), State: t.state, SubmittedMs: ms(t.id.Time()), DeadlineMs: t.txn.GetDeadlineMs(), NotBeforeMs: t.txn.GetNotBeforeMs(),
+		Attempts: max(t.outcome.Response.GetAttempts(), t.latest.GetAttempt()), OriginalTxnId: originalOf(t.outcome.Response),
+		IdempotencyKey: t.txn.GetIdempotency().GetKey(), TraceId: traceID(t.txn.GetHeaders()[txnctx.HeaderTraceparent]), Truncated: t.truncated,
+	}
+	if t.outcome.Rank().Final() {
+		out.EndedMs = ms(t.outcome.Time)
 	}
 	out.Request, out.Caller = t.txn.GetRequest(), t.txn.GetCaller()
 	if t.describeCalls(out); out.GetSaga() { // each wait of a saga overwrites the start time in its transaction
-		out.NotBeforeMs = t.startMs
+		out.NotBeforeMs, out.Attempts = t.startMs, 1
 	}
-	if original, err := protocol.IDFromBytes(t.outcome.Response.GetOriginalTxnId()); err == nil {
-		out.OriginalTxnId = original.String()
-	}
-	if out.Summary = admin.Summary(out); out.GetState() == txnlog.StateCalling {
+	if out.Summary = Summary(out); out.GetState() == txnlog.StateCalling {
 		out.Summary += " It calls another service: " + t.calls + "."
 	}
-	decoder := admin.NewDecoder(t.cfg.Types)
+	decoder := NewDecoder(t.cfg.Types)
 	for _, r := range t.records {
 		out.Records = append(out.Records, decoder.Decode(r).WatchedRecord)
 	}
@@ -325,20 +302,20 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 // describeCalls fills in the function of a trace, its outcome and its steps.
 func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 	types, call, r, saga := t.cfg.Types, t.txn.GetCall(), t.outcome.Response, t.latest.GetSaga()
-	out.Function, out.Saga = cmp.Or(call.GetFunction(), r.GetFunction()), out.GetSaga() || protocol.IsSaga(t.txn)
+	out.Function, out.Saga = cmp.Or(call.GetFunction(), r.GetFunction()), protocol.IsSaga(t.txn)
 	if len(call.GetPayload()) > 0 && call.GetFunction() != "" {
-		out.Payload = admin.Tree(types.Payload(call))
+		out.Payload = Tree(types.Payload(call))
 	}
 	undoing := false
-	switch details := t.entry.failure().GetDetails(); {
+	switch details := r.GetError().GetDetails(); {
 	case out.GetState() == txnlog.StateCommitted:
 		if r.GetFunction() != "" { // an erased response has none
-			out.Response = admin.Tree(types.Result(txnlog.CallOf(r), &rkcyv1.StepResult{Value: r.GetValue()}))
+			out.Response = Tree(types.Result(txnlog.CallOf(r), &rkcyv1.StepResult{Value: r.GetValue()}))
 		}
 	case out.GetState() == txnlog.StateAborted:
-		out.Error = t.entry.failure()
-	case out.GetState() == txnlog.StateStuck && t.entry.failure() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(), len(r.GetOriginalTxnId()) > 0:
-		out.Error, undoing = t.entry.failure(), details[errdetail.Saga] != errdetail.SagaStuck || details[errdetail.CompensationError] != ""
+		out.Error = r.GetError()
+	case out.GetState() == txnlog.StateStuck && r.GetError() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(), len(r.GetOriginalTxnId()) > 0:
+		out.Error, undoing = r.GetError(), details[errdetail.Saga] != errdetail.SagaStuck || details[errdetail.CompensationError] != ""
 		if out.Cause = out.GetError().GetMessage(); undoing {
 			out.Cause = details[errdetail.CompensationError]
 		}
@@ -347,16 +324,16 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 	}
 	calls := t.made()
 	writes := map[instance][]write{}
-	for i, outcome := range admin.Outcomes(calls, out.GetState(), out.GetSaga(), undoing) {
+	for i, outcome := range Outcomes(calls, out.GetState(), out.GetSaga(), undoing) {
 		last := map[instance]write{}
 		s := t.step(calls[i], last)
 		for key, w := range last {
 			writes[key] = append(writes[key], w)
 		}
 		if s.Outcome = outcome; calls[i].GetCommand()+calls[i].GetFunction() != "" {
-			s.Payload = admin.Tree(types.Payload(calls[i]))
+			s.Payload = Tree(types.Payload(calls[i]))
 			if r := calls[i].GetResult(); r != nil && r.GetError() == nil {
-				s.Result = admin.Tree(types.Result(calls[i], r))
+				s.Result = Tree(types.Result(calls[i], r))
 			}
 		}
 		out.Steps = append(out.Steps, s)
@@ -373,9 +350,9 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 // attribute adds the changes that a saga has made to one instance to the steps that made them. A step reports the
 // version that it has produced. Versions repeat if an instance is deleted and created again, so a change is attributed
 // only if its version identifies it.
-func (t *tracer) attribute(writes []write, changes []*change) {
+func (t *tracer) attribute(writes []write, changes []*tracedChange) {
 	writes = slices.CompactFunc(writes, func(a, b write) bool { return a.version == b.version }) // the later step changed nothing
-	steps, made := map[uint64]int{}, map[uint64][]*change{}
+	steps, made := map[uint64]int{}, map[uint64][]*tracedChange{}
 	for _, w := range writes {
 		steps[w.version]++
 	}
@@ -391,7 +368,7 @@ func (t *tracer) attribute(writes []write, changes []*change) {
 
 // step converts a call without its payload and result, and records it in last if it has written its instance.
 func (t *tracer) step(s *rkcyv1.Step, last map[instance]write) *adminv1.TracedStep {
-	_, partition, _ := t.cfg.Journal.cfg.Router.Route(s.GetConcern(), s.GetKey())
+	_, partition, _ := t.cfg.Router.Route(s.GetConcern(), s.GetKey())
 	out := &adminv1.TracedStep{
 		Function: s.GetFunction(), Concern: s.GetConcern(), Partition: partition, Key: s.GetKey(), Command: s.GetCommand(), Access: "write",
 		Added: s.GetOwner() != "", Error: s.GetResult().GetError(), UntilMs: s.GetWait().GetUntilMs(), Compensation: s.GetCompensation(),
@@ -420,7 +397,7 @@ func (t *tracer) step(s *rkcyv1.Step, last map[instance]write) *adminv1.TracedSt
 
 // compare fills in s with the instance's values before and after the change, and the differences
 // between them.
-func (t *tracer) compare(s *adminv1.TracedStep, c *change) {
+func (t *tracer) compare(s *adminv1.TracedStep, c *tracedChange) {
 	types := t.cfg.Types
 	s.Changed, s.BeforeVersion, s.AfterVersion, s.BeforeUnknown = true, c.before.GetVersion(), c.after.GetVersion(), c.unknown
 	var before, after any
@@ -430,8 +407,17 @@ func (t *tracer) compare(s *adminv1.TracedStep, c *change) {
 	if s.Deleted = c.after.GetVersion() == 0; !s.GetDeleted() {
 		after = types.Value(s.GetConcern(), c.after)
 	}
-	s.Before, s.After = admin.Tree(before), admin.Tree(after)
+	s.Before, s.After = Tree(before), Tree(after)
 	if before != nil && after != nil {
-		s.Changes = admin.Changes(before, after)
+		s.Changes = Changes(before, after)
 	}
+}
+
+// traceID returns the trace ID in a W3C traceparent header, or "" if the header is invalid.
+func traceID(parent string) string {
+	parts := strings.Split(parent, "-")
+	if len(parts) < 4 || len(parts[1]) != 32 || strings.Trim(parts[1], "0123456789abcdef") != "" || strings.Trim(parts[1], "0") == "" {
+		return ""
+	}
+	return parts[1]
 }
