@@ -34,7 +34,7 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 	var err error
 	out.NextPageToken, out.MissingIndex, err = s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
 		value := s.Types.Value(in.GetConcern(), i)
-		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version and the children
+		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version
 			value = m["value"]
 		}
 		out.Instances = append(out.Instances, &adminv1.ListedInstance{Key: key, Version: i.GetVersion(), Instance: Tree(value)})

@@ -228,9 +228,6 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 		e.What, e.TxnId = "retry", idText(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_End:
 		e.What, e.TxnId, e.Text = "end", idText(k.End.GetTxnId()), "an operator has decided the outcome"
-	case *rkcyv1.ProcessRecord_Related:
-		e.What, e.Key = "related", k.Related.GetParent()
-		e.Text = relatedText(k.Related)
 	case *rkcyv1.ProcessRecord_Barrier:
 		e.What, e.Text = "barrier", "the worker confirms that all earlier markers have been applied"
 	case *rkcyv1.ProcessRecord_PositionRequest:
@@ -239,14 +236,6 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 		e.What, e.Text = "undecodable", "unknown kind of process record"
 	}
 	d.expand(e, m)
-}
-
-func relatedText(r *rkcyv1.Related) string {
-	t := fmt.Sprintf("%s %q", r.GetChild().GetConcern(), r.GetChild().GetKey())
-	if r.GetRemoved() {
-		return t + " no longer refers to it"
-	}
-	return t + " refers to it"
 }
 
 // visit fills in e with the transaction ID, the instances and the progress of v.
@@ -360,8 +349,6 @@ func (d *Decoder) state(e *Record, r record.Record) {
 		}
 	case *rkcyv1.StateRecord_Deferred:
 		e.What, e.Text = "deferred", fmt.Sprintf("a message at offset %d waits for the next batch", k.Deferred.GetOffset())
-	case *rkcyv1.StateRecord_Related:
-		e.What, e.Key, e.Text = "related", k.Related.GetParent(), relatedText(k.Related)
 	default:
 		e.What, e.Text = "undecodable", "unknown kind of state record"
 	}
@@ -405,7 +392,7 @@ func stateKeyText(key []byte) (text, id string) {
 	if len(key) == 0 {
 		return "", ""
 	}
-	kinds := map[byte]string{'h': "lock", 'p': txnlog.StateWaiting, 'g': txnlog.StateRestarting, 't': txnlog.StateDelayed, 'i': "key_record", 'c': "cancel", 'r': "related"}
+	kinds := map[byte]string{'h': "lock", 'p': txnlog.StateWaiting, 'g': txnlog.StateRestarting, 't': txnlog.StateDelayed, 'i': "key_record", 'c': "cancel"}
 	kind, ok := kinds[key[0]]
 	if !ok {
 		return fmt.Sprintf("key %q", key), ""

@@ -104,7 +104,7 @@ func (r *deadLetter) decode() {
 		_, r.decodeErr = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:
 		_, r.decodeErr = protocol.IDFromBytes(k.Retry.GetTxnId())
-	case *rkcyv1.ProcessRecord_Outcome, *rkcyv1.ProcessRecord_Related:
+	case *rkcyv1.ProcessRecord_Outcome:
 	default:
 		r.decodeErr = txn.Errorf(errcode.InvalidArgument, "unknown kind of record; a newer program may have written it")
 	}

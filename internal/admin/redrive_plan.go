@@ -96,8 +96,6 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 		return reject("it is unknown whether the record took effect; if it did not, send it to its topic again")
 	case rkcyv1.Disposition_DISPOSITION_LOST:
 		return reject("the dead letter reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
-	case rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED:
-		return reject("the record is an update to a parent and may be out of date; the parent is updated when the child next changes")
 	default:
 		return reject("unknown disposition %v; if a newer version of the program wrote the dead letter, redrive it with that version", r.message.GetDisposition())
 	}
@@ -226,8 +224,6 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 		concern, key = p.destination(r.visit)
 	case r.other.GetOutcome() != nil:
 		key = protocol.CoordinatorKey(r.other.GetOutcome().GetKey())
-	case r.other.GetRelated() != nil:
-		key = r.other.GetRelated().GetParent()
 	default: // a marker, cancel or retry, which is safe to apply twice
 		idempotent = r.other != nil
 		topic := p.router.Names().ProcessTopic(r.concern)

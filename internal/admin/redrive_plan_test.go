@@ -222,12 +222,11 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
 		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNFINISHED}, "txn retry"},
 		"partially undone":    {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
-		"parent not updated":  {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED}, "parent"},
 		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "unknown disposition"},
 		"without a kind":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{})), "unknown kind of record"},
 		"garbage":             {unreadableLetter("a", []byte("\xff")), "still cannot be read"},
 		"a short marker":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("x")}}})), "cannot be read"},
-		"no transaction":      {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Value: marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{}}})}, "no transaction"},
+		"no transaction":      {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Value: marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{}}})}, "no transaction"},
 		"a Concern gone":      {gone, "gamma"},
 		"a broken plan":       {broken, "cannot be read"},
 		"an invalid visit":    {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
@@ -277,8 +276,6 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 		"a marker to a former generation": {moved, all, txn.ID{}},
 		"an outcome": {unreadableLetter("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
 			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
-		"an update to a parent": {unreadableLetter("p", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Parent: "p"}}})),
-			one("alpha", "p"), txn.ID{}},
 	} {
 		s, err := p.prepare(newDeadLetter("alpha", 0, c.q))
 		if err != nil {

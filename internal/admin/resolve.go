@@ -524,11 +524,7 @@ func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessReco
 
 // ResolveLocks resolves the transactions that hold locks in the given process partitions and whose
 // outcome is recorded. It is safe to call at any time, even from several processes at once.
-//
-// parents lists the Concerns that relations refer to. ResolveLocks skips a committed transaction
-// that holds a lock in one of them: an update about a child must reach the parent before the commit
-// marker, and that update may have been lost along with the marker.
-func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition, parents []string) error {
+func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition) error {
 	log, err := s.openLog()
 	if err != nil {
 		return err
@@ -565,7 +561,7 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 		if slices.ContainsFunc(locks, func(lock *adminv1.WaitingTransaction) bool { return lock.GetTxnId() == id.String() }) {
 			err := log.addHistory(ctx, id, logged[id])
 			r := &resolution{service: s, log: log, id: id, decision: logged[id].Decision}
-			errs = append(errs, err, r.runUnattended(ctx, parents))
+			errs = append(errs, err, r.runUnattended(ctx))
 		}
 	}
 	return errors.Join(errs...)
@@ -573,14 +569,9 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 
 // runUnattended resolves the transaction if its recorded outcome can be applied without an
 // operator's decision. Otherwise it does nothing.
-func (r *resolution) runUnattended(ctx context.Context, parents []string) (err error) {
+func (r *resolution) runUnattended(ctx context.Context) (err error) {
 	if err = r.readWaits(ctx); err != nil || len(r.waits) == 0 || !r.recorded() {
 		return err
-	}
-	if slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
-		return r.marker(at).GetCommit() && slices.Contains(parents, at.GetConcern())
-	}) {
-		return nil
 	}
 	op, err := r.service.Begin(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(), nil)
 	if err != nil {

@@ -189,8 +189,6 @@ func (x expander) appMessage(m proto.Message) any {
 // message converts a platform message to a JSON tree.
 func (x expander) message(m protoreflect.Message) any {
 	switch v := m.Interface().(type) {
-	case *rkcyv1.RelatedInstance:
-		x.concern = v.GetConcern()
 	case *rkcyv1.ConfigVersion:
 		x.concern = v.GetConcern()
 	case *rkcyv1.Step:
@@ -264,7 +262,7 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 		return sensitive.MaskText
 	case *rkcyv1.StepResult:
 		return x.bytes(value, x.types.result(x.step))
-	case *rkcyv1.Instance, *rkcyv1.RelatedInstance, *rkcyv1.ConfigInstance, *rkcyv1.Change, *rkcyv1.Lock:
+	case *rkcyv1.Instance, *rkcyv1.ConfigInstance, *rkcyv1.Change, *rkcyv1.Lock:
 		return x.bytes(value, x.types.instance(x.concern))
 	case *rkcyv1.Event:
 		if found, err := protoregistry.GlobalTypes.FindMessageByURL(m.GetType()); err == nil {

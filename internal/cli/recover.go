@@ -130,7 +130,6 @@ func (f *recoverFlags) perform(cmd *cobra.Command, app node.Application, c recov
 	if err := cfg.CheckServers(); err != nil {
 		return err
 	}
-	c.Definitions = app.AllConcerns()
 	defer func() {
 		for _, target := range c.Targets {
 			target.Close()

@@ -45,9 +45,6 @@ type Effects struct {
 	Changes []record.Record
 	// Messages go to process and dead-letter topics.
 	Messages []record.Record
-	// UpdatesParents is true if the Messages of a batch begin with updates from children to their parents. The other
-	// messages of this and later batches must wait for them; see CutAfterUpdates.
-	UpdatesParents bool
 	// Responses go to the response topic. They must not be sent before the Messages of this and all
 	// earlier batches are delivered: a client's next request must not overtake a marker.
 	Responses []record.Record

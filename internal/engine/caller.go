@@ -132,7 +132,7 @@ func (c *caller) request(p *partition, t *timers.Timer, command *Command, instan
 	}
 	c.out.effects.calls = append(c.out.effects.calls, &Call{
 		Partition: p.tp, Command: command, Headers: v.GetTxn().GetHeaders(), DeadlineMs: callDeadline(p, t),
-		Context: concern.NewCall(c.env.handlerContext(p, v, t.Key, instance.GetRelated()), key, undoes, int(t.Call.GetFailed())+1),
+		Context: concern.NewCall(c.env.handlerContext(p, v, t.Key), key, undoes, int(t.Call.GetFailed())+1),
 		part:    p, timer: t, instance: instance, step: protocol.Unit(v), permit: permit,
 	})
 }
@@ -152,7 +152,7 @@ func (c *caller) finish(r *CallResult) {
 	if r.Stack != "" {
 		c.env.stats.Panics++
 	}
-	c.out.origin, c.executor.via = t.Origin, nil
+	c.out.origin = t.Origin
 	c.out.origin.Follow(t.Visit)
 	result := &rkcyv1.StepResult{Value: r.value, Version: t.Version}
 	switch {

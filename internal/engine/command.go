@@ -67,7 +67,7 @@ func NewCommandSet(def concern.Definition) (*CommandSet, error) {
 		s.byName[c.Name] = c
 	}
 	if def.IndexOf != "" {
-		s.byName = indexCommands(s.byName[txn.CommandRead])
+		s.byName = s.indexCommands(s.byName[txn.CommandRead])
 	}
 	if def.Mapping.InsertOnly {
 		for _, name := range []string{txn.CommandRead, txn.CommandUpdate, txn.CommandDelete} {

@@ -34,27 +34,10 @@ type Concern struct {
 	// Retired is set if a repartitioning has replaced this generation of the Concern's topics with a newer
 	// one. It is nil for the current generation.
 	Retired *Retirement
-	// Parent is true if another Concern has a relation with this one as its parent. It need not be
-	// set if the child Concern is in the same Config.
-	Parent bool
 }
 
 // Name returns the name of the Concern.
 func (c *Concern) Name() string { return c.Commands.Definition.Name }
-
-// ParentsOf returns the names of the Concerns that are the parent in a relation.
-func ParentsOf(concerns map[string]*Concern) map[string]bool {
-	parents := map[string]bool{}
-	for _, c := range concerns {
-		for _, r := range c.Commands.Definition.Relations {
-			parents[r.Parent] = true
-		}
-		if c.Parent {
-			parents[c.Name()] = true
-		}
-	}
-	return parents
-}
 
 // Config configures an Engine. Concerns, ResponseTopic and Router are required.
 type Config struct {
@@ -90,9 +73,6 @@ type Config struct {
 	// IdempotencyFilterBytes is the size of a partition's filter of idempotency keys. The default is
 	// defaults.IdempotencyFilterBytes.
 	IdempotencyFilterBytes int64
-	// If EagerParents is true, every update from a child produces a change of the parent. Otherwise
-	// updates are kept as state records until their total size reaches the size of the parent.
-	EagerParents bool
 	// If StrictReplay is true, a transaction function is suspended and replayed whenever it needs a result, and the
 	// first replay that differs fails the transaction. Tests use it to find functions that are not deterministic.
 	StrictReplay bool

@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"bytes"
-
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -14,9 +12,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// isConstrained reports whether constrain can return any steps.
+func (s *CommandSet) isConstrained() bool {
+	return len(s.Definition.Unique)+len(s.Definition.References)+len(s.Definition.ReferencedBy) > 0
+}
+
 // constrain returns the steps that enforce the constraints of a changed instance. For a changed
 // unique field, they reserve the new value and release the old one. For a changed reference, a step
-// reads the referenced instance, and fails if it does not exist.
+// reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads
+// each list of its children, and fails unless that is empty. See docs/design/relations.md.
 func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcyv1.Step, *txn.Error) {
 	var out []*rkcyv1.Step
 	for _, u := range s.Definition.Unique {
@@ -45,10 +49,16 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 			out = append(out, &rkcyv1.Step{Concern: u.Index, Key: old, Command: txn.CommandDelete, Owner: protocol.OwnerOf(s.Definition.Name, key)})
 		}
 	}
-	for _, r := range s.Definition.References {
-		if after == nil {
-			break
+	if after == nil {
+		for _, index := range s.Definition.ReferencedBy {
+			out = append(out, &rkcyv1.Step{
+				Concern: index, Key: key, Command: commandRestrict, Access: rkcyv1.Access_ACCESS_READ,
+				Owner: protocol.OwnerOf(s.Definition.Name, key),
+			})
 		}
+		return out, nil
+	}
+	for _, r := range s.Definition.References {
 		if now := r.Key(after); now != "" && (before == nil || r.Key(before) != now) {
 			if err := txnlimit.CheckKey(now); err != nil {
 				return nil, txn.Errorf(errcode.InvalidArgument, "invalid key in a reference to %s: %w", r.Concern, err)
@@ -61,45 +71,12 @@ func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcy
 	return out, nil
 }
 
-// relate returns the updates to send to the parents of a changed instance. The old value is nil if
-// the instance was created, and the new value is nil if it was deleted.
-func (s *CommandSet) relate(key string, before, after proto.Message) ([]*rkcyv1.Related, error) {
-	var out []*rkcyv1.Related
-	for _, r := range s.Definition.Relations {
-		old, was, err := copyForParent(r, before)
-		if err != nil {
-			return nil, err
-		}
-		now, is, err := copyForParent(r, after)
-		if err != nil {
-			return nil, err
-		}
-		if was == is && bytes.Equal(old, now) {
-			continue
-		}
-		if was != "" && was != is {
-			out = append(out, &rkcyv1.Related{
-				Concern: r.Parent, Parent: was, Removed: true, Child: &rkcyv1.RelatedInstance{Concern: s.Definition.Name, Key: key},
-			})
-		}
-		if is != "" {
-			out = append(out, &rkcyv1.Related{
-				Concern: r.Parent, Parent: is, Child: &rkcyv1.RelatedInstance{Concern: s.Definition.Name, Key: key, Value: now},
-			})
-		}
+// restrict is the handler of commandRestrict. Its error names no child, so that an end user may see it.
+func (s *CommandSet) restrict(ctx concern.Context, list proto.Message, _ []byte) (after, result proto.Message, err error) {
+	if list == nil {
+		return nil, &rkcyv1.Empty{}, nil
 	}
-	return out, nil
-}
-
-// copyForParent returns the serialized copy that a parent keeps of a child, and the parent's key.
-// The key is empty if the child has no parent.
-func copyForParent(r concern.Relation, child proto.Message) (copied []byte, parent string, err error) {
-	if child == nil {
-		return nil, "", nil
-	}
-	if parent = r.ParentKey(child); txnlimit.CheckKey(parent) != nil {
-		return nil, "", nil //nolint:nilerr // an empty or invalid key names no parent
-	}
-	copied, err = proto.MarshalOptions{Deterministic: true}.Marshal(r.Copy(child))
-	return copied, parent, err
+	return nil, nil, txn.Errorf(errcode.FailedPrecondition,
+		"%q cannot be deleted while any %s refers to it; delete those instances first, or change their references",
+		ctx.Key(), s.Definition.IndexOf).With(errdetail.Constraint, s.Definition.Name).With(errdetail.Public, "true")
 }

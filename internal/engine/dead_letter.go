@@ -18,8 +18,6 @@ import (
 // operators what happened to the transaction.
 func dispositionOf(m *message) rkcyv1.Disposition {
 	switch v := m.visit; {
-	case m.other.GetRelated() != nil:
-		return rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED
 	case v == nil:
 		return rkcyv1.Disposition_DISPOSITION_UNREADABLE
 	case protocol.HasEffects(v) && protocol.CheckVisit(v) != nil:

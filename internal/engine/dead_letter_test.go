@@ -95,13 +95,12 @@ func TestDeadLettersOfRecords(t *testing.T) {
 	topic := processTopic("alpha")
 	x.brokers.append([]record.Record{
 		{Topic: topic, Value: []byte("\xff no message")},
-		{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Concern: "beta", Parent: "k0"}}})},
 	})
 	x.send(time.Hour, "beta/k0 Append")
 	v := proto.CloneOf(x.lastVisit("beta"))
 	x.brokers.append([]record.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 	x.restAll()
-	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
+	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_ABORTED)
 }
 
 // elsewhere is a router that maps the instances of beta to a partition without an owner.

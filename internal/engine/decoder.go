@@ -6,7 +6,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -95,12 +94,6 @@ func (d *decoder) decodeValue(m *message) error {
 		_, err = protocol.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_End:
 		_, err = protocol.IDFromBytes(k.End.GetTxnId())
-	case *rkcyv1.ProcessRecord_Related:
-		if c, name := k.Related.GetConcern(), m.part.concern.Name(); c != name {
-			err = fmt.Errorf("an update for a parent of Concern %s arrived on a topic of %s", c, name)
-		} else {
-			err = txnlimit.CheckKey(k.Related.GetParent())
-		}
 	case *rkcyv1.ProcessRecord_PositionRequest:
 		_, err = protocol.IDFromBytes(k.PositionRequest.GetId())
 	default:

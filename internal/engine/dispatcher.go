@@ -22,7 +22,6 @@ type dispatcher struct {
 	out      *output
 	decoder  *decoder
 	keys     *keyCoordinator
-	parents  *parentUpdater
 	executor *executor
 
 	// queue holds the decoded messages that have not been processed yet.
@@ -126,10 +125,7 @@ func (d *dispatcher) process(m *message) {
 // enter makes m the current message.
 func (d *dispatcher) enter(m *message) {
 	m.part.touched = true
-	d.out.origin, d.executor.via, d.env.current = origin.Of(&m.record), m.part, m
-	if isDirect(&m.record) { // the process topic may have unprocessed updates from children to their parents
-		d.executor.via = nil
-	}
+	d.out.origin, d.env.current = origin.Of(&m.record), m
 }
 
 // leave finishes the local work that the current message has caused.
@@ -208,8 +204,6 @@ func (d *dispatcher) applyOther(p *partition, r *rkcyv1.ProcessRecord) (done boo
 		d.executor.sagas.retryStuck(p, k.Retry)
 	case *rkcyv1.ProcessRecord_End:
 		d.out.endPending(p, k.End.GetTxnId())
-	case *rkcyv1.ProcessRecord_Related:
-		d.parents.apply(p, k.Related)
 	case *rkcyv1.ProcessRecord_PositionRequest:
 		d.out.replyPosition(p, k.PositionRequest)
 	case *rkcyv1.ProcessRecord_Barrier:

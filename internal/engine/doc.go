@@ -20,7 +20,6 @@
 //	// Append b.Marshal(nil) to the journal. This is the commit point.
 //	calls := e.Committed()
 //	// Start the calls. Send b.Messages, then b.Responses; send b.Changes and b.StateRecords.
-//	// If b.UpdatesParents is set, send the messages in two parts; see CutAfterUpdates.
 //	checkpoints := e.Delivered(b, last, position)
 //	// Write the checkpoints, and report the result to CheckpointWritten or CheckpointFailed.
 //
@@ -49,7 +48,6 @@
 //	locktable    locks, write intents and waiters
 //	timers       visits that wait for a time, an external call or an operator
 //	idempotency  records of idempotency keys
-//	relations    pending updates from children to parents
 //	statelog     the state log itself
 //
 // The logic is divided among components that an Engine wires together. A record passes through them
@@ -63,8 +61,7 @@
 //	output       collects the resulting records
 //
 // The executor delegates to keyCoordinator for idempotency keys, loadWaiters for cache misses,
-// parentUpdater for relations, caller
-// for external calls, and crashTracker for handlers that kill their process.
+// caller for external calls, and crashTracker for handlers that kill their process.
 //
 // # Invariants
 //

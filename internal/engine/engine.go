@@ -20,7 +20,6 @@ type Engine struct {
 	decoder    *decoder
 	loader     *loader
 	keys       *keyCoordinator
-	parents    *parentUpdater
 	crashes    *crashTracker
 	executor   *executor
 	dispatcher *dispatcher
@@ -35,8 +34,6 @@ type Engine struct {
 // environment is the context that all components of an engine share.
 type environment struct {
 	cfg Config
-	// parentNames is the set of Concerns that are the parent in a relation.
-	parentNames map[string]bool
 	// indexed maps the Concern of each secondary index to the Concern that it indexes.
 	indexed map[string]string
 	// retired maps each retired process topic to the name of its Concern.
@@ -77,7 +74,7 @@ func (env *environment) ownerOf(concern, key string) *partition {
 // New returns an engine that owns no partition.
 func New(cfg Config) *Engine {
 	env := &environment{
-		cfg: cfg.withDefaults(), parentNames: ParentsOf(cfg.Concerns), indexed: map[string]string{}, retired: map[string]string{},
+		cfg: cfg.withDefaults(), indexed: map[string]string{}, retired: map[string]string{},
 		partitions: map[record.TopicPartition]*partition{}, cache: cache.New(cfg.CacheBytes),
 	}
 	for topic, c := range cfg.Concerns {
@@ -94,15 +91,15 @@ func New(cfg Config) *Engine {
 	out, loader := &output{env: env}, newLoader(env)
 	e := &Engine{
 		env: env, out: out, decoder: &decoder{env: env}, loader: loader,
-		keys: &keyCoordinator{env, out, loader}, parents: &parentUpdater{env, out, loader}, crashes: &crashTracker{env: env, out: out},
+		keys: &keyCoordinator{env, out, loader}, crashes: &crashTracker{env: env, out: out},
 	}
 	e.executor = &executor{
-		env: env, out: out, loader: e.loader, keys: e.keys, parents: e.parents, crashes: e.crashes, runner: &runner{env: env, out: out, crashes: e.crashes},
+		env: env, out: out, loader: e.loader, keys: e.keys, crashes: e.crashes, runner: &runner{env: env, out: out, crashes: e.crashes},
 	}
 	e.executor.loads = &loadWaiters{env: env, out: out, loader: e.loader, executor: e.executor}
 	e.executor.sagas = &sagaDriver{env, out, e.executor}
 	e.executor.calls = &caller{env: env, out: out, loader: e.loader, crashes: e.crashes, executor: e.executor}
-	e.dispatcher = &dispatcher{env: env, out: out, decoder: e.decoder, keys: e.keys, parents: e.parents, executor: e.executor}
+	e.dispatcher = &dispatcher{env: env, out: out, decoder: e.decoder, keys: e.keys, executor: e.executor}
 	return e
 }
 

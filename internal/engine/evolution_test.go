@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"fmt"
 	"testing"
 
 	"github.com/bufbuild/protocompile"
@@ -58,21 +57,8 @@ func (v version) hero(fields ...string) proto.Message {
 // definition returns a Concern whose command Set copies the populated fields of its payload to the
 // instance.
 func (v version) definition(name string) concern.Definition {
-	copied := []protoreflect.Name{"id", "name", "rank"}
 	return concern.Definition{
 		Name: name, New: v.message, KeyOf: func(m proto.Message) string { return v.get(m, "id") },
-		Relations: []concern.Relation{{
-			Field: "boss", Parent: "parent", ParentKey: func(m proto.Message) string { return v.get(m, "boss") },
-			Copy: func(m proto.Message) proto.Message {
-				out := dynamicpb.NewMessage(v.desc)
-				for _, f := range copied {
-					if fd := v.desc.Fields().ByName(f); fd != nil && m.ProtoReflect().Has(fd) {
-						out.Set(fd, m.ProtoReflect().Get(fd))
-					}
-				}
-				return out
-			},
-		}},
 		Commands: []concern.Command{{
 			Name: "Set", NewPayload: v.message, NewResult: v.message,
 			Run: func(_ concern.Context, instance, payload proto.Message) (proto.Message, error) {
@@ -81,16 +67,6 @@ func (v version) definition(name string) concern.Definition {
 					return true
 				})
 				return instance, nil
-			},
-		}, {
-			Name: "Show", ReadOnly: true, NewPayload: v.message, NewResult: v.message,
-			Run: func(ctx concern.Context, instance, _ proto.Message) (proto.Message, error) {
-				all, err := concern.Related(ctx, "child", func() *dynamicpb.Message { return dynamicpb.NewMessage(v.desc) })
-				text := ""
-				for _, c := range all {
-					text += fmt.Sprintf("%s:%s:%s ", v.get(c, "id"), v.get(c, "name"), v.get(c, "rank"))
-				}
-				return v.hero("id", v.get(instance, "id"), "name", text), err
 			},
 		}},
 	}
@@ -142,16 +118,6 @@ func TestFieldsAreAdded(t *testing.T) {
 				}
 			}
 		}
-		knows := func(v version, want string) {
-			k.t.Helper()
-			id := k.submitHeroes(v.step("parent", "p1", "Show", v.message()))
-			k.rest()
-			got := v.message()
-			k.must(proto.Unmarshal(k.ended(id, 0).GetValue(), got))
-			if have := v.get(got, "name"); have != want {
-				k.t.Errorf("the parent has children %q, want %q", have, want)
-			}
-		}
 		// slow starts a transaction, and leaves it unfinished while it holds the lock on the child.
 		slow := func(v version, parent, child []string) txn.ID {
 			id := k.submitHeroes(v.step("parent", "p1", "Set", v.hero(parent...)), v.step("child", "c1", "Set", v.hero(child...)))
@@ -175,11 +141,9 @@ func TestFieldsAreAdded(t *testing.T) {
 		k.ended(first, 0)
 		is(after, "parent", "p1", "name", "berta", "rank", "")
 		is(after, "child", "c1", "name", "y", "boss", "p1")
-		knows(after, "c1:y: ")
 		id = k.submitHeroes(after.step("parent", "p1", "Set", after.hero("rank", "general")), after.step("child", "c1", "Set", after.hero("rank", "major")))
 		k.rest()
 		k.ended(id, 0)
-		knows(after, "c1:y:major ")
 		second := slow(after, []string{"name", "bea"}, []string{"name", "yy"})
 
 		k.rollOut(before) // roll back with a transaction in flight
@@ -191,17 +155,10 @@ func TestFieldsAreAdded(t *testing.T) {
 		k.rest()
 		k.ended(id, 0)
 		is(before, "parent", "p1", "name", "carla")
-		knows(before, "c1:z: ")
 
 		k.rollOut(after)
 		is(after, "parent", "p1", "name", "carla", "rank", "general")
 		is(after, "child", "c1", "name", "z", "rank", "major")
-		// The old program did not copy the unknown field to the parent. The next change of the
-		// child copies it.
-		id = k.submitHeroes(after.step("child", "c1", "Set", after.hero("name", "zz")))
-		k.rest()
-		k.ended(id, 0)
-		knows(after, "c1:zz:major ")
 		k.free()
 	})
 }

@@ -24,7 +24,6 @@ type executor struct {
 	out     *output
 	loader  *loader
 	keys    *keyCoordinator
-	parents *parentUpdater
 	crashes *crashTracker
 	runner  *runner
 	calls   *caller
@@ -37,11 +36,6 @@ type executor struct {
 	local []localVisit
 	// wakeups lists the lock slots whose waiters may be able to proceed.
 	wakeups []wakeup
-	// via is the partition from whose log the current transaction was just read. All updates that children
-	// sent to that partition's parent instances earlier in the log have then been applied, so a call on such a
-	// parent can bypass the log. via is nil if there is no such guarantee, for example
-	// because the transaction has been suspended or has visited another partition since it was read.
-	via *partition
 }
 
 type localVisit struct {
@@ -49,8 +43,6 @@ type localVisit struct {
 	visit *rkcyv1.Visit
 	// reserved is the number of bytes that this visit has added to output.reserved.
 	reserved int
-	// via is the value of executor.via while the visit runs.
-	via *partition
 }
 
 type wakeup struct {
@@ -68,12 +60,12 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	to := x.env.partition(topic, partition)
-	if to == nil || !x.canStayLocal(to, v) {
+	if to == nil || x.out.isFull() || x.env.mustYield(v) {
 		x.sendThroughLog(p, record.TopicPartition{Topic: topic, Partition: partition}, v)
 		return
 	}
 	x.env.stats.LocalVisits++
-	next := localVisit{part: to, visit: v, via: x.via}
+	next := localVisit{part: to, visit: v}
 	if len(x.local) > 0 { // reserve room in the batch; sizeLimits already allows for the first local visit
 		if next.reserved = sizeOfVisit(v); protocol.HasEffects(v) { // saveProgress may write a second copy, in a Pending record
 			next.reserved *= 2
@@ -90,17 +82,6 @@ func (x *executor) sendThroughLog(p *partition, to record.TopicPartition, v *rkc
 	x.out.sendVisit(to.Topic, to.Partition, key, v)
 }
 
-// canStayLocal reports whether a visit to one of the engine's partitions can be forwarded in memory.
-func (x *executor) canStayLocal(p *partition, v *rkcyv1.Visit) bool {
-	return !x.out.isFull() && !x.env.mustYield(v) && (!protocol.UsesInstance(v) || x.canBypassLog(p))
-}
-
-// canBypassLog reports whether the current transaction may call an instance of p without going through its log.
-// A call on a parent must not overtake updates from the children that are still in the log.
-func (x *executor) canBypassLog(p *partition) bool {
-	return x.via == p || !x.env.parentNames[p.concern.Name()]
-}
-
 // drain wakes waiters and runs local visits until none are left. Once the batch is full, the visits go
 // through the log, and the waiters stay until the next batch.
 func (x *executor) drain() {
@@ -108,7 +89,6 @@ func (x *executor) drain() {
 		switch {
 		case len(x.wakeups) > 0 && !x.out.isFull():
 			w := shift(&x.wakeups)
-			x.via = nil
 			x.wake(w.part, w.slot)
 		case len(x.loads.ready) > 0 && !x.out.isFull():
 			x.loads.resume(shift(&x.loads.ready))
@@ -120,7 +100,6 @@ func (x *executor) drain() {
 				x.sendThroughLog(l.part, l.part.tp, l.visit)
 				continue
 			}
-			x.via = l.via
 			x.arrive(l.part, l.visit)
 		default:
 			return

@@ -43,7 +43,7 @@ func (s *CommandSet) mergeForeign(to, from *rkcyv1.Instance) *rkcyv1.Instance {
 	if marshalErr != nil {
 		return to
 	}
-	return &rkcyv1.Instance{Value: value, Version: to.GetVersion(), Related: to.GetRelated(), Incarnation: to.GetIncarnation()}
+	return &rkcyv1.Instance{Value: value, Version: to.GetVersion(), Incarnation: to.GetIncarnation()}
 }
 
 // refreshIntent copies the current values of the columns that other programs own into a write

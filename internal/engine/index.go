@@ -21,6 +21,9 @@ const (
 	commandRemove = "remove"
 )
 
+// commandRestrict fails unless a list is empty. It keeps a parent that has children from being deleted.
+const commandRestrict = "restrict"
+
 // isIndexUpdate reports whether s is a step created by updateIndexes.
 func isIndexUpdate(s *rkcyv1.Step) bool {
 	return s.GetOwner() != "" && (s.GetCommand() == commandInsert || s.GetCommand() == commandRemove)
@@ -36,6 +39,7 @@ func IndexCommands(d concern.Definition) []concern.Command {
 	return []concern.Command{
 		{Name: commandInsert, NewPayload: entry, NewResult: empty},
 		{Name: commandRemove, NewPayload: entry, NewResult: empty},
+		{Name: commandRestrict, NewPayload: empty, NewResult: empty},
 		{Name: concern.CommandScan, NewPayload: func() proto.Message { return &rkcyv1.IndexScan{} }, NewResult: func() proto.Message { return &rkcyv1.IndexKeys{} }},
 	}
 }
@@ -67,11 +71,6 @@ func (c *Concern) CheckIndexes(last Checkpoint) error {
 // updateIndexes returns the steps that update the secondary indexes of a changed instance. A nil message means that
 // the instance does not exist.
 func (s *CommandSet) updateIndexes(key string, before, after proto.Message) (out []*rkcyv1.Step, _ *txn.Error) {
-	step := func(x concern.Index, command, value string, order []byte) *rkcyv1.Step {
-		return &rkcyv1.Step{
-			Concern: x.Name, Key: value, Command: command, Payload: marshal(&rkcyv1.IndexEntry{Order: order, Key: key}), Owner: protocol.OwnerOf(s.Definition.Name, key),
-		}
-	}
 	for _, x := range s.Definition.Indexes {
 		was, oldOrder := x.Position(before)
 		is, newOrder := x.Position(after)
@@ -79,7 +78,7 @@ func (s *CommandSet) updateIndexes(key string, before, after proto.Message) (out
 			continue
 		}
 		if txnlimit.CheckKey(was) == nil {
-			out = append(out, step(x, commandRemove, was, oldOrder))
+			out = append(out, s.indexStep(x, key, commandRemove, was, oldOrder))
 		}
 		if is == "" {
 			continue
@@ -87,18 +86,27 @@ func (s *CommandSet) updateIndexes(key string, before, after proto.Message) (out
 		if err := txnlimit.CheckKey(is); err != nil {
 			return nil, txn.Errorf(errcode.InvalidArgument, "the fields of index %s must form a valid key: %w", x.Name, err).With(errdetail.Constraint, x.Name)
 		}
-		out = append(out, step(x, commandInsert, is, newOrder))
+		out = append(out, s.indexStep(x, key, commandInsert, is, newOrder))
 	}
 	return out, nil
 }
 
+// indexStep returns the step that inserts the instance with the given key into a list of x, or removes it.
+func (s *CommandSet) indexStep(x concern.Index, key, command, value string, order []byte) *rkcyv1.Step {
+	return &rkcyv1.Step{
+		Concern: x.Name, Key: value, Command: command, Payload: marshal(&rkcyv1.IndexEntry{Order: order, Key: key}),
+		Owner: protocol.OwnerOf(s.Definition.Name, key),
+	}
+}
+
 // indexCommands returns the commands of an index Concern, given its built-in read. An empty list does not exist as an
 // instance.
-func indexCommands(read *Command) map[string]*Command {
+func (s *CommandSet) indexCommands(read *Command) map[string]*Command {
 	return map[string]*Command{
 		txn.CommandRead:        read,
 		commandInsert:          {Name: commandInsert, run: editIndex(commandInsert, indexlist.Insert)},
 		commandRemove:          {Name: commandRemove, run: editIndex(commandRemove, indexlist.Remove)},
+		commandRestrict:        {Name: commandRestrict, readOnly: true, run: s.restrict},
 		concern.CommandScan:    {Name: concern.CommandScan, readOnly: true, run: scanIndex},
 		protocol.CommandRepair: {Name: protocol.CommandRepair, run: misplacedRepair},
 	}

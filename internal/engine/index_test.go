@@ -18,7 +18,7 @@ const childIndex = "child_by_parent"
 func (k *relationRig) withIndex() {
 	child := relationDefinitions()[1]
 	index := concern.Index{Name: childIndex, Value: parentOf, Order: func(m proto.Message) []byte { return []byte(nameOf(m)) }}
-	child.Indexes, child.Relations = []concern.Index{index}, nil
+	child.Indexes = []concern.Index{index}
 	k.define(child, index.Definition("child"))
 }
 

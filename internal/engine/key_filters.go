@@ -42,9 +42,6 @@ func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	if s.GetCommand() != txn.CommandCreate && p.concern.Commands.Definition.IndexOf == "" || !p.instances.IsAbsent(key) {
 		return false
 	}
-	if p.relations.HasUndelivered(key) { // these updates precede the instance, and must be dropped first
-		return false
-	}
 	p.instances.Load(key, p.loads.deleted.Absent(key))
 	return true
 }

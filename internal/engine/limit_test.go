@@ -118,37 +118,30 @@ func TestMisroutedVisitIsRejected(t *testing.T) {
 }
 
 // A transaction with thousands of instances goes through the log once per partition, not once per
-// instance, even if the instances are uncached or are parents.
+// instance, even if the instances are uncached.
 func TestLargeTransactionHopsOncePerPartition(t *testing.T) {
-	for _, parents := range []bool{false, true} {
-		x := newTable(t)
-		var steps []string
-		for i := range 3000 {
-			at := fmt.Sprintf("%s/n%d", simConcerns[i%2], i)
-			x.database.rows[at] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(fmt.Sprint("n", i))}), Version: 1}
-			steps = append(steps, at+" Append")
-		}
-		hops := uint64(0)
-		for _, w := range x.cluster.workers {
-			w.engine.env.parentNames = map[string]bool{"alpha": parents, "beta": parents}
-			hops -= w.engine.env.stats.Hops
-		}
-		s := x.send(time.Hour, steps...)
-		x.rest()
-		wantCode(t, s, 0)
-		for _, w := range x.cluster.workers {
-			hops += w.engine.env.stats.Hops
-		}
-		want := uint64(1) // from alpha to beta
-		if parents {
-			want++ // updates from children may have been appended during the load, and must not be overtaken
-		}
-		if hops != want {
-			t.Errorf("%d hops, want %d; parents: %v", hops, want, parents)
-		}
-		x.wantPaths(s, 1, "alpha/n0", "beta/n2999")
-		x.wantFree()
+	x := newTable(t)
+	var steps []string
+	for i := range 3000 {
+		at := fmt.Sprintf("%s/n%d", simConcerns[i%2], i)
+		x.database.rows[at] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(fmt.Sprint("n", i))}), Version: 1}
+		steps = append(steps, at+" Append")
 	}
+	hops := uint64(0)
+	for _, w := range x.cluster.workers {
+		hops -= w.engine.env.stats.Hops
+	}
+	s := x.send(time.Hour, steps...)
+	x.rest()
+	wantCode(t, s, 0)
+	for _, w := range x.cluster.workers {
+		hops += w.engine.env.stats.Hops
+	}
+	if hops != 1 { // from alpha to beta
+		t.Errorf("%d hops, want 1", hops)
+	}
+	x.wantPaths(s, 1, "alpha/n0", "beta/n2999")
+	x.wantFree()
 }
 
 // An instance of exactly the maximum size is accepted, and one byte more is rejected.

@@ -260,7 +260,7 @@ func (lw *loadWaiters) resume(w *loadWaiter) {
 		return
 	}
 	w.remove()
-	lw.executor.via, lw.out.origin = nil, w.origin
+	lw.out.origin = w.origin
 	lw.out.origin.Follow(w.visit)
 	switch {
 	case w.err != nil:

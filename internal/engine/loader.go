@@ -158,15 +158,7 @@ func (l *loader) endBatch() {
 // prefetch requests the rows that a message is expected to need, so that they are read concurrently.
 func (l *loader) prefetch(m *message) {
 	v := m.visit
-	switch {
-	case m.err != nil || m.duplicate || m.part.concern.Retired != nil || l.queues.size >= maxPrefetches:
-		return
-	case m.other.GetRelated() != nil:
-		if parent := m.other.GetRelated().GetParent(); l.isUntried(m.part, parent) {
-			l.request(m.part, parent)
-		}
-		return
-	case v == nil:
+	if v == nil || m.err != nil || m.duplicate || m.part.concern.Retired != nil || l.queues.size >= maxPrefetches {
 		return
 	}
 	var target *rkcyv1.Step
@@ -262,7 +254,7 @@ func (l *loader) apply(f *fetch, load *Load) {
 	case cached == nil:
 		l.put(p, f.key, row)
 	case f.refresh:
-		p.instances.Refresh(f.key, p.relations.WithUnwritten(f.key, row), cached == f.flushed, p.concern.Commands.mergeForeign)
+		p.instances.Refresh(f.key, row, cached == f.flushed, p.concern.Commands.mergeForeign)
 	}
 }
 
@@ -271,7 +263,7 @@ func (l *loader) put(p *partition, key string, row *rkcyv1.Instance) {
 	if row.GetVersion() > 0 && p.instances.IsAbsent(key) {
 		l.filters.contradict(p.concern.Name())
 	}
-	p.instances.Load(key, p.relations.WithUnwritten(key, row))
+	p.instances.Load(key, row)
 }
 
 // offer caches a row that was read without a fetch, unless it may be out of date.

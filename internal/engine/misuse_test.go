@@ -114,7 +114,7 @@ func TestMisuseOfTxFailsOnlyItsTransaction(t *testing.T) {
 			return m.call(func(s *txn.Step) { s.Key, s.Command, s.Payload = "k9", txn.CommandCreate, (*list)(nil) })
 		}, errcode.InvalidArgument, "has key"},
 		"a payload of another type": {func(m *misuse) error {
-			return m.call(func(s *txn.Step) { s.Payload = &rkcyv1.RelatedInstance{Concern: "c", Key: "\xff"} })
+			return m.call(func(s *txn.Step) { s.Payload = &rkcyv1.IndexEntry{Key: "\xff"} })
 		}, errcode.InvalidArgument, "UTF-8"},
 		"a result of another type": {func(m *misuse) error {
 			s := txn.NewStep("alpha", "k1", "Append", rkcyv1.Access_ACCESS_WRITE, &list{Value: []byte{0xff}},

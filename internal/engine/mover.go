@@ -245,8 +245,6 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, rec)
 			case *rkcyv1.StateRecord_IdempotencyBounds:
 				idempotency.Extend(bounds, k.IdempotencyBounds)
-			case *rkcyv1.StateRecord_Related:
-				err = put(m.partition(k.Related.GetParent()), key, rec)
 			case *rkcyv1.StateRecord_Received:
 				p.state.p.inbound.restore(k.Received)
 			case *rkcyv1.StateRecord_Deferred: // the state keys are sorted, so the deferred messages keep their order

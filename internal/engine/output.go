@@ -23,8 +23,6 @@ type output struct {
 	// number counts the finished batches, and so identifies the one being built.
 	number  uint64
 	effects Effects
-	// updates holds the batch's updates of parents, which finish puts ahead of its other messages.
-	updates []record.Record
 	// bytes is an upper bound for the size of the batch, including its state records.
 	bytes int
 	// reserved is the number of bytes set aside for queued local visits, which must be sent through
@@ -60,10 +58,6 @@ func (o *output) finish() Effects {
 	responses := slices.Clone(record.Aggregate(done.Responses))
 	clear(done.Responses)
 	done.Messages, done.Responses = record.Aggregate(done.Messages), responses
-	if len(o.updates) > 0 { // aggregated separately, because they are sent separately
-		done.Messages, done.UpdatesParents = append(record.Aggregate(o.updates), done.Messages...), true
-		o.updates = nil
-	}
 	o.outbound.assign(o.env, done.Messages)
 	o.number, o.bytes = o.number+1, 0
 	return done
@@ -102,10 +96,6 @@ func (o *output) send(topic string, partition int32, key []byte, r *rkcyv1.Proce
 	}
 	m := o.newRecord(topic, partition, key, value)
 	m.Aggregatable = true
-	if r.GetRelated() != nil {
-		o.updates = append(o.updates, m)
-		return
-	}
 	o.effects.Messages = append(o.effects.Messages, m)
 }
 
@@ -188,7 +178,6 @@ func withoutValues(calls []*rkcyv1.Step) []*rkcyv1.Step {
 // which the commit was decided.
 func (o *output) write(p *partition, change *rkcyv1.Change, readEpoch uint64) {
 	change.ReadEpoch, o.reports.wanted = readEpoch, o.readEpoch+1
-	p.relations.Written(change.GetKey())
 	p.changes++
 	p.instances.Write(change.GetKey(), change.GetAfter(), p.changes, o.number)
 	p.timers.Wake(change.GetKey())

@@ -6,7 +6,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/engine/relations"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -42,14 +41,13 @@ type partition struct {
 
 	instances *cache.Table
 	// state is the log that persists the fields below it, from "locks" through "deferred".
-	state     *statelog.Log
-	locks     *locktable.Table
-	timers    *timers.Queue
-	keys      partitionKeys
-	relations *relations.Table
-	cancels   cancelSet
-	loads     partitionLoads
-	inbound   *inbound
+	state   *statelog.Log
+	locks   *locktable.Table
+	timers  *timers.Queue
+	keys    partitionKeys
+	cancels cancelSet
+	loads   partitionLoads
+	inbound *inbound
 	// deferred lists, in order, the messages that were postponed because a batch was full.
 	deferred []*deferredMessage
 
@@ -67,7 +65,6 @@ func newPartition(tp record.TopicPartition, c *Concern) *partition {
 		locks:     locktable.New(tp, state, instances),
 		timers:    timers.New(tp, state),
 		keys:      partitionKeys{running: idempotency.NewRunning(tp, state), completed: idempotency.NewStore()},
-		relations: relations.New(tp, state),
 		cancels:   cancelSet{log: state, expiresMs: map[txn.ID]int64{}},
 		loads:     newPartitionLoads(),
 		inbound:   newInbound(),

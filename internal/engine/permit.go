@@ -197,6 +197,6 @@ func (r *runner) permit(v *rkcyv1.Visit, e *entry, c *Command, s *rkcyv1.Step) (
 	if !set.rule.Custom {
 		return set.permit(v, c, s, e.decoded), nil
 	}
-	abort = r.guard(e.part, v, s, r.env.handlerContext(e.part, v, e.key, nil), func() { p = set.permit(v, c, s, e.decoded) })
+	abort = r.guard(e.part, v, s, r.env.handlerContext(e.part, v, e.key), func() { p = set.permit(v, c, s, e.decoded) })
 	return p, abort
 }

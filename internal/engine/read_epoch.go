@@ -82,7 +82,7 @@ const maxUnresolved = 16384
 // readEpoch returns the read epoch that the sender of a message had reached, or 0 if the message
 // conveys no effect of a transaction.
 func (m *message) readEpoch() uint64 {
-	return max(m.visit.GetReadEpoch(), m.marker.GetReadEpoch(), m.other.GetRelated().GetReadEpoch(), m.other.GetOutcome().GetResponse().GetReadEpoch())
+	return max(m.visit.GetReadEpoch(), m.marker.GetReadEpoch(), m.other.GetOutcome().GetResponse().GetReadEpoch())
 }
 
 // observeReadEpoch advances the engine's read epoch.

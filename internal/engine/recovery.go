@@ -13,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -117,24 +116,4 @@ func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
 		to.Partition %= r.ResponsePartitions
 	}
 	return v, nil
-}
-
-// ParentCopies returns the copies that its parents keep of an instance, given the instance's key and
-// serialized value.
-func ParentCopies(d *concern.Definition, key string, value []byte) ([]*rkcyv1.Related, error) {
-	child := d.New()
-	if err := proto.Unmarshal(value, child); err != nil {
-		return nil, fmt.Errorf("%s %q: %w", d.Name, key, err)
-	}
-	var out []*rkcyv1.Related
-	for _, r := range d.Relations {
-		copied, parent, err := copyForParent(r, child)
-		if err != nil {
-			return nil, fmt.Errorf("%s %q: %w", d.Name, key, err)
-		}
-		if parent != "" {
-			out = append(out, &rkcyv1.Related{Concern: r.Parent, Parent: parent, Child: &rkcyv1.RelatedInstance{Concern: d.Name, Key: key, Value: copied}})
-		}
-	}
-	return out, nil
 }

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -15,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -46,8 +46,6 @@ type relationRig struct {
 	config *concern.ConfigSet
 	// strict is Config.StrictReplay.
 	strict bool
-	// If outboxes is not nil, the messages of each Concern's engine wait in it until deliver is called.
-	outboxes map[string][]record.Record
 }
 
 // person is the instance type of both Concerns. Step happens to have the necessary fields: a key,
@@ -72,48 +70,33 @@ func relationDefinitions() []concern.Definition {
 				return run(ctx, instance.(*person), payload.(*person))
 			}}
 	}
-	children := func(ctx concern.Context) ([]*person, error) {
-		return concern.Related(ctx, "child", func() *person { return &person{} })
-	}
 	unique := concern.Unique{Field: "name", Index: "parent_name", Value: nameOf}
 	return []concern.Definition{{
 		Name: "parent", New: newPerson, KeyOf: key, Unique: []concern.Unique{unique},
 		Commands: []concern.Command{
-			own("Show", true, func(ctx concern.Context, p, _ *person) (*person, error) {
-				all, err := children(ctx)
-				var text []string
-				for _, c := range all {
-					text = append(text, c.GetKey()+":"+c.GetCommand()+string(c.GetPayload()))
-				}
-				return &person{Key: p.GetKey(), Command: strings.Join(text, " ")}, err
-			}),
-			own("Add", false, func(ctx concern.Context, p, in *person) (*person, error) {
-				all, err := children(ctx)
-				if len(all) >= mostChildren {
-					return nil, txn.Errorf(errcode.FailedPrecondition, "%d children", len(all))
-				}
-				return p, err
-			}),
+			own("Show", true, func(_ concern.Context, p, _ *person) (*person, error) { return p, nil }),
 			own("Rename", false, func(_ concern.Context, p, in *person) (*person, error) { p.Command = in.GetCommand(); return p, nil }),
 			own("Touch", false, func(_ concern.Context, p, in *person) (*person, error) { p.Payload = in.GetPayload(); return p, nil }),
 		},
-		ValidateDelete: func(ctx concern.Context, _ proto.Message) error {
-			if all, err := children(ctx); err != nil || len(all) > 0 {
-				return txn.Errorf(errcode.FailedPrecondition, "%d children: %v", len(all), err)
-			}
-			return nil
-		},
 	}, {
 		Name: "child", New: newPerson, KeyOf: key,
-		Relations: []concern.Relation{{Field: "concern", Parent: "parent", ParentKey: parentOf, Copy: func(m proto.Message) proto.Message {
-			return &person{Key: m.(*person).GetKey(), Command: m.(*person).GetCommand()}
-		}}},
 		Commands: []concern.Command{
 			own("Rename", false, func(_ concern.Context, p, in *person) (*person, error) { p.Command = in.GetCommand(); return p, nil }),
 			own("Move", false, func(_ concern.Context, p, in *person) (*person, error) { p.Concern = in.GetConcern(); return p, nil }),
 			own("Touch", false, func(_ concern.Context, p, in *person) (*person, error) { p.Payload = in.GetPayload(); return p, nil }),
 		},
 	}, unique.Definition()}
+}
+
+// childrenIndex is the name of the index that withRelation adds.
+const childrenIndex = "child_by_concern"
+
+// withRelation makes each child refer to its parent, as the option refers_to does.
+func (k *relationRig) withRelation() {
+	all, index := relationDefinitions(), concern.Index{Name: childrenIndex, Value: parentOf}
+	all[1].Indexes = []concern.Index{index}
+	all[1].References = []concern.Reference{{Concern: "parent", Key: parentOf, Index: childrenIndex}}
+	k.define(all[0].WithReferrers(all), all[1], index.Definition("child"))
 }
 
 // inBothLayouts runs a test twice: with an engine for each Concern, so that visits go through the
@@ -189,9 +172,6 @@ func (k *relationRig) takeOver(concerns ...string) {
 	}
 	fresh := map[string]*Engine{}
 	for _, c := range concerns {
-		for len(k.outboxes[c]) > 0 { // the next owner first resends the messages in the journal
-			k.deliver(c, 0)
-		}
 		shared := c
 		if k.together {
 			shared = "all"
@@ -259,11 +239,6 @@ func (k *relationRig) work(concern string, crash bool) bool {
 		return true
 	}
 	last := map[record.TopicPartition]int64{}
-	if k.outboxes != nil { // take the messages from the journal record, as the next owner would
-		tail := NewTail(0)
-		k.must(tail.Add(b.Marshal(nil)))
-		k.outboxes[concern], b.Messages = append(k.outboxes[concern], tail.Messages...), nil
-	}
 	for _, r := range slices.Concat(b.StateRecords, b.Changes, b.Messages, b.Responses) {
 		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		for _, one := range r.Split() {
@@ -350,6 +325,10 @@ func rename(concern, key, name string) txn.TypedStep[*person] {
 	return do(concern, key, "Rename", &person{Command: name})
 }
 
+func moveTo(child, parent string) txn.TypedStep[*person] {
+	return do("child", child, "Move", &person{Concern: parent})
+}
+
 // body is the body of a test function. It takes its arguments from its closure.
 type body = func(tx txn.Tx) (proto.Message, error)
 
@@ -363,14 +342,17 @@ func register(set function.Set, saga bool, run body) txn.TypedStep[*list] {
 	return txn.Invoke[*list](*f, &list{})
 }
 
-// addTo returns a function that calls a parent and then creates its child.
+// addTo returns a function that creates a child, unless its parent has mostChildren already.
 func addTo(parent, key, name string) body {
 	return func(tx txn.Tx) (proto.Message, error) {
-		p, err := txn.Call(tx, do("parent", parent, "Add", &person{})).Get()
+		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, 0, false)).Get()
 		if err != nil {
 			return nil, err
 		}
-		return txn.Call(tx, create("child", key, name, p.GetKey())).Get()
+		if n := len(children.GetKeys()); n >= mostChildren {
+			return nil, txn.Errorf(errcode.FailedPrecondition, "%d children", n)
+		}
+		return txn.Call(tx, create("child", key, name, parent)).Get()
 	}
 }
 
@@ -448,15 +430,13 @@ func (k *relationRig) ended(id txn.ID, code errcode.Code) *rkcyv1.Response {
 	return a
 }
 
-// knows checks the copies of its children that a parent stores.
+// knows checks the list of a parent's children.
 func (k *relationRig) knows(parent, want string) {
 	k.t.Helper()
-	a := k.run(0, do("parent", parent, "Show", &person{}))
-	got := &person{}
-	k.must(proto.Unmarshal(a.GetValue(), got))
-	if got.GetCommand() != want {
-		k.t.Errorf("parent %s has children %q, want %q", parent, got.GetCommand(), want)
-	}
+	k.wantKeys(k.submit(func(tx txn.Tx) (proto.Message, error) {
+		children, err := txn.Call(tx, concern.Scan(childrenIndex, parent, 0, false)).Get()
+		return &list{Paths: children.GetKeys()}, err
+	}), want)
 }
 
 // taken checks the contents of the unique index, given as "anna=p1 bert=p2".
@@ -481,62 +461,45 @@ func (k *relationRig) taken(want string) {
 	}
 }
 
-// free checks that no locks, waiters or undelivered updates remain.
+// free checks that no locks or waiters remain.
 func (k *relationRig) free() {
 	k.t.Helper()
 	for _, c := range k.concerns {
-		p, unwritten := k.part(c), 0
-		for _, key := range p.state.Keys() {
-			// Count the state record only if the relations table still has unwritten updates for
-			// its parent.
-			if r := p.state.Get(key).GetRelated(); r.GetKnown() {
-				if bytes, _ := p.relations.UnwrittenBytesWith(&rkcyv1.Related{Parent: r.GetParent()}); bytes > proto.Size(r) {
-					unwritten++
-				}
-			}
-		}
-		if undelivered := p.relations.UndeliveredParents(); p.locks.Slots() != 0 || p.locks.Holders() != 0 || liveState(p) != unwritten || len(undelivered) != 0 {
-			k.t.Errorf("%s: %d slots, %d holders, %d state records for %d unwritten updates, and undelivered updates for %v are left",
-				c, p.locks.Slots(), p.locks.Holders(), liveState(p), unwritten, undelivered)
+		if p := k.part(c); p.locks.Slots() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
+			k.t.Errorf("%s: %d slots, %d holders and %d state records are left", c, p.locks.Slots(), p.locks.Holders(), liveState(p))
 		}
 	}
 }
 
-// consistent checks that every parent in the database has copies of exactly the children that refer
-// to it.
+// consistent checks that the database has the parent of every child, and that each list has exactly the children that
+// refer to its parent.
 func (k *relationRig) consistent() {
 	k.t.Helper()
 	k.rest()
 	k.persist()
-	def := relationDefinitions()[1]
-	want := map[string][]*rkcyv1.RelatedInstance{}
+	want, got := map[string][]string{}, map[string][]string{}
 	for _, at := range slices.Sorted(maps.Keys(k.database)) {
-		key, ok := strings.CutPrefix(at, "child/")
-		if !ok {
-			continue
-		}
-		c := &person{}
-		k.must(proto.Unmarshal(k.database[at].GetValue(), c))
-		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(def.Relations[0].Copy(c))
-		k.must(err)
-		want[c.GetConcern()] = append(want[c.GetConcern()], &rkcyv1.RelatedInstance{Concern: "child", Key: key, Value: value})
-	}
-	for at, i := range k.database {
-		key, ok := strings.CutPrefix(at, "parent/")
-		if !ok {
-			continue
-		}
-		have, should := k.part("parent").relations.WithUnwritten(key, i).GetRelated(), want[key]
-		if !slices.EqualFunc(have, should, func(a, b *rkcyv1.RelatedInstance) bool {
-			return a.GetKey() == b.GetKey() && bytes.Equal(a.GetValue(), b.GetValue())
-		}) {
-			k.t.Errorf("parent %s has copies %v, but its children are %v", key, have, should)
+		switch name, key, _ := strings.Cut(at, "/"); name {
+		case "child":
+			c := &person{}
+			k.must(proto.Unmarshal(k.database[at].GetValue(), c))
+			if parent := parentOf(c); parent != "" {
+				want[parent] = append(want[parent], key)
+			}
+		case childrenIndex:
+			l := &rkcyv1.IndexList{}
+			k.must(proto.Unmarshal(k.database[at].GetValue(), l))
+			got[key] = indexlist.Keys(l.GetEntries(), 0, false)
 		}
 	}
-}
-
-func recordTo(topic string, value []byte) record.Record {
-	return record.Record{Topic: topic, Value: value}
+	if !maps.EqualFunc(got, want, slices.Equal) {
+		k.t.Errorf("the index lists %v, but the children are %v", got, want)
+	}
+	for parent, children := range want {
+		if k.database["parent/"+parent] == nil {
+			k.t.Errorf("%v refer to parent %s, which does not exist", children, parent)
+		}
+	}
 }
 
 // advance moves the clock, and runs the engines until they are idle.

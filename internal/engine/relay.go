@@ -86,7 +86,7 @@ func (d *dispatcher) enqueueRelayed(s *Submission) bool {
 	}
 	from := len(d.queue)
 	d.enqueueInner(s)
-	if slices.ContainsFunc(d.queue[from:], d.needsLog) {
+	if slices.ContainsFunc(d.queue[from:], needsLog) {
 		d.queue = slices.Delete(d.queue, from, len(d.queue))
 		return false
 	}
@@ -95,15 +95,11 @@ func (d *dispatcher) enqueueRelayed(s *Submission) bool {
 }
 
 // needsLog reports whether a message must not overtake the records that other writers have appended to its
-// partition. A barrier must follow their markers, and anything that reads or unlocks a parent must follow the updates
-// from its children. An idempotency check or a position request is a message only because wouldOvertake has diverted
-// it. An invalid message needs an offset for its dead letter.
-func (d *dispatcher) needsLog(m *message) bool {
-	switch {
-	case m.err != nil, m.visit.GetCheckIdempotency():
+// partition. A barrier must follow their markers. An idempotency check or a position request is a message only because
+// wouldOvertake has diverted it. An invalid message needs an offset for its dead letter.
+func needsLog(m *message) bool {
+	if m.err != nil || m.visit.GetCheckIdempotency() {
 		return true
-	case m.visit != nil, m.marker != nil:
-		return d.env.parentNames[m.part.concern.Name()]
 	}
-	return m.other.GetOutcome() == nil
+	return m.visit == nil && m.marker == nil && m.other.GetOutcome() == nil
 }

@@ -5,10 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -109,8 +107,6 @@ func TestMessagesThatDependOnLogOrderAreNotRelayed(t *testing.T) {
 	r := newRelayRig(t)
 	r.relay(nil, []uint64{2}, r.message(1, 2, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{Offset: 1}}}))
 	r.relay(nil, []uint64{2}, r.message(1, 2, &rkcyv1.ProcessRecord{}))
-	r.engine.env.parentNames["alpha"] = true
-	r.relay(nil, []uint64{2}, r.marker(1, 2))
 	r.relay([]uint64{2}, nil, r.message(1, 2, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k", Response: &rkcyv1.Response{TxnId: make([]byte, 16)}}}}))
 	r.wantMarkers(1)
 }
@@ -121,29 +117,4 @@ func TestDropDeclinesHeldRecords(t *testing.T) {
 	if declined := r.engine.Drop(r.part("alpha").tp); len(declined) != 1 || r.engine.Pending() {
 		t.Errorf("Drop declined %d records, want 1", len(declined))
 	}
-}
-
-func TestBatchReportsUpdatesOfParents(t *testing.T) {
-	k := newRelationRig(t, false)
-	e, p := k.engines["child"], k.part("child")
-	k.submitSteps(create("child", "c1", "x", "p1"))
-	m := e.decoder.decode(k.log[p.tp][0])
-	e.beginLoaded(k.now, []*message{m}, testDatabase{})
-	e.dispatcher.process(m)
-	if first, second := e.finish(false).UpdatesParents, e.finish(false).UpdatesParents; !first || second {
-		t.Errorf("UpdatesParents is %v for the batch that creates a child and %v for the next, want true and false", first, second)
-	}
-}
-
-// The key of a parent may look like the record key of an idempotency check, which can bypass the log.
-func TestSubmittedVisitFollowsUpdatesOfParent(t *testing.T) {
-	k, key := newRelationRig(t, false), protocol.CoordinatorKey("p1")
-	k.run(0, create("parent", key, "anna", ""))
-	k.submitSteps(create("child", "c1", "x", key))
-	k.work("child", false) // the update stays unread in the parent's log
-	id := k.submitSteps(remove("parent", key))
-	k.engines["parent"].Step(Input{Now: func() time.Time { return k.now }, Submissions: []*Submission{{Record: k.holdBack("parent")}}})
-	k.rest()
-	k.ended(id, errcode.FailedPrecondition)
-	k.knows(key, "c1:x")
 }

@@ -2,11 +2,11 @@ package engine
 
 import (
 	"cmp"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -28,7 +28,7 @@ func misplacedRepair(concern.Context, proto.Message, []byte) (proto.Message, pro
 
 // repair replaces the state of an instance with the state in raw, a serialized RepairPayload, without running
 // a handler. The base argument is the instance's current state. It may have been loaded from a row that
-// another program wrote, in which case the unique indexes and the parents have never seen it. Updates for them
+// another program wrote, in which case the indexes have never seen it. Updates for them
 // are therefore computed from RepairPayload.Before, the state that they last saw.
 func (s *CommandSet) repair(out *effect, ctx concern.Context, base *rkcyv1.Instance, raw []byte, limit int) error {
 	if s.Definition.Mapping.InsertOnly {
@@ -66,14 +66,13 @@ func (s *CommandSet) repair(out *effect, ctx concern.Context, base *rkcyv1.Insta
 	if out.indexUpdates, failure = s.updateIndexes(key, before, after); failure != nil {
 		return failure
 	}
-	// Send each parent its copy of the instance even if the copy seems unchanged. The previous state may not
-	// be known, so the copy that the parent holds may differ from it.
-	changed, changedErr := s.relate(key, before, after)
-	copies, copiesErr := s.relate(key, nil, after)
-	if err := cmp.Or(changedErr, copiesErr); err != nil {
-		return txn.Errorf(errcode.Internal, "relations of %s %q: %w", s.Definition.Name, key, err)
+	// The previous state may not be known, so a list may lack the instance although its value seems unchanged. Without
+	// a sort key, as in the list of a parent's children, inserting it again cannot list it twice.
+	for _, x := range s.Definition.Indexes {
+		if value, _ := x.Position(after); x.Order == nil && txnlimit.CheckKey(value) == nil {
+			out.indexUpdates = append(out.indexUpdates, s.indexStep(x, key, commandInsert, value, nil))
+		}
 	}
-	out.parentUpdates = append(slices.DeleteFunc(changed, func(r *rkcyv1.Related) bool { return !r.GetRemoved() }), copies...)
 	out.repair = in
 	return nil
 }

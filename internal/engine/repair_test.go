@@ -56,6 +56,7 @@ func TestRepairUpdatesUniqueValuesFromLoggedState(t *testing.T) {
 
 func TestRepairOfDeletedRowKeepsVersionAndChildren(t *testing.T) {
 	inBothLayouts(t, func(k *relationRig) {
+		k.withRelation()
 		k.run(0, create("parent", "p1", "anna", ""))
 		k.run(0, create("child", "c1", "tom", "p1"))
 		k.run(0, rename("parent", "p1", "bert"))
@@ -66,15 +67,20 @@ func TestRepairOfDeletedRowKeepsVersionAndChildren(t *testing.T) {
 		if got := k.database["parent/p1"].GetVersion(); got != 3 {
 			k.t.Errorf("the version is %d, want 3", got)
 		}
-		k.knows("p1", "c1:tom")
+		k.knows("p1", "c1")
 
-		k.database["child/c1"] = personAt(1, "c1", "tim", "p1")
-		k.repair(0, "child", "c1", 1, personAt(1, "c1", "tom", "p1"), personAt(1, "c1", "tim", "p1"))
-		k.knows("p1", "c1:tim")
+		k.run(0, create("parent", "p2", "", ""))
+		k.database["child/c1"] = personAt(1, "c1", "tom", "p2")
+		k.repair(0, "child", "c1", 1, personAt(1, "c1", "tom", "p1"), personAt(1, "c1", "tom", "p2"))
+		k.knows("p1", "")
+		k.knows("p2", "c1")
 
-		k.database["child/c1"] = personAt(2, "c1", "ted", "p1")
-		k.repair(0, "child", "c1", 2, nil, personAt(2, "c1", "ted", "p1")) // the previous state is unknown
-		k.knows("p1", "c1:ted")
+		k.repair(errcode.FailedPrecondition, "parent", "p2", 1, nil, &rkcyv1.Instance{})
+		k.consistent()
+
+		k.database["child/c2"] = personAt(1, "c2", "ted", "p1")
+		k.repair(0, "child", "c2", 1, nil, personAt(1, "c2", "ted", "p1")) // the previous state is unknown
+		k.knows("p1", "c2")
 	})
 }
 

@@ -5,21 +5,19 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// release commits or aborts the locks of a visit's attempt. Markers for the partitions in viaLog go through the
-// log even if the engine owns them, so that they follow the messages that were just sent there.
-func (x *executor) release(v *rkcyv1.Visit, commit bool, viaLog ...record.TopicPartition) {
+// release commits or aborts the locks of a visit's attempt.
+func (x *executor) release(v *rkcyv1.Visit, commit bool) {
 	x.out.origin.Follow(v)
 	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, ReadEpoch: x.out.readEpoch}
 	}
 	for _, at := range v.GetParticipants() {
-		if own := x.env.partitions[tpOf(at)]; own != nil && !slices.Contains(viaLog, own.tp) && !x.out.isFull() && x.resolveLocks(own, marker()) {
+		if own := x.env.partitions[tpOf(at)]; own != nil && !x.out.isFull() && x.resolveLocks(own, marker()) {
 			continue
 		}
 		m := marker()

@@ -14,7 +14,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -164,8 +163,6 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot:
 	case *rkcyv1.StateRecord_Deferred:
-	case *rkcyv1.StateRecord_Related:
-		err = txnlimit.CheckKey(k.Related.GetParent())
 	default:
 		err = errors.New("unknown kind of state record")
 	}
@@ -227,8 +224,6 @@ func (r *Restorer) finish(e *Engine, next int64) {
 			p.inbound.restore(k.Received)
 		case *rkcyv1.StateRecord_Deferred:
 			e.dispatcher.restoreDeferred(p, k.Deferred)
-		case *rkcyv1.StateRecord_Related:
-			p.restoreRelated(k.Related)
 		}
 	}
 	p.keys.completed.Start(p.state.Get(statelog.KeyIdempotencyBounds).GetIdempotencyBounds(), e.env.cfg.IdempotencyFilterBytes)

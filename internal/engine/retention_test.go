@@ -1,15 +1,9 @@
 package engine
 
 import (
-	"bytes"
-	"fmt"
-	"slices"
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
-	"github.com/rocketcycle/rocketcycle/internal/engine/relations"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -87,51 +81,5 @@ func TestIdleCheckpointReleasesJournal(t *testing.T) {
 	checkpoint(3)
 	if got := checkpoint(3 + idleCheckpointCommits)[tpOfTopic("process.parent")]; got.From != 3+idleCheckpointCommits {
 		t.Errorf("the checkpoint needs the journal from %d, want %d", got.From, 3+idleCheckpointCommits)
-	}
-}
-
-func TestParentRowLosesCopyOfDeletedChild(t *testing.T) {
-	for name, disturb := range map[string]func(k *relationRig){
-		"undisturbed": func(*relationRig) {},
-		"takeover":    func(k *relationRig) { k.takeOver("parent") },
-		"outage": func(k *relationRig) {
-			k.unavailable, k.now = true, k.now.Add(relations.SweepMs*time.Millisecond)
-			k.rest()
-			k.rest()
-			k.unavailable = false
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBothLayouts(t, func(k *relationRig) {
-				k.run(0, create("parent", "p", "anna", ""))
-				k.run(0, create("child", "gone", "secret", "p"))
-				for i := range 8 {
-					k.run(0, create("child", fmt.Sprint("c", i), "x", "p"))
-				}
-				k.run(0, rename("parent", "p", "anne"))
-				k.run(0, remove("child", "gone"))
-				copied := func() bool {
-					k.persist()
-					raw, err := proto.Marshal(k.database["parent/p"])
-					k.must(err)
-					return bytes.Contains(raw, []byte("secret"))
-				}
-				if !copied() {
-					k.t.Fatal("the row has no copy to lose")
-				}
-				version := k.database["parent/p"].GetVersion()
-				disturb(k)
-				k.rest()
-				k.now = k.now.Add(relations.SweepMs * time.Millisecond)
-				k.rest() // selects the parent
-				k.rest() // loads and writes it
-				if copied() || len(k.database["parent/p"].GetRelated()) != 8 || k.database["parent/p"].GetVersion() != version {
-					k.t.Errorf("the row is %v, want version %d with 8 children", k.database["parent/p"], version)
-				}
-				if keys := k.part("parent").state.Keys(); slices.ContainsFunc(keys, func(key string) bool { return key[0] == statelog.KindRelated }) {
-					k.t.Errorf("the state still has an update: %q", keys)
-				}
-			})
-		})
 	}
 }

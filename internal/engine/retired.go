@@ -54,8 +54,6 @@ func rerouted(r record.Record, concern, topic string, by record.Partitioner, par
 		return nil
 	case *rkcyv1.ProcessRecord_Outcome:
 		return one(protocol.CoordinatorKey(k.Outcome.GetKey()))
-	case *rkcyv1.ProcessRecord_Related:
-		return one(k.Related.GetParent())
 	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
 		all := make([]record.Record, partitions)
 		for i := range all {

@@ -393,7 +393,7 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 	}
 	// A transaction that already has access to an instance is ahead of its waiters.
 	admitted := e.committed != nil || protocol.SameInstance(s, r.target)
-	if !admitted && (p.cancels.applies(r.v, x.env.nowMs) || !x.canBypassLog(p) || r.postpones(s)) {
+	if !admitted && (p.cancels.applies(r.v, x.env.nowMs) || r.postpones(s)) {
 		return false
 	}
 	if e.committed == nil && !p.has(r.v, s) {
@@ -411,9 +411,6 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 // open prepares an entry for its first call.
 func (r *run) open(e *entry) {
 	p := e.part
-	if p != r.x.via { // the transaction may now see changes whose parent updates are still unread in the log of via
-		r.x.via = nil
-	}
 	committed := p.instances.Get(e.key)
 	if committed == nil { // the key is new
 		committed = &rkcyv1.Instance{}
@@ -432,32 +429,29 @@ func (r *run) visits() uint32 {
 	return uint32(len(r.opened)) //nolint:gosec // the value is at most MaxSteps
 }
 
-// gather moves the constraints and parent updates of the run's changes to its visit. Both are computed against an
-// instance's committed state, so they replace the ones from earlier visits to that instance.
-func (r *run) gather() *txn.Error {
+// gather moves the constraints of the run's changes to its visit. They are computed against an instance's committed
+// state, so they replace the ones from earlier visits to that instance.
+func (r *run) gather() {
 	v := r.v
 	for _, e := range r.opened {
 		if !e.derived {
 			continue
 		}
-		if name := e.first.GetConcern(); e.lock.Intent() != nil || e.gathered {
-			owner := protocol.OwnerOf(name, e.key)
+		if e.lock.Intent() != nil || e.gathered {
+			owner := protocol.OwnerOf(e.first.GetConcern(), e.key)
 			v.Constraints = slices.DeleteFunc(v.Constraints, func(s *rkcyv1.Step) bool { return s.GetOwner() == owner })
-			v.Related = slices.DeleteFunc(v.Related, func(u *rkcyv1.Related) bool {
-				return u.GetChild().GetKey() == e.key && u.GetChild().GetConcern() == name
-			})
 		}
-		v.Constraints, v.Related = append(v.Constraints, e.constraints...), append(v.Related, e.parentUpdates...)
+		v.Constraints = append(v.Constraints, e.constraints...)
 		e.derived, e.gathered = false, true
 	}
-	return r.x.env.cfg.checkParentUpdates(v.GetRelated())
 }
 
 // addConstraints turns the constraints of a unit whose function has returned into steps. Releases go first, so
 // that a transaction can pass unique values between its instances.
 func (r *run) addConstraints() *txn.Error {
-	if err := r.gather(); err != nil || len(r.v.GetConstraints()) == 0 {
-		return err
+	r.gather()
+	if len(r.v.GetConstraints()) == 0 {
+		return nil
 	}
 	steps, from := r.v.GetConstraints(), len(r.v.GetSteps())
 	r.v.Constraints, r.returned = nil, true

@@ -41,21 +41,11 @@ type workingCopy struct {
 	returnedBy *rkcyv1.Step
 	// change is the change to commit, including the writes of earlier visits. It is nil unless this run has written.
 	change *rkcyv1.Change
-	// constraints and parentUpdates follow from the difference between committed and current.
-	constraints   []*rkcyv1.Step
-	parentUpdates []*rkcyv1.Related
-	// derived is set if constraints and parentUpdates have changed since run.gather last copied them to the visit.
+	// constraints follow from the difference between committed and current.
+	constraints []*rkcyv1.Step
+	// derived is set if constraints have changed since run.gather last copied them to the visit.
 	// gathered is set once they have been copied.
 	derived, gathered bool
-}
-
-// children returns the copies that a parent instance keeps of its children. If the transaction has created the
-// instance, only the write intent contains them.
-func (w *workingCopy) children() []*rkcyv1.RelatedInstance {
-	if w.committed.GetVersion() > 0 {
-		return w.committed.GetRelated()
-	}
-	return w.current.GetRelated()
 }
 
 // effect holds the output of a writing command until runner.apply applies it to a working copy.
@@ -64,7 +54,6 @@ type effect struct {
 	after []byte
 	// constraints enforce the unique fields and references of the instance, and indexUpdates maintain its indexes.
 	constraints, indexUpdates []*rkcyv1.Step
-	parentUpdates             []*rkcyv1.Related
 	events                    []*rkcyv1.Event
 	// repair is the payload of the command if that is a repair, and otherwise nil.
 	repair *rkcyv1.RepairPayload
@@ -100,7 +89,7 @@ func (r *runner) run(v *rkcyv1.Visit, e *entry, c *Command, s *rkcyv1.Step) (ind
 	case c.Name == txn.CommandRead && e.current.GetVersion() > 0 && !set.Definition.Mapping.InsertOnly && (!p.restricted || p.level == access.Full):
 		value = e.current.GetValue() // the stored bytes need no encoding
 	case isRepair(v, s):
-		err = set.repair(&out, r.env.handlerContext(e.part, v, e.key, nil), e.current, s.GetPayload(), r.env.cfg.limits.instance())
+		err = set.repair(&out, r.env.handlerContext(e.part, v, e.key), e.current, s.GetPayload(), r.env.cfg.limits.instance())
 	default:
 		value, abort, err = r.execute(v, e, c, s, &p, &out)
 	}
@@ -139,7 +128,7 @@ func (r *runner) execute(v *rkcyv1.Visit, e *entry, c *Command, s *rkcyv1.Step, 
 		}
 	}
 	r.published = nil
-	ctx := r.env.handlerContext(e.part, v, e.key, e.children()).WithEvents(&r.published)
+	ctx := r.env.handlerContext(e.part, v, e.key).WithEvents(&r.published)
 	var after, result proto.Message
 	abort = r.guard(e.part, v, s, ctx, func() {
 		if p.restricted {
@@ -184,9 +173,6 @@ func (r *runner) apply(v *rkcyv1.Visit, e *entry, out *effect) error {
 	}
 	if out.after != nil {
 		after.Version = last + 1 // the version increases only once per transaction
-		if after.Related = e.children(); e.committed.GetVersion() == 0 && out.repair != nil {
-			after.Related = out.repair.GetAfter().GetRelated()
-		}
 	}
 	change.After, change.Events = after, out.events
 	earlier := e.change
@@ -212,13 +198,13 @@ func (r *runner) apply(v *rkcyv1.Visit, e *entry, out *effect) error {
 		e.change = &rkcyv1.Change{Key: e.key, TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Visit: e.visit, EffectiveTimeMs: protocol.EffectiveTimeMs(v)}
 	}
 	e.change.After, e.change.Before, e.change.Events, e.change.Origin = after, change.Before, change.GetEvents(), origin
-	e.current, e.constraints, e.parentUpdates = after, out.constraints, out.parentUpdates
-	e.derived = len(definition.Unique)+len(definition.References)+len(definition.Relations) > 0
+	e.current, e.constraints = after, out.constraints
+	e.derived = e.part.concern.Commands.isConstrained()
 	return nil
 }
 
 // conclude validates the new instance that a command has left in w.decoded. It stores the instance's encoding,
-// and the steps and parent updates that follow from it, in *out. The serialized argument is that encoding if it
+// and the steps that follow from it, in *out. The serialized argument is that encoding if it
 // is already known, and nil otherwise.
 func (s *CommandSet) conclude(out *effect, key string, w *workingCopy, serialized []byte, undoing bool, limit int) error {
 	instance, base := w.decoded, w.committed
@@ -250,7 +236,7 @@ func (s *CommandSet) conclude(out *effect, key string, w *workingCopy, serialize
 			"%s %q cannot be stored because it would have an unknown field, one that this program's .proto files do not define",
 			s.Definition.Name, key)
 	}
-	if len(s.Definition.Unique)+len(s.Definition.References) > 0 {
+	if s.isConstrained() {
 		if out.constraints, failure = s.constrain(key, before(), instance); failure != nil {
 			return failure
 		}
@@ -261,21 +247,13 @@ func (s *CommandSet) conclude(out *effect, key string, w *workingCopy, serialize
 			return failure
 		}
 	}
-	if slices.ContainsFunc(s.Definition.Relations, func(r concern.Relation) bool {
-		return base.GetVersion() == 0 || instance == nil || r.Fields == nil || !wire.Same(base.GetValue(), out.after, r.Fields)
-	}) {
-		var err error
-		if out.parentUpdates, err = s.relate(key, before(), instance); err != nil {
-			return txn.Errorf(errcode.Internal, "relations of %s %q: %w", s.Definition.Name, key, err)
-		}
-	}
 	return nil
 }
 
 // handlerContext returns the context for the handlers of a visit.
-func (env *environment) handlerContext(p *partition, v *rkcyv1.Visit, key string, related []*rkcyv1.RelatedInstance) concern.Context {
+func (env *environment) handlerContext(p *partition, v *rkcyv1.Visit, key string) concern.Context {
 	effective := time.UnixMilli(protocol.EffectiveTimeMs(v)).UTC()
-	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.Name(), key, effective, related...).
+	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.Name(), key, effective).
 		WithConfig(env.configSet).WithCaller(protocol.CallerOf(v.GetTxn()))
 }
 

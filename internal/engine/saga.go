@@ -297,11 +297,10 @@ func (d *sagaDriver) reroute(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 }
 
 // resendMarkers sends the commit markers of a saga's steps again before its response. Another worker may have
-// sent them first, and nothing else would keep the response from overtaking them. It omits the markers for a
-// parent, which must not overtake the updates from its children.
+// sent them first, and nothing else would keep the response from overtaking them.
 func (d *sagaDriver) resendMarkers(v *rkcyv1.Visit) {
 	for _, c := range v.GetSaga().GetCommits() {
-		if to := d.env.cfg.Concerns[c.GetTo().GetTopic()]; to != nil && to.Retired == nil && !d.env.parentNames[to.Name()] {
+		if to := d.env.cfg.Concerns[c.GetTo().GetTopic()]; to != nil && to.Retired == nil {
 			d.out.sendMarker(c.GetTo(), c.GetMarker())
 		}
 	}

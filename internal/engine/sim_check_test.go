@@ -56,13 +56,13 @@ func (ch *simChecker) check() error {
 				ch.sim.cluster.restore(w)
 			}
 			for _, p := range w.engine.env.sorted {
-				if p.locks.Slots() > 0 || p.locks.Holders() > 0 || liveState(p) > unwrittenUpdates(p) {
+				if p.locks.Slots() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
 					report("%v: %d slots, %d lock holders, %d live state records are left (restored: %v)", p.tp, p.locks.Slots(), p.locks.Holders(), liveState(p), again)
 				}
 			}
 		}
 	}
-	if errs = append(errs, ch.checkParents()...); len(errs) > 0 || ch.sim.programs != nil || ch.sim.ledger != nil {
+	if len(errs) > 0 || ch.sim.programs != nil || ch.sim.ledger != nil {
 		return errors.Join(errs...)
 	}
 	if _, err := ch.serialize(true); err != nil {
@@ -442,7 +442,6 @@ func TestSimulationFinds(t *testing.T) {
 		"cuts that lack a lost marker":        func(s *sim) { s.loseMarkers(); s.bugs.tearsOff = true },
 		"relayed records that start an epoch": func(s *sim) { s.relays.on, s.bugs.relayEpochsOff = true, true },
 		"confirmations before the commit":     func(s *sim) { s.relays.on, s.bugs.earlyConfirmations = true, true },
-		"messages that overtake updates":      func(s *sim) { s.relate(); s.speedUp(); s.bugs.lateUpdates = true },
 		"state without stamps":                func(s *sim) { s.bugs.stampsOff = true },
 		"calls before the commit":             func(s *sim) { s.bugs.earlyCalls = true },
 		"forgotten calls of previous owners":  func(s *sim) { s.bugs.forgetful = true },

@@ -20,8 +20,6 @@ type simOutbox struct {
 	items []simItem
 	// broken is set after a failed send. No further responses are delivered.
 	broken bool
-	// stopped is set once an update of a parent, or a message before one, has failed. No further records are delivered.
-	stopped bool
 }
 
 // simItem is a record in transit. An item without a topic marks the end of a batch.
@@ -29,7 +27,6 @@ type simItem struct {
 	record.Record
 	response bool
 	bulk     bool                // goes to a state or storage topic, so responses need not wait for it
-	update   bool                // updates parents, so later messages must wait for it
 	relay    *simRelay           // is also sent directly
 	report   *rkcyv1.EpochReport // goes to the epoch topic, after all earlier messages
 	batch    *Batch              // the batch that ends here
@@ -111,11 +108,7 @@ func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, bulk: true})
 	}
 	for _, r := range b.Messages {
-		item := simItem{Record: r, last: last, update: isParentUpdate(r) && !cl.sim.bugs.lateUpdates}
-		if !item.update && !w.out.stopped && !slices.ContainsFunc(w.out.items, func(it simItem) bool { return it.update }) {
-			item.relay = cl.sim.relays.send(r)
-		}
-		w.out.items = append(w.out.items, item)
+		w.out.items = append(w.out.items, simItem{Record: r, last: last, relay: cl.sim.relays.send(r)})
 	}
 	for _, r := range b.Responses {
 		w.out.items = append(w.out.items, simItem{Record: r, response: true, last: last})
@@ -129,30 +122,24 @@ func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 }
 
 // deliver delivers up to n items of an outbox, or all of them if n < 0. Records keep their order
-// within a partition, a response follows all earlier messages, and other records follow all earlier
-// updates of parents. w is nil if the sender has crashed.
+// within a partition, and a response follows all earlier messages. w is nil if the sender has crashed.
 func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 	for ; len(o.items) > 0 && n != 0; n-- {
 		i := 0
 		if n > 0 {
-			window := 8
-			if cl.isStalled(w, o.items[0].Topic) {
-				window = len(o.items)
-			}
-			i = cl.sim.rng.IntN(min(len(o.items), window))
+			i = cl.sim.rng.IntN(min(len(o.items), 8))
 		}
 		for j := 0; j < i; j++ {
 			first, it := &o.items[j], &o.items[i]
 			same := first.Topic == it.Topic && first.Partition == it.Partition
 			message := !first.response && !first.bulk && first.batch == nil
-			updating := !it.update && slices.ContainsFunc(o.items[j:i], func(it simItem) bool { return it.update })
-			if same || updating || it.batch != nil || it.response && message && !cl.sim.bugs.earlyResponses {
+			if same || it.batch != nil || it.response && message && !cl.sim.bugs.earlyResponses {
 				i = j
 				break
 			}
 		}
 		item := o.items[i]
-		if n > 0 && (cl.sim.relays.isAwaited(item.relay) || cl.isStalled(w, item.Topic)) {
+		if n > 0 && cl.sim.relays.isAwaited(item.relay) {
 			continue
 		}
 		o.items = slices.Delete(o.items, i, i+1)
@@ -161,7 +148,7 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 			if w != nil && !o.broken {
 				cl.arrived(w, item)
 			}
-		case item.response && o.broken, o.stopped:
+		case item.response && o.broken:
 		case item.relay != nil && item.relay.confirmed:
 			cl.sim.relays.copies = append(cl.sim.relays.copies, item.Record)
 		case item.report != nil:
@@ -176,7 +163,6 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 				item.last[tp] = at
 			}
 		}
-		o.stopped = o.stopped || item.update && o.broken
 	}
 	if o.broken && w != nil && w.out == o {
 		cl.crash(w)

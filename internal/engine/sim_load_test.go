@@ -85,7 +85,7 @@ func (d testDatabase) LoadKeys(keys []string, _ time.Duration) KeyLookup {
 func (e *Engine) beginLoaded(now time.Time, inputs []*message, db Database) {
 	e.env.nowMs = now.UnixMilli()
 	e.keys.evict()
-	e.prefetch(inputs, true)
+	e.prefetch(inputs)
 	for loads := e.Loads(); len(loads) > 0; loads = e.Loads() {
 		for _, load := range loads {
 			load.Run(db)
@@ -110,7 +110,7 @@ func (cl *simCluster) read(w *simWorker, inputs []*message, calm bool) {
 	cl.evictKeys(e)
 	db := testDatabase{rows: s.database.rows, down: !calm && s.rng.IntN(50) == 0, unreadable: s.database.unreadable}
 	db.lookUp = func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }
-	e.prefetch(inputs, true)
+	e.prefetch(inputs)
 	if !calm && !s.database.fast {
 		cl.readDirectly(w)
 	}

@@ -109,8 +109,6 @@ type sim struct {
 	partitioner record.Partitioner
 	// coordinator is the index of the Concern that coordinates idempotency keys.
 	coordinator int
-	// eagerParents is Config.EagerParents.
-	eagerParents bool
 	// noRoute is a Concern that the router does not know.
 	noRoute string
 	// rejectUndo, if not nil, can reject a compensation.
@@ -252,8 +250,6 @@ type simBugs struct {
 	acceptedOff bool
 	// These weaken the relay: a record can start an epoch, or is confirmed before its commit.
 	relayEpochsOff, earlyConfirmations bool
-	// lateUpdates lets other messages overtake the updates of parents.
-	lateUpdates bool
 	// indirect sends every request and message through the log.
 	indirect bool
 	// offsetsOnly resumes from the group offset instead of the state partition.
@@ -495,7 +491,6 @@ func (cl *simCluster) newEngine() *Engine {
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
 	})
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
-	e.env.cfg.EagerParents = cl.sim.eagerParents
 	if cl.sim.programs != nil {
 		cl.sim.programs.install(e)
 	}
@@ -547,9 +542,6 @@ func (ch *simChecker) remember(r record.Record) {
 	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	ch.checkVersion(ch.feed[tp], c)
 	ch.feed[tp] = append(ch.feed[tp], c)
-	if c.GetTxnId() == nil { // a relation update
-		return
-	}
 	ch.checkPosition(r, c)
 	at := concern + "/" + c.GetKey()
 	if ch.sim.programs != nil {

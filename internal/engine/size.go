@@ -18,16 +18,14 @@ import (
 // sizeLimits derives the engine's size limits, in bytes, from the size R of the largest transaction record.
 //
 // A batch cannot exceed 17 R (the commit method), because the engine counts every record in output.bytes and
-// works in pieces of bounded size. A piece runs one call, commits one change or lock, ends one waiter, or applies
-// one relation update. It starts only while the batch is smaller than R (the full method). A run counts its
-// uncommitted changes as part of the batch, so only the change of its last call can exceed that size. Work that
-// remains is resumed in the next batch or sent through the log. The largest piece is the last call of a
-// transaction with its commit, after which the batch holds at most:
+// works in pieces of bounded size. A piece runs one call, commits one change or lock, or ends one waiter. It starts
+// only while the batch is smaller than R (the full method). A run counts its uncommitted changes as part of the
+// batch, so only the change of its last call can exceed that size. Work that remains is resumed in the next batch or
+// sent through the log. The largest piece is the last call of a transaction with its commit, after which the batch
+// holds at most:
 //
 //	the batch so far, the run's other changes, and queued local visits   3 R
-//	the change or lock of the call                                       2.25 R
-//	tombstones of the relation updates in one change                     3.5 R
-//	relation updates for parents                                         2 R
+//	the change or lock of the call                                       1.25 R
 //	markers                                                              1 R
 //	the response with its calls and its transaction, and the outcome     3 R
 //	the Pending record with that outcome                                 1 R
@@ -35,9 +33,8 @@ import (
 //
 // The 3 R for the response also cover what a saga can do instead after a commit. It writes up to three copies of
 // itself: a dead letter, a visit or timer, and a Pending record (see savePending). Or it ends, and sends the
-// markers of its steps again, for which it has set aside room in its own size (see sentMarkerBytes). A piece that
-// commits nothing writes no tombstones and no relation updates, which leaves room for four copies of a saga that
-// is being undone.
+// markers of its steps again, for which it has set aside room in its own size (see sentMarkerBytes). The remainder
+// of the 17 R leaves room for four copies of a saga that is being undone.
 //
 // No record exceeds 2.25 R plus a few keys, and topics accept 2.5 R. The journal splits a larger batch.
 // R is at least 400,000, so records with fixed limits, such as aggregated records and blocks of idempotency
@@ -58,14 +55,10 @@ func (l sizeLimits) instance() int { return txnlimit.InstanceBytes(l.record) }
 // events is the limit for the events that one call publishes.
 func (l sizeLimits) events() int { return l.record / 4 }
 
-// after is the limit for the after-image of a change: the value and the copies of the children.
-func (l sizeLimits) after() int { return l.record + l.instance() }
-
 // extras is the limit for the before-image and the events of a change.
 func (l sizeLimits) extras() int { return l.record }
 
-// message is the limit for an input record, a logged response, and the relation updates of a
-// transaction. It leaves room for the error in an undo visit.
+// message is the limit for an input record and a logged response. It leaves room for the error in an undo visit.
 func (l sizeLimits) message() int { return 2 * l.record }
 
 // undo is the limit for a saga that is being undone, with its error and the calls of its compensation.
@@ -110,7 +103,7 @@ func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 	if cfg.sizesOff {
 		return len(change.GetAfter().GetValue())
 	}
-	return len(key) + sizeAtMost(change.GetAfter()) + sizeOfExtras(change) + fixed + statelog.RecordOverhead
+	return len(key) + len(change.GetAfter().GetValue()) + 2*fieldOverhead + sizeOfExtras(change) + fixed + statelog.RecordOverhead
 }
 
 // checkChange returns an error if a change would not fit into a record.
@@ -119,15 +112,7 @@ func (cfg *Config) checkChange(c *rkcyv1.Change) *txn.Error {
 	if n := sizeOfExtras(c); n > limits.extras() && !cfg.sizesOff {
 		return errTooLarge("previous value of the instance with its events", n, limits.extras())
 	}
-	if !fits(c.GetAfter(), limits.after()) {
-		return errTooLarge("instance with the copies of its children", proto.Size(c.GetAfter()), limits.after())
-	}
 	return nil
-}
-
-// fits reports whether an instance has at most limit bytes.
-func fits(i *rkcyv1.Instance, limit int) bool {
-	return sizeAtMost(i) <= limit || proto.Size(i) <= limit
 }
 
 // checkLocks returns an error if locking e would make a transaction's locks
@@ -146,18 +131,6 @@ func (cfg *Config) checkLocks(heldBytes int, e *entry) *txn.Error {
 	return txn.Errorf(errcode.ResourceExhausted,
 		"the transaction's changes in one partition, with events and previous values, have grown to %d bytes; at most %d are allowed, so split the transaction", n, limit).
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
-}
-
-// checkParentUpdates returns an error if the relation updates of a commit are too large.
-func (cfg *Config) checkParentUpdates(updates []*rkcyv1.Related) *txn.Error {
-	n := 0
-	for _, r := range updates {
-		n += len(r.GetParent()) + proto.Size(r) + fieldOverhead + statelog.RecordOverhead
-	}
-	if limit := cfg.limits.message(); n > limit {
-		return errTooLarge("list of updates for parents", n, limit)
-	}
-	return nil
 }
 
 // checkSize returns an error if n bytes exceed the size limit for the transaction of v. A compensation has a higher
@@ -202,16 +175,6 @@ func (cfg *Config) checkResponse(result *rkcyv1.StepResult) *txn.Error {
 	return nil
 }
 
-// sizeAtMost returns an upper bound for the size of an instance. With thousands of children it is much
-// cheaper than proto.Size.
-func sizeAtMost(i *rkcyv1.Instance) int {
-	n := len(i.GetValue()) + 2*fieldOverhead
-	for _, r := range i.GetRelated() {
-		n += len(r.GetConcern()) + len(r.GetKey()) + len(r.GetValue()) + fieldOverhead
-	}
-	return n
-}
-
 func errTooLarge(what string, n, limit int) *txn.Error {
 	return txn.Errorf(errcode.ResourceExhausted, "the %s has grown to %d bytes; at most %d are allowed", what, n, limit).
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
@@ -226,9 +189,6 @@ func sizeOfVisit(v *rkcyv1.Visit) int {
 	}
 	for _, at := range v.GetParticipants() {
 		n += len(at.GetTopic()) + fieldOverhead
-	}
-	for _, r := range v.GetRelated() {
-		n += proto.Size(r) + fieldOverhead
 	}
 	return n
 }

@@ -209,31 +209,6 @@ func TestWaitersSpanBatches(t *testing.T) {
 	}
 }
 
-func TestRelationUpdatesGrowLocks(t *testing.T) {
-	x := newSmallTable(t, 0)
-	s := x.send(0, append(bulkSteps(0, bulkKeys), "beta/k0 Look")...)
-	for range 10 {
-		x.work("alpha")
-	}
-	for i := range bulkKeys {
-		x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{
-			Concern: "alpha", Parent: bulkKey(i), Child: &rkcyv1.RelatedInstance{Concern: "beta", Key: "child", Value: make([]byte, 8000)},
-		}}})}})
-	}
-	x.aggregateUnread()
-	x.restWithTakeovers()
-	wantCode(t, s, 0)
-	children := map[string]int{}
-	for _, c := range x.checker.feed[record.TopicPartition{Topic: "storage.alpha"}] {
-		children[c.GetKey()] = len(c.GetAfter().GetRelated())
-	}
-	for i := range bulkKeys {
-		if x.wantPaths(s, 1, "alpha/"+bulkKey(i)); children[bulkKey(i)] != 1 {
-			t.Errorf("%s has %d children, want 1", bulkKey(i), children[bulkKey(i)])
-		}
-	}
-}
-
 func TestDeadLetterOmitsLargeValue(t *testing.T) {
 	x := newSmallTable(t, 0)
 	x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
@@ -283,7 +258,7 @@ func TestFixedLimitsFitSmallestMessage(t *testing.T) {
 	}
 	add(maxOutcomeBytes)
 	for name, size := range map[string]int{
-		"change":                      limits.after() + limits.extras() + 4*txnlimit.MaxKeyBytes,
+		"change":                      limits.instance() + limits.extras() + 4*txnlimit.MaxKeyBytes,
 		"dead letter":                 limits.message() + 3*maxReasonBytes,
 		"undo of the largest input":   limits.message() + proto.Size(failure.ToProto()),
 		"idempotency block":           len(blockRecord("", 0, 1, 1, block.Finish(0, 0)).Value),

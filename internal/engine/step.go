@@ -79,8 +79,7 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 		d.fenced, e.out.reports.log = in.Fenced, cmp.Or(in.EpochLog, e.out.reports.log)
 		queued := len(d.queue)
 		d.enqueue(in.Records, in.Submissions)
-		// Ask for parents again only in a Step that no load has caused. Otherwise a failing load would be repeated without a pause.
-		e.prefetch(d.queue[queued:], len(in.Loads) == 0)
+		e.prefetch(d.queue[queued:])
 		e.begin(now, in.Config)
 		for _, r := range in.CallResults {
 			e.executor.calls.finish(r)
@@ -118,22 +117,17 @@ func (e *Engine) advance(tp record.TopicPartition, applied uint64) {
 	}
 }
 
-// prefetch requests the rows that new messages are expected to need, those of stale instances and, if parents is true,
-// those of the parents that have pending updates.
-func (e *Engine) prefetch(messages []*message, parents bool) {
+// prefetch requests the rows that new messages are expected to need, and those of stale instances.
+func (e *Engine) prefetch(messages []*message) {
 	for _, m := range messages {
 		e.loader.prefetch(m)
 	}
-	if e.loader.refresh(); parents {
-		e.parents.prefetch()
-	}
+	e.loader.refresh()
 }
 
 // begin sets the time, and resumes the work that has waited for a load or for room in a batch.
 func (e *Engine) begin(now time.Time, config *concern.ConfigSet) {
 	e.env.nowMs, e.env.configSet, e.out.origin = now.UnixMilli(), config, origin.Origin{}
-	e.parents.redeliver()
-	e.parents.writeOverdue()
 	e.executor.drain()
 	e.dispatcher.resumeDeferred()
 	e.executor.calls.resumeDeferred()
@@ -145,8 +139,7 @@ func (e *Engine) Tick() { e.guard(e.tick) }
 func (e *Engine) tick() {
 	x := e.executor
 	e.crashes.updateRecording()
-	e.out.origin, x.via = origin.Origin{}, nil
-	e.parents.redeliver() // a visit must not find a parent without the updates that did not fit into the last batch
+	e.out.origin = origin.Origin{}
 	for _, p := range e.env.sorted {
 		x.fireTimers(p)
 		e.crashes.review(p)

@@ -3,9 +3,7 @@ package engine
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Submission is a record that an edge or another worker has sent directly to the owner of its partition
@@ -89,10 +87,9 @@ func (d *dispatcher) takeDeclined() (declined []*Submission) {
 }
 
 // wouldOvertake reports whether running a directly submitted message now could overtake a record that it
-// depends on and that is still unread in the log. Such a record may be a child's update of the parent instance
-// being visited, a marker whose effect a position must include, or the outcome of an earlier transaction with the same
-// idempotency key. wouldOvertake also returns true for an invalid message, which must go through the log so
-// that its dead letter has an offset.
+// depends on and that is still unread in the log. Such a record may be a marker whose effect a position must include,
+// or the outcome of an earlier transaction with the same idempotency key. wouldOvertake also returns true for an invalid
+// message, which must go through the log so that its dead letter has an offset.
 func (d *dispatcher) wouldOvertake(m *message) bool {
 	p := m.part
 	switch {
@@ -103,7 +100,7 @@ func (d *dispatcher) wouldOvertake(m *message) bool {
 	case m.visit.GetCheckIdempotency():
 		return p.keys.running.Find(m.visit.GetTxn().GetIdempotency().GetKey()) != nil
 	}
-	return d.env.parentNames[p.concern.Name()] && protocol.Target(m.visit).GetAccess() != rkcyv1.Access_ACCESS_NONE
+	return false
 }
 
 // divertToLog sends a submitted message through the log.

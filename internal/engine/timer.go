@@ -101,7 +101,7 @@ func (x *executor) restart(p *partition, v *rkcyv1.Visit) {
 		x.admit(p, v)
 		return
 	}
-	p.touched, x.via = true, nil
+	p.touched = true
 	x.forward(p, v)
 }
 

@@ -2,12 +2,10 @@ package engine
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -134,10 +132,8 @@ func (x *executor) awaitUpgrade(p *partition, v *rkcyv1.Visit, err *txn.Error, t
 func (x *executor) suspend(r *run) {
 	p, v := r.p, r.v
 	v.Target = protocol.Hint(r.nextCall())
-	err := r.gather()
-	if err == nil {
-		err = x.env.cfg.checkVisit(v)
-	}
+	r.gather()
+	err := x.env.cfg.checkVisit(v)
 	for _, e := range r.opened {
 		if err == nil {
 			err = x.env.cfg.checkLocks(e.part.locks.BytesOf(txn.ID(v.GetTxn().GetId())), e)
@@ -167,7 +163,7 @@ func (x *executor) reload(r *run) {
 		}
 	}
 	v := r.v
-	v.Steps, v.Constraints, v.Related, v.Reloads = nil, nil, nil, v.GetReloads()+1
+	v.Steps, v.Constraints, v.Reloads = nil, nil, v.GetReloads()+1
 	x.loads.await(r.p, v, fetches, needed)
 }
 
@@ -190,10 +186,7 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 // any request that a client sends after receiving the response follows them.
 func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 	p, v, cfg := r.p, r.v, &x.env.cfg
-	err := r.gather()
-	if err == nil {
-		err = cfg.checkResult(v, result)
-	}
+	err := cfg.checkResult(v, result)
 	if err == nil && v.GetTxn().GetExplain() && r.unit.GetAccess() != rkcyv1.Access_ACCESS_READ {
 		err = txn.Errorf(errcode.Aborted, "the transaction was rolled back, because it was only explained").With(errdetail.Plan, "explained")
 	}
@@ -202,20 +195,19 @@ func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 		return
 	}
 	x.env.countCommit(r)
-	parents := x.sendParentUpdates(v.GetRelated())
 	for i, e := range r.opened {
 		// Most instances need no lock. An instance that the transaction has already locked gets a new write intent,
-		// because the marker may be applied only after a takeover. A parent stays locked until the updates from its
-		// children have arrived, and a change that does not fit into the batch waits for a marker.
+		// because the marker may be applied only after a takeover. A change that does not fit into the batch waits
+		// for a marker.
 		switch {
-		case e.lock != nil, slices.Contains(parents, e.part.tp), e.change != nil && i > 0 && x.out.mustPause():
+		case e.lock != nil, e.change != nil && i > 0 && x.out.mustPause():
 			x.lock(v, e)
 		case e.change != nil:
 			x.out.write(e.part, e.change, x.out.readEpoch)
 		}
 	}
 	v.Visit += r.visits()
-	x.release(v, true, parents...)
+	x.release(v, true)
 	if protocol.IsSaga(v.GetTxn()) {
 		protocol.TrackOwnVersions(v)
 		x.sagas.endStep(p, v, result)
@@ -257,20 +249,4 @@ func (x *executor) rejectPanicked(p *partition, v *rkcyv1.Visit, call *rkcyv1.St
 		"panic", fmt.Sprint(out.Panic), "stack", string(out.Stack))
 	x.out.deadLetterStep(p, v, call, fmt.Sprintf("function panicked: %v", out.Panic))
 	x.reject(p, v, protocol.StepError(txn.Errorf(errcode.Internal, "%s; the transaction is in the dead-letter topic", out.Err.Message), call))
-}
-
-// sendParentUpdates sends the messages that update the parents' copies of the child instances changed by a
-// commit. It returns the partitions that the messages go to.
-func (x *executor) sendParentUpdates(updates []*rkcyv1.Related) []record.TopicPartition {
-	if len(updates) > 0 {
-		// The current visit and the queued local visits were read from the log before these updates were
-		// appended to it, but they may see the effects of this commit. They must therefore not bypass the log
-		// and reach a parent ahead of the updates. Clearing the field that permits this shortcut,
-		// executor.via, and its copy in each queued visit prevents that.
-		x.via = nil
-		for i := range x.local {
-			x.local[i].via = nil
-		}
-	}
-	return x.parents.send(updates)
 }

@@ -171,6 +171,7 @@ func (k *relationRig) recordedFunctions() (renameBoth, add, saga txn.Step) {
 func recordLog(t *testing.T) {
 	t.Helper()
 	k := newRelationRig(t, false)
+	k.withRelation()
 	k.run(0, create("parent", "p1", "anna", ""))
 	k.run(0, create("parent", "p2", "bert", ""))
 	k.run(0, create("child", "c1", "x", "p1"))
@@ -183,7 +184,7 @@ func recordLog(t *testing.T) {
 	k.work("parent", false)
 	k.submitCall(add)
 	var lines []logLine
-	for _, c := range relationConcerns {
+	for _, c := range k.concerns {
 		for _, topic := range []string{"process.", "state.", "storage."} {
 			for _, r := range k.log[tpOfTopic(topic+c)] {
 				lines = append(lines, logLine{topic + c, r.Key, r.Value, r.Sequence})
@@ -216,6 +217,7 @@ func TestRecordedLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	inBothLayouts(t, func(k *relationRig) {
+		k.withRelation()
 		held := 0
 		for _, l := range lines {
 			if l.Topic == "committed" {
@@ -235,13 +237,18 @@ func TestRecordedLog(t *testing.T) {
 			t.Fatalf("the log has %d state records; the test needs at least 2", held)
 		}
 		k.recordedFunctions()
-		k.takeOver(relationConcerns...)
+		k.takeOver(k.concerns...)
 		k.advance(time.Minute)
 		for n, code := range map[byte]errcode.Code{4: 0, 5: 0, 6: 0, 7: 0} {
 			k.ended(txn.ID{15: n}, code)
 		}
-		k.knows("p1", "c1:y")
-		k.knows("p2", "c2:z")
+		child := &person{}
+		k.must(proto.Unmarshal(k.run(0, do("child", "c1", txn.CommandRead, &person{})).GetValue(), child))
+		if nameOf(child) != "y" {
+			t.Errorf("the child is %v, want the name y", child)
+		}
+		k.knows("p1", "c1")
+		k.knows("p2", "c2")
 		k.taken("bert=p2 yvonne=p1")
 		k.consistent()
 		k.free()

@@ -186,16 +186,6 @@ func (a Application) Validate() error {
 				errs = append(errs, fmt.Errorf("application: Concern %q refers to %q, which the application does not have", c.Name, r.Concern))
 			}
 		}
-		for _, r := range c.Relations {
-			switch parent, ok := known[r.Parent]; {
-			case !ok:
-				errs = append(errs, fmt.Errorf("application: field %s of Concern %q refers to %q, which the application does not have",
-					r.Field, c.Name, r.Parent))
-			case !parent.Mapping.Related:
-				errs = append(errs, fmt.Errorf("application: Concern %q refers to %q, whose mapping has no column for its children; set Mapping.Related",
-					c.Name, r.Parent))
-			}
-		}
 	}
 	for i, c := range a.ChangeHandlers {
 		switch {
@@ -217,6 +207,7 @@ func (a Application) AllConcerns() []Concern {
 	var out []Concern
 	topics := append([]string{}, a.eventTopics()...)
 	for _, c := range a.Concerns {
+		c = c.WithReferrers(a.Concerns)
 		c.Topics = topics
 		c.Before = slices.ContainsFunc(a.ChangeHandlers, func(o ChangeHandler) bool { return a.concernOf(o) == c.Name })
 		out = append(out, c)

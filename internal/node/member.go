@@ -78,10 +78,5 @@ func (n *Node) maintenanceConfig(router *topology.Router) maintenance.Config {
 	if n.cfg.history() > 0 {
 		cfg.HistoryGroup = router.Names().HistoryGroup(n.cfg.Platform.Primary().GetName())
 	}
-	for _, c := range n.cfg.Application.AllConcerns() {
-		for _, r := range c.Relations {
-			cfg.Parents = append(cfg.Parents, r.Parent)
-		}
-	}
 	return cfg
 }

@@ -237,7 +237,6 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 			},
 			Partitions:  router.Partitions(name),
 			Partitioner: router.Partitioner(name),
-			Parent:      c.Mapping.Related,
 			Preload:     r.cfg.Platform.Preloads(name),
 			Retired:     retiredTopics(v.GetConfig(), names, name),
 		})

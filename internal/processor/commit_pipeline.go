@@ -39,8 +39,6 @@ import (
 //   - A response is released only after the messages of its batch and of all earlier batches are in
 //     the log, or committed by their receivers. A request that the client sends next is therefore
 //     ordered after those messages.
-//   - No other message is appended or relayed until all earlier updates of parents, and the messages
-//     before those, are delivered. The next owner resends messages in the same way.
 //   - A checkpoint covers only delivered batches. All later commits are still in the journal, from
 //     which the next owner sends their effects again. Receivers drop duplicates by sequence number.
 //   - A failed write is never repeated. After a failed append the outcome is unknown, and after a

@@ -25,10 +25,6 @@ const (
 	maxUndeliveredBytes   = 2 * engine.MaxBatchBytes
 )
 
-// maxUpdatingBatches limits the batches whose updates of parents are not in the log yet. Each costs sendLoop a round
-// trip. If that is slower than a commit, the limit makes the batches grow instead of the queue.
-const maxUpdatingBatches = 4
-
 // These constants control how often effects are flushed. A produce request covers one partition and
 // costs as much as dozens of records. Under steady load, effects that no caller waits for are
 // therefore collected and flushed together. The pause between flushes is flushInterval, plus
@@ -81,9 +77,6 @@ type committer struct {
 	unacknowledged atomic.Int64
 	// checkpointBatches counts the checkpoint batches that are committed but not delivered.
 	checkpointBatches atomic.Int64
-	// updating has an element for each batch whose updates of parents may not be in the log yet. Nothing is relayed
-	// meanwhile; see engine.CutAfterUpdates.
-	updating chan struct{}
 
 	responses responseQueue
 	// capacity enforces maxUndeliveredBytes. The commit method acquires each batch's share, and
@@ -116,8 +109,6 @@ type committedBatch struct {
 	relayed *relayCall
 	// messages tracks the delivery of the messages that go through the log.
 	messages *kafka.Delivery
-	// acknowledged is closed once the messages of this and all earlier batches are delivered.
-	acknowledged chan struct{}
 	// responded is set once the responses have been released.
 	responded bool
 	// last maps each partition to the offset of the last record that the flush wrote there. It is
@@ -138,7 +129,7 @@ type responseQueue struct {
 func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.EpochReport)) *committer {
 	c := &committer{
 		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
-		sendQueue: make(chan *committedBatch, maxUndeliveredBatches), updating: make(chan struct{}, maxUpdatingBatches),
+		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),
 		respondQueue: make(chan *committedBatch, maxUndeliveredBatches), flushQueue: make(chan *committedBatch, maxUndeliveredBatches),
 	}
 	c.ctx, c.stop = context.WithCancelCause(ctx)
@@ -163,14 +154,7 @@ func (c *committer) close() {
 // commit appends b to the journal and starts to send its effects. If it returns nil, b is
 // committed; after an error the outcome is unknown. Calls must not overlap.
 func (c *committer) commit(b *engine.Batch) error {
-	s := &committedBatch{batch: b, copies: b.Copies(), acknowledged: make(chan struct{})}
-	if b.UpdatesParents {
-		select {
-		case c.updating <- struct{}{}:
-		case <-c.ctx.Done():
-			return c.failure()
-		}
-	}
+	s := &committedBatch{batch: b, copies: b.Copies()}
 	if !b.IsEmpty() {
 		b.Offset = c.journal.Next()
 		value := b.Marshal(c.buffer[:0])
@@ -198,9 +182,7 @@ func (c *committer) commit(b *engine.Batch) error {
 	if b.Checkpoint {
 		c.checkpointBatches.Add(1)
 	}
-	if len(c.updating) == 0 {
-		s.relayed = c.relay.start(c.ctx, b.Messages)
-	}
+	s.relayed = c.relay.start(c.ctx, b.Messages)
 	if len(b.Messages) == 0 && c.unacknowledged.Load() == 0 {
 		c.respond(s)
 	} else {
@@ -217,17 +199,13 @@ func (c *committer) commit(b *engine.Batch) error {
 // sendLoop waits for the relay of each batch, and appends the messages that were not committed by their receivers to
 // the log. It does so in journal order, because a receiver drops a message that precedes its predecessor in the log.
 func (c *committer) sendLoop() {
-	earlier := make(chan struct{})
-	close(earlier)
 	for {
 		select {
 		case s := <-c.sendQueue:
-			if err := c.send(s, earlier); err != nil {
-				failSubmissions(s.batch, err)
-				c.fail(err)
-				return
+			if !s.responded {
+				committed, rest := c.relay.wait(s.relayed, s.batch.Messages)
+				s.copies, s.messages = append(s.copies, committed...), c.fast.Deliver(c.ctx, rest)
 			}
-			earlier = s.acknowledged
 			select {
 			case c.respondQueue <- s:
 			case <-c.ctx.Done():
@@ -238,30 +216,6 @@ func (c *committer) sendLoop() {
 			return
 		}
 	}
-}
-
-// send passes the messages of a batch to the producer. If they begin with updates of parents, it first waits until
-// those are in the log. earlier is closed once the messages of all earlier batches are delivered.
-func (c *committer) send(s *committedBatch, earlier <-chan struct{}) error {
-	if s.responded {
-		return nil
-	}
-	committed, rest := c.relay.wait(s.relayed, s.batch.Messages)
-	if s.batch.UpdatesParents {
-		var updates []record.Record
-		updates, rest = engine.CutAfterUpdates(rest)
-		if _, err := c.fast.Deliver(c.ctx, updates).Wait(c.ctx); err != nil {
-			return err
-		}
-		select { // the receiver drops an update whose predecessor is missing
-		case <-earlier:
-		case <-c.ctx.Done():
-			return c.failure()
-		}
-		<-c.updating
-	}
-	s.copies, s.messages = append(s.copies, committed...), c.fast.Deliver(c.ctx, rest)
-	return nil
 }
 
 // respondLoop releases the responses of each batch once its messages are acknowledged, and passes
@@ -280,7 +234,6 @@ func (c *committer) respondLoop() {
 				c.respond(s)
 				c.unacknowledged.Add(-1)
 			}
-			close(s.acknowledged)
 			select {
 			case c.flushQueue <- s:
 			case <-c.ctx.Done():

@@ -56,9 +56,6 @@ type Served struct {
 	Partitions int32
 	// Partitioner maps keys to partitions, in agreement with Config.Router.
 	Partitioner record.Partitioner
-	// Parent is set if instances of other Concerns refer to this one, even if this processor does
-	// not serve those Concerns.
-	Parent bool
 	// Preload makes the processor fill its caches with the Concern's instances in the background. It requires
 	// Config.Tables.
 	Preload bool
@@ -250,7 +247,6 @@ type Processor struct {
 	// served maps each process topic, including retired ones, to its Concern.
 	served    map[string]*engine.Concern
 	telemetry *processorTelemetry
-	parents   map[string]bool // names of the Concerns that other Concerns refer to
 	// queues maps each external command to its call queue.
 	queues map[*engine.Command]*callQueue
 
@@ -289,11 +285,10 @@ func New(cfg Config) (*Processor, error) {
 			}
 		}
 		p.served[s.Topics.Process] = &engine.Concern{
-			Commands: set, Topics: s.Topics, Generation: s.Generation, Partitions: s.Partitions, Partitioner: s.Partitioner, Parent: s.Parent,
+			Commands: set, Topics: s.Topics, Generation: s.Generation, Partitions: s.Partitions, Partitioner: s.Partitioner,
 		}
 		p.addRetired(s, set)
 	}
-	p.parents = engine.ParentsOf(p.served)
 	p.standby = &standby{p: p, copies: map[record.TopicPartition]*engine.WarmCopy{}}
 	p.preloader = &preloader{p: p}
 	var err error

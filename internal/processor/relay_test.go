@@ -9,9 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -72,50 +70,5 @@ func TestWorkersRelayMessages(t *testing.T) {
 	}
 	if n := appends.Load(); n != 0 || p.Status().Stats.Early > 0 {
 		t.Errorf("%d appends are missing; status: %+v", n, p.Status())
-	}
-}
-
-// A relayed marker or visit lets another worker change a child again. That worker's update of the parent must not
-// precede this worker's.
-func TestRelayWaitsForUpdatesOfParents(t *testing.T) {
-	w, c := newCommittingWorker(t)
-	defer c.close()
-	const before, update, behind = 1, 2, 3
-	var resumed atomic.Bool
-	release := make(chan struct{})
-	w.p.cfg.Relay = func(_ context.Context, records []record.Record) []bool {
-		switch n := records[0].Sequence; {
-		case n == before: // delays the appends of the following batches
-			<-release
-		case n == update, n == behind && w.pipeline.relay.resume.Load() == nil: // without a pause, the update is still unsent
-			t.Errorf("message %d was relayed before the update was in the log", n)
-		default:
-			resumed.Store(true)
-		}
-		return make([]bool, len(records))
-	}
-	topic := w.cfg.Concerns[0].Topics.Process
-	commit := func(n uint64) {
-		t.Helper()
-		m := record.Record{Topic: topic, Value: []byte{0}, Writer: writerid.Partition(topic, 0), Sequence: n}
-		if n == update {
-			m.Value = parentUpdate(t)
-		}
-		if err := c.commit(&engine.Batch{Effects: engine.Effects{Messages: []record.Record{m}, UpdatesParents: n == update}}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	commit(before)
-	commit(update)
-	commit(behind)
-	close(release)
-	w.member.wg.Wait()
-	for n, deadline := uint64(behind+1), time.Now().Add(time.Minute); !resumed.Load(); n++ {
-		if time.Now().After(deadline) {
-			t.Fatal("relaying did not resume")
-		}
-		commit(n)
-		w.member.wg.Wait()
-		time.Sleep(10 * time.Millisecond)
 	}
 }

@@ -1,15 +1,12 @@
 package processor
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -70,7 +67,7 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 		queue := at.worker.submissions
 		if isMessage(&r) {
 			queue = at.worker.relayed
-		} else if !writerid.IsEdge(r.Writer) || p.parents[p.served[r.Topic].Name()] && !onlyIdempotencyKeys(&r) {
+		} else if !writerid.IsEdge(r.Writer) {
 			continue
 		}
 		r.Time = p.cfg.Now()
@@ -97,17 +94,6 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 		responses = append(responses, out.responses...)
 	}
 	return responses, declined, nil
-}
-
-// onlyIdempotencyKeys reports whether all messages in r have the record key of an idempotency check. Submit uses it for
-// Concerns that are the parent in a relation. Visits to such a Concern must go through the log, so that they cannot
-// overtake the updates that its children have already sent there. Idempotency checks may bypass the log.
-//
-// The key of an instance can have the same prefix. That is harmless: the engine decodes each submission, and itself
-// diverts a visit to a parent. Declining the record here only saves that commit.
-func onlyIdempotencyKeys(r *record.Record) bool {
-	prefix := []byte(protocol.CoordinatorKey(""))
-	return !slices.ContainsFunc(r.Split(), func(one record.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
 }
 
 // wait returns the result of s, or an error if ctx ends or the worker stops first.

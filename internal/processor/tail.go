@@ -86,15 +86,7 @@ func replayJournal(ctx context.Context, t *engine.Tail, stream kafka.Config, p *
 	if err := journal.Read(ctx, stream, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
 		return nil, err
 	}
-	// State records and changes also wait for the updates of parents. They prove commits, so maintenance could
-	// otherwise send a marker ahead of an update.
-	head, rest := engine.CutAfterUpdates(t.Messages)
-	for ; len(head) > 0; head, rest = engine.CutAfterUpdates(rest) {
-		if _, err := p.Deliver(ctx, head).Wait(ctx); err != nil {
-			return nil, err
-		}
-	}
-	last, err := p.Deliver(ctx, slices.Concat(t.State, record.AggregateChanges(t.Changes), rest)).Wait(ctx)
+	last, err := p.Deliver(ctx, slices.Concat(t.State, record.AggregateChanges(t.Changes), t.Messages)).Wait(ctx)
 	if err == nil {
 		for i := range t.Responses { // responses have no sequence numbers, so mark them as possible duplicates for the history
 			t.Responses[i].Headers = append(t.Responses[i].Headers, record.Header{Key: record.Again})

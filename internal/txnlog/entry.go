@@ -16,8 +16,7 @@ import (
 // Entry holds the information in one record about one transaction. An entry of a marker or a dead
 // letter has only an ID, a location and a time.
 type Entry struct {
-	// ID is zero if the record belongs to no transaction, such as a record that updates a parent's
-	// copy of a child.
+	// ID is zero if the record belongs to no transaction, such as a barrier.
 	ID txn.ID
 	Location
 	Time time.Time

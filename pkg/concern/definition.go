@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -42,8 +43,6 @@ type Definition struct {
 	// Level is the predicate of a visibility rule that has the option custom. It must be a pure function, must not
 	// modify the instance, and is called concurrently. It is called only for end users.
 	Level func(caller txn.Caller, instance proto.Message) Level
-	// Relations lists the fields that refer to a parent instance.
-	Relations []Relation
 	// Unique lists the fields whose values must be unique across instances.
 	Unique []Unique
 	// Indexes lists the secondary indexes, which functions can read.
@@ -52,6 +51,8 @@ type Definition struct {
 	IndexOf string
 	// References lists the other instances that must exist when an instance refers to them.
 	References []Reference
+	// ReferencedBy names the indexes that list the children of an instance. The platform sets it; see WithReferrers.
+	ReferencedBy []string
 	// Fit, if set, is called for each instance that a command is about to store. It normalizes m in
 	// place to the value that would be read back from the table, and fails if the table cannot
 	// store it.
@@ -99,6 +100,20 @@ func (d Definition) WithMapping(m storage.Mapping) Definition {
 				}
 			}
 			return child.Check(d.KeyOf(instance), instance)
+		}
+	}
+	return d
+}
+
+// WithReferrers returns a copy of d whose ReferencedBy follows from the References of the given Concerns. The platform
+// calls it with all Concerns of the application.
+func (d Definition) WithReferrers(all []Definition) Definition {
+	d.ReferencedBy = nil
+	for _, child := range all {
+		for _, r := range child.References {
+			if r.Concern == d.Name && r.Index != "" {
+				d.ReferencedBy = append(d.ReferencedBy, r.Index)
+			}
 		}
 	}
 	return d
@@ -152,11 +167,6 @@ func (d Definition) Validate() error {
 			errs = append(errs, fmt.Errorf("command %q makes an external call, so it needs a Call handler, must have no negative limits and cannot be read-only", c.Name))
 		}
 	}
-	for _, r := range d.Relations {
-		if r.Field == "" || !validName.MatchString(r.Parent) || r.ParentKey == nil || r.Copy == nil {
-			errs = append(errs, fmt.Errorf("relation of field %q: the parent's name or a function is missing", r.Field))
-		}
-	}
 	for _, u := range d.Unique {
 		if u.Field == "" || !validName.MatchString(u.Index) || u.Value == nil {
 			errs = append(errs, fmt.Errorf("unique field %q: the name of its index or a function is missing", u.Field))
@@ -173,6 +183,9 @@ func (d Definition) Validate() error {
 	for _, r := range d.References {
 		if !validName.MatchString(r.Concern) || r.Key == nil {
 			errs = append(errs, fmt.Errorf("reference to %q: the name of the Concern or a function is missing", r.Concern))
+		}
+		if r.Index != "" && !slices.ContainsFunc(d.Indexes, func(x Index) bool { return x.Name == r.Index && !x.Retired }) {
+			errs = append(errs, fmt.Errorf("reference to %q: index %q is missing or retired; add it to Indexes", r.Concern, r.Index))
 		}
 	}
 	if d.Mapping.InsertOnly && len(d.Commands) > 0 {

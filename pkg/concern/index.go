@@ -6,7 +6,6 @@ import (
 
 	"golang.org/x/text/cases"
 	"golang.org/x/text/unicode/norm"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -14,22 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// Relation declares that a field of a child instance holds the key of its parent.
-type Relation struct {
-	// Field is the name of the child's field.
-	Field string
-	// Parent is the name of the parent's Concern.
-	Parent string
-	// ParentKey returns the value of the field, or "" if the child has no parent.
-	ParentKey func(child proto.Message) string
-	// Copy returns a message of the child's type with only the fields that are visible to the
-	// parent's handlers.
-	Copy func(child proto.Message) proto.Message
-	// Fields, if set, lists the numbers of the fields that ParentKey and Copy read. If a command
-	// changes none of them, the parent's copy of the child is left as it is.
-	Fields []protowire.Number
-}
 
 // Unique declares that no two instances have the same value in a field.
 type Unique struct {
@@ -43,14 +26,16 @@ type Unique struct {
 	PartitionKey int32
 }
 
-// Reference declares that an instance refers to another instance, which must exist when the
-// reference is set. Unlike a foreign key, it does not prevent the referenced instance from being
-// deleted later.
+// Reference declares that an instance, the child, refers to another instance, its parent, which must exist when the
+// reference is set.
 type Reference struct {
-	// Concern is the name of the referenced instance's Concern.
+	// Concern is the name of the parent's Concern.
 	Concern string
-	// Key returns the key of the referenced instance, or "" if there is none.
+	// Key returns the key of the parent, or "" if there is none.
 	Key func(proto.Message) string
+	// Index, if set, names the child's secondary index whose Value is Key. A parent cannot be deleted while its list
+	// in that index has an entry. Without an index, nothing prevents the deletion.
+	Index string
 }
 
 // Normalize returns the canonical form of a value. Unique fields that have the normalize option are

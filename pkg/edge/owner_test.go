@@ -179,7 +179,8 @@ type owned struct {
 
 // ReadPlayer implements rpgv1.RpgServiceServer.
 func (s *owned) ReadPlayer(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.PlayerView, error) {
-	return txn.Do(ctx, s.runner, rpgv1.PlayerShow(in.GetId(), nil))
+	show := txn.NewStep(rpgv1.PlayerConcern, in.GetId(), "Show", rkcyv1.Access_ACCESS_READ, in, func() *rpgv1.PlayerView { return &rpgv1.PlayerView{} })
+	return txn.Do(ctx, s.runner, show)
 }
 
 // UpdatePlayer implements rpgv1.RpgServiceServer.

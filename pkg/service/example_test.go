@@ -16,8 +16,8 @@ type players struct {
 	runner txn.Runner
 }
 
-func (p players) ReadPlayer(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.PlayerView, error) {
-	return txn.Do(ctx, p.runner, rpgv1.PlayerShow(in.GetId(), nil))
+func (p players) DeletePlayer(ctx context.Context, in *rpgv1.DeletePlayerRequest) (*rpgv1.Player, error) {
+	return txn.Do(ctx, p.runner, rpgv1.PlayerDelete(in.GetId()))
 }
 
 // A hand-written service registers its server, and passes it the runner of the edge.

@@ -25,14 +25,11 @@ type Mapping struct {
 	// InsertOnly is true for an existing table without a key. Each created instance is appended as a row,
 	// and cannot be read, changed or deleted. Columns must list a key column, which the table does not have.
 	InsertOnly bool
-	// Columns lists the table's columns, except for VersionColumn, TimeColumn and RelatedColumn.
+	// Columns lists the table's columns, except for VersionColumn and TimeColumn.
 	Columns []Column
 	// Indexes lists the indexes that the table needs in addition to those of Column.Index. Each
 	// entry is an SQL column list, such as "email, id DESC".
 	Indexes []string
-	// Related is true if the Concern is the parent in a relation. Its table then has a
-	// RelatedColumn.
-	Related bool
 	// New returns an empty instance.
 	New func() proto.Message
 	// Encode returns one value per column: string, bool, int32, int64, float32, float64, []byte
@@ -74,10 +71,6 @@ const (
 	VersionColumn = "rkcy_version"
 	// TimeColumn (timestamptz) holds the effective time of the last change.
 	TimeColumn = "rkcy_time"
-	// RelatedColumn (bytea) holds the copies that a parent in a relation keeps of its children, the
-	// instances that refer to it. The value is a serialized rkcyv1.Instance in which only Related is set,
-	// or NULL if there are no children.
-	RelatedColumn = "rkcy_related"
 )
 
 // validIdentifier matches the names that PostgreSQL accepts as quoted identifiers.
@@ -92,12 +85,12 @@ func (m Mapping) Validate() error {
 	if !validIdentifier.MatchString(m.Table) {
 		errs = append(errs, fmt.Errorf("the table name %q must have 1 to 63 characters, and no NUL", m.Table))
 	}
-	errs = append(errs, checkColumns(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true, RelatedColumn: true})...)
+	errs = append(errs, checkColumns(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true})...)
 	if m.Existing && len(m.Children) > 0 {
 		errs = append(errs, errors.New("an existing table cannot have child tables; unset Mapping.Existing, or remove Mapping.Children"))
 	}
-	if shared, _ := m.Shared(); m.InsertOnly && (!m.Existing || m.Related || shared) {
-		errs = append(errs, errors.New("an insert-only table must be an existing table without relations and read-only columns"))
+	if shared, _ := m.Shared(); m.InsertOnly && (!m.Existing || shared) {
+		errs = append(errs, errors.New("an insert-only table must be an existing table without read-only columns"))
 	}
 	tables := map[string]bool{m.Table: true}
 	for _, c := range m.Children {

@@ -173,7 +173,7 @@ func integerOf(fd protoreflect.FieldDescriptor, n int64) protoreflect.Value {
 }
 
 // ordinary fills m with valid values. Its key and unique values differ for each n. All its references, and some of its
-// relations, lead to the instance for n = 0.
+// relations, lead to the instance for n = 0. Its other relations are empty.
 func ordinary(m protoreflect.Message, n int) {
 	number := fmt.Sprint(n)
 	for i := range m.Descriptor().Fields().Len() {
@@ -184,8 +184,10 @@ func ordinary(m protoreflect.Message, n int) {
 		case fd.Kind() == protoreflect.Int32Kind:
 			m.Set(fd, protoreflect.ValueOfInt32(1))
 		case fd.Kind() != protoreflect.StringKind:
-		case options.GetRefersTo() != "" && !options.GetKey() && n%8 == 0:
-			m.Set(fd, protoreflect.ValueOfString("0"))
+		case options.GetRefersTo() != "" && !options.GetKey():
+			if n%8 == 0 {
+				m.Set(fd, protoreflect.ValueOfString("0"))
+			}
 		case columns == nil:
 			m.Set(fd, protoreflect.ValueOfString(number))
 		default:

@@ -36,13 +36,13 @@ func ShareBonus(tx txn.Tx, _ *emptypb.Empty) (*emptypb.Empty, error) {
 	if err != nil {
 		return nil, err
 	}
-	player, err := rpgv1.Players(tx).Show(brock.PlayerId, &emptypb.Empty{}).Get() // the key comes from a result
+	ids, err := characters.ByPlayerId(brock.PlayerId).All().Get() // the key comes from a result
 	if err != nil {
 		return nil, err
 	}
 	var reads []txn.Future[*rpgv1.Character]
-	for _, c := range player.Characters {
-		reads = append(reads, characters.Read(c.Id)) // make all calls before the first Get
+	for _, id := range ids {
+		reads = append(reads, characters.Read(id)) // make all calls before the first Get
 	}
 	for _, read := range reads {
 		c, err := read.Get()

@@ -234,7 +234,7 @@ func TestDrillErase(t *testing.T) {
 	}
 	must(value[int64](d.system, `INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number`, characters[1]))
 	eventually(t, "the scan finds the text in the tables", func() error {
-		want := []string{"character", "player", "player_username", "rkcy_ended", "rkcy_idempotency", "rkcy_inbox"}
+		want := []string{"character", "character_by_player_id", "player", "player_username", "rkcy_ended", "rkcy_idempotency", "rkcy_inbox"}
 		if got := d.tablesWithPersonal(); !slices.Equal(got, want) {
 			return fmt.Errorf("it is in %v, want %v", got, want)
 		}

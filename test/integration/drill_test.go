@@ -13,7 +13,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -21,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
 )
 
 // exitRefused is the exit code for FAILED_PRECONDITION.
@@ -164,10 +163,9 @@ func (s *system) checkRecovered(l *ledger) {
 		s.t.Errorf("the audit log is %v, want a finished recovery first", ops)
 	}
 	for i := range ledgerPlayers {
-		raw, err := value[[]byte](s, "SELECT rkcy_related FROM player WHERE id = $1", fmt.Sprint("owner", i))
-		parent := &rkcyv1.Instance{}
-		if err != nil || proto.Unmarshal(raw, parent) != nil || len(parent.GetRelated()) != 4 {
-			s.t.Errorf("owner%d has copies of %d characters, want 4 (%v)", i, len(parent.GetRelated()), err)
+		entries, err := value[[]byte](s, "SELECT entries FROM character_by_player_id WHERE value = $1", fmt.Sprint("owner", i))
+		if n := indexlist.Len(entries); err != nil || n != 4 {
+			s.t.Errorf("owner%d has %d characters in its list, want 4 (%v)", i, n, err)
 		}
 	}
 	p := l.resume(s)

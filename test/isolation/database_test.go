@@ -52,6 +52,9 @@ func newRegisters(t *testing.T) *registers {
 		// The clients do not retry, and authentication can take seconds under the race detector.
 		DSN: platformtest.Database(t) + "&connect_timeout=30", Processors: 2,
 	})}
+	if _, err := txn.Do(t.Context(), r, rpgv1.PlayerCreate(&rpgv1.Player{Id: "anna", Username: "anna"})); err != nil {
+		t.Fatal(err)
+	}
 	for i := range 6 {
 		r.keys = append(r.keys, isolation.Object{Concern: rpgv1.CharacterConcern, Key: fmt.Sprint("c", i)})
 		if _, err := txn.Do(t.Context(), r, rpgv1.CharacterCreate(&rpgv1.Character{Id: r.keys[i].Key, PlayerId: "anna", Fullname: "0"})); err != nil {

@@ -20,22 +20,22 @@ func TestCompleteAddsIndexConcerns(t *testing.T) {
 		{Name: new("player"), Partitions: new(int32(3)), Retention: &platformv1.Retention{DeadLetter: new("forever")}}, {Name: new("character")},
 	}}}
 	got := app.Complete(file).Concerns
-	if len(got) != 3 || got[2].GetName() != "player_username" || got[2].GetPartitions() != 3 || got[2].GetRetention().GetDeadLetter() != "forever" {
+	if len(got) != 4 || got[2].GetName() != "player_username" || got[2].GetPartitions() != 3 || got[2].GetRetention().GetDeadLetter() != "forever" {
 		t.Errorf("completed to %+v", got)
 	}
 	if len(file.Concerns) != 2 {
 		t.Error("the file itself was changed")
 	}
-	if again := app.Complete(app.Complete(file)).Concerns; len(again) != 3 {
+	if again := app.Complete(app.Complete(file)).Concerns; len(again) != 4 {
 		t.Errorf("completed twice to %+v", again)
 	}
 	// An explicit entry in the file takes precedence. Complete does not check that the file matches
 	// the application.
 	file.Concerns = append(file.Concerns, &platformv1.Concern{Name: new("player_username"), Partitions: new(int32(7))})
-	if got := app.Complete(file).Concerns; len(got) != 3 || got[2].GetPartitions() != 7 {
+	if got := app.Complete(file).Concerns; len(got) != 4 || got[2].GetPartitions() != 7 {
 		t.Errorf("completed to %+v", got)
 	}
-	if got := app.Complete(platformfile.Config{File: &platformv1.File{Concerns: []*platformv1.Concern{{Name: new("character")}}}}).Concerns; len(got) != 1 {
+	if got := app.Complete(platformfile.Config{File: &platformv1.File{Concerns: []*platformv1.Concern{{Name: new("character")}}}}).Concerns; len(got) != 2 {
 		t.Errorf("completed to %+v", got)
 	}
 	if err := app.Complete(file).Validate(); err != nil {
@@ -43,13 +43,10 @@ func TestCompleteAddsIndexConcerns(t *testing.T) {
 	}
 }
 
-// Validate rejects a relation to an unknown Concern, and a parent mapping that cannot store its
-// children.
+// Validate rejects a relation to an unknown Concern.
 func TestValidateRelations(t *testing.T) {
 	player := rpgv1.NewPlayer(logic.Player{})
 	character := rpgv1.NewCharacter(logic.Character{})
-	forgetful := player
-	forgetful.Mapping.Related = false
 	clash := character
 	clash.Name, clash.Mapping.Concern = "player_username", "player_username"
 	for name, c := range map[string]struct {
@@ -57,8 +54,7 @@ func TestValidateRelations(t *testing.T) {
 		want     string
 	}{
 		"well":         {[]node.Concern{player, character}, ""},
-		"no parent":    {[]node.Concern{character}, `field player_id of Concern "character" refers to "player", which the application does not have`},
-		"no column":    {[]node.Concern{forgetful, character}, `Concern "character" refers to "player", whose mapping has no column for its children; set Mapping.Related`},
+		"no parent":    {[]node.Concern{character}, `Concern "character" refers to "player", which the application does not have`},
 		"twice":        {[]node.Concern{player, character, character}, `Concern "character" is listed twice`},
 		"name of ours": {[]node.Concern{player, clash}, `Concern "player_username" is listed twice`},
 	} {
@@ -87,7 +83,7 @@ func TestValidateRelations(t *testing.T) {
 	for _, m := range application().Mappings() {
 		names = append(names, m.Concern+" in "+m.Table)
 	}
-	if got := strings.Join(names, ", "); got != "player in player, player_username in player_username, character in character" {
+	if got := strings.Join(names, ", "); got != "player in player, player_username in player_username, character in character, character_by_player_id in character_by_player_id" {
 		t.Errorf("mappings of %s", got)
 	}
 }

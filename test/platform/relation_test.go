@@ -139,7 +139,7 @@ func TestUniqueUsernames(t *testing.T) {
 	w.rows(t, strings.Join(players, " "), "SELECT owner FROM player_username ORDER BY value")
 }
 
-// seen returns a player's copy of its characters: their IDs, names and active flags.
+// seen returns the characters of a player: their IDs, names and active flags.
 func seen(t *testing.T, c rpgv1.RpgServiceClient, player string) string {
 	t.Helper()
 	p, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: player})
@@ -153,7 +153,7 @@ func seen(t *testing.T, c rpgv1.RpgServiceClient, player string) string {
 	return strings.Join(text, ", ")
 }
 
-func TestParentKeepsCopyOfChildren(t *testing.T) {
+func TestPlayerListsAndLimitsItsCharacters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	limits := rpgv1.NewLimitsConfig(logic.ValidateLimits)
@@ -262,7 +262,7 @@ func TestParentKeepsCopyOfChildren(t *testing.T) {
 	refused(move(a, strings.SplitN(want[2], ":", 2)[0], "p2"), codes.FailedPrecondition, "max_characters_per_player is 2")
 
 	// After a restart, new processors must restore the same state from the log and the database.
-	w.rows(t, "p1 p2", "SELECT id FROM player WHERE rkcy_related IS NOT NULL ORDER BY id")
+	w.rows(t, "p1 p2", "SELECT value FROM character_by_player_id ORDER BY value")
 	stopOne()
 	stopTwo()
 	again, _ := w.startApplication(t, app, node.AllRoles())

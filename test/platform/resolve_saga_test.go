@@ -97,7 +97,7 @@ func TestResolveFollowsEachStepOfSaga(t *testing.T) {
 		w.resolve(id, c.opposite, "has a recorded outcome that contradicts")
 		if len(c.amounts) == 1 {
 			w.resolve(id, "", c.result)
-		} else if err := w.operator.ResolveLocks(t.Context(), record.Partitions(w.cfg.Names().ProcessTopic("character"), 2), nil); err != nil {
+		} else if err := w.operator.ResolveLocks(t.Context(), record.Partitions(w.cfg.Names().ProcessTopic("character"), 2)); err != nil {
 			t.Fatal(err)
 		}
 		paid += c.paid

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -24,17 +25,31 @@ func (Game) CreateCharacter(tx txn.Tx, in *rpgv1.CreateCharacterRequest) (*rpgv1
 }
 
 // addToPlayer returns a copy of c with the owner of its player. It fails if that player does not exist, belongs to
-// another user, or may not have another character. The player stays locked until the transaction ends, so no other
-// transaction can delete it or add a character to it.
+// another user, or may not have another character. The player and the list of its characters stay locked until the
+// transaction ends, so concurrent transactions cannot exceed the limit together.
 func addToPlayer(tx txn.Tx, c *rpgv1.Character) (*rpgv1.Character, error) {
 	if err := service.Require("player_id", c.GetPlayerId()); err != nil {
 		return nil, err
 	}
-	player, err := rpgv1.Players(tx).AsCaller().AddCharacter(c.GetPlayerId(), &rpgv1.CharacterRef{Id: c.GetId()}).Get()
+	players := rpgv1.Players(tx).AsCaller()
+	player, err := players.Read(c.GetPlayerId()).Get()
 	if txn.CodeOf(err) == errcode.NotFound { // that code would suggest that the character is missing
 		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q does not exist", c.GetPlayerId()).With(errdetail.Field, "player_id")
 	} else if err != nil {
 		return nil, err
+	}
+	list := rpgv1.Characters(tx).ByPlayerId(player.GetId()).All()
+	capacity, err := players.ReadCapacity(player.GetId(), &emptypb.Empty{}).Get()
+	if err != nil {
+		return nil, err
+	}
+	ids, err := list.Get()
+	if err != nil {
+		return nil, err
+	}
+	if most := int(capacity.GetMaxCharacters()); len(ids) >= most && !slices.Contains(ids, c.GetId()) {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q has %d character(s); its limit max_characters_per_player is %d",
+			player.GetId(), len(ids), most).With(errdetail.Field, "player_id")
 	}
 	c = proto.CloneOf(c)
 	c.Owner = player.GetOwner()

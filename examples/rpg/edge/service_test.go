@@ -57,12 +57,16 @@ func TestInvalidRequestsAreRejected(t *testing.T) {
 		"trade without a side":  {trade("brock", ""), codes.InvalidArgument, 1},
 		"trade without another": {trade("", "thora"), codes.InvalidArgument, 1},
 		"update":                {player(&rpgv1.Player{Id: "anna", Username: "anna02"}, "username"), codes.OK, 1},
-		"update without a mask": {player(&rpgv1.Player{Id: "anna", Username: "anna02"}), codes.InvalidArgument, 0},
-		"update of no field":    {player(&rpgv1.Player{Id: "anna", Username: "anna02"}, "name"), codes.InvalidArgument, 0},
+		"update without a mask": {player(&rpgv1.Player{Id: "anna", Username: "anna02"}), codes.InvalidArgument, 1},
+		"update of no field":    {player(&rpgv1.Player{Id: "anna", Username: "anna02"}, "name"), codes.InvalidArgument, 1},
 		"update to empty":       {player(&rpgv1.Player{Id: "anna"}, "active"), codes.OK, 1},
-		"update without id":     {player(&rpgv1.Player{Username: "anna02"}, "username"), codes.InvalidArgument, 0},
-		"update of nothing":     {player(&rpgv1.Player{Id: "anna"}), codes.InvalidArgument, 0},
-		"update of the id":      {player(&rpgv1.Player{Id: "anna", Username: "anna02"}, "username", "id"), codes.InvalidArgument, 0},
+		"update without id":     {player(&rpgv1.Player{Username: "anna02"}, "username"), codes.InvalidArgument, 1},
+		"update of nothing":     {player(&rpgv1.Player{Id: "anna"}), codes.InvalidArgument, 1},
+		"delete without id": {func(c rpgv1.RpgServiceClient) error {
+			_, err := c.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{})
+			return err
+		}, codes.InvalidArgument, 0},
+		"update of the id": {player(&rpgv1.Player{Id: "anna", Username: "anna02"}, "username", "id"), codes.InvalidArgument, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			game := tavern(t)

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // tavern runs the game without a broker or database. Brock has 10 gold and a sword, and Thora has 5
@@ -72,8 +73,8 @@ func TestTrade(t *testing.T) {
 				t.Errorf("%v: brock was\n%sand is\n%s", mode, before, after)
 			}
 		})
-		if got := r.Children(rpgv1.PlayerConcern, "anna", rpgv1.CharacterConcern); len(got) != 2 {
-			t.Errorf("anna knows of %v", got)
+		if got, err := txn.Do(t.Context(), r, rpgv1.RpgServiceReadPlayer(&rpgv1.ReadPlayerRequest{Id: "anna"})); len(got.GetCharacters()) != 2 {
+			t.Errorf("anna is %v, %v", got, err)
 		}
 	}
 }

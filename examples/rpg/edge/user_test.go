@@ -141,7 +141,16 @@ func TestCharacterHasTheOwnerOfItsPlayer(t *testing.T) {
 		}
 	}
 	m.reject(staff, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "bob", Owner: "mallory"}, "owner").Step, errcode.FailedPrecondition)
-	do(m, staff, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "second", Owner: "bob"}, "owner"))
+	give := func(id, owner string) txn.TypedStep[*rpgv1.Player] {
+		return rpgv1.RpgServiceUpdatePlayer(&rpgv1.UpdatePlayerRequest{
+			Player: &rpgv1.Player{Id: id, Owner: owner}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"owner"}},
+		})
+	}
+	m.reject(staff, give("bob", "mallory").Step, errcode.FailedPrecondition)
+	m.reject("alice", give("second", "bob").Step, errcode.PermissionDenied)
+	if p := do(m, staff, give("second", "bob")); p.GetOwner() != "bob" {
+		t.Errorf("the player is %v", p)
+	}
 }
 
 func TestOfferIsAcceptedOnceByItsRecipient(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 )
 
 // These tests run commands as a processor does, including built-in commands, validation, unique
-// values, relations and config Concerns.
+// values and config Concerns.
 
 var (
 	players    = concerntest.Of(rpgv1.NewPlayer(logic.Player{}))
@@ -52,12 +52,6 @@ func TestPlayerCommands(t *testing.T) {
 	loud := &rpgv1.Player{Id: "anna", Username: "  ANNA01 "}
 	concerntest.Run(t, players, rpgv1.PlayerCreate(loud)).Becomes(loud).Takes("player_username", "anna01")
 
-	busy := given.WithChild(rpgv1.CharacterConcern, "brock", &rpgv1.Character{Id: "brock", Fullname: "Brock"})
-	concerntest.Run(t, busy, rpgv1.PlayerDelete("anna")).Rejected(errcode.FailedPrecondition, "has 1 character")
-	concerntest.Run(t, busy, rpgv1.PlayerShow("anna", &emptypb.Empty{})).Unchanged().
-		Returns(&rpgv1.PlayerView{Id: "anna", Username: "anna01", Characters: []*rpgv1.CharacterSummary{{Id: "brock", Fullname: "Brock"}}})
-	one := busy.WithConfig(limits, &rpgv1.Limits{Id: logic.DefaultLimits, MaxCharactersPerPlayer: 1})
-	concerntest.Run(t, one, rpgv1.PlayerAddCharacter("anna", &rpgv1.CharacterRef{Id: "thora"})).
-		Rejected(errcode.FailedPrecondition, "max_characters_per_player is 1").About("player_id")
-	concerntest.Run(t, one, rpgv1.PlayerAddCharacter("anna", &rpgv1.CharacterRef{Id: "brock"})).Unchanged()
+	one := given.WithConfig(limits, &rpgv1.Limits{Id: logic.DefaultLimits, MaxCharactersPerPlayer: 1})
+	concerntest.Run(t, one, rpgv1.PlayerReadCapacity("anna", &emptypb.Empty{})).Returns(&rpgv1.Capacity{MaxCharacters: 1})
 }

@@ -6,8 +6,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// MostCharacters caps the configurable limit on characters per player, because a player's record
-// contains a copy of each character's name.
+// MostCharacters caps the configurable limit on characters per player, because reading a player
+// reads each of its characters.
 const MostCharacters = 1000
 
 // ValidateLimits rejects limits below 1 or above MostCharacters.

@@ -1,7 +1,6 @@
 package logic
 
 import (
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -31,73 +30,31 @@ func (Player) ValidateCreate(_ concern.Context, in *rpgv1.Player) error {
 	return checkName("username", in.GetUsername())
 }
 
-// ValidateUpdate rejects an empty username. A player with characters keeps its owner,
-// because each character has a copy of that field.
-func (Player) ValidateUpdate(ctx concern.Context, before, after *rpgv1.Player) error {
+// ValidateUpdate rejects an empty username, and a new owner. A handler cannot see whether the player has
+// characters, so the owner changes only through SetOwner.
+func (Player) ValidateUpdate(_ concern.Context, before, after *rpgv1.Player) error {
 	if after.GetOwner() != before.GetOwner() {
-		if err := checkNoCharacters(ctx, before); err != nil {
-			return err
-		}
+		return txn.Errorf(errcode.FailedPrecondition, "the built-in update cannot change the owner of player %q; call UpdatePlayer",
+			before.GetId()).With(errdetail.Field, "owner")
 	}
 	return checkName("username", after.GetUsername())
 }
 
-// ValidateDelete rejects the deletion of a player that has characters.
-func (Player) ValidateDelete(ctx concern.Context, before *rpgv1.Player) error {
-	return checkNoCharacters(ctx, before)
-}
-
-func checkNoCharacters(ctx concern.Context, p *rpgv1.Player) error {
-	characters, err := rpgv1.PlayerCharacters(ctx)
-	if err != nil {
-		return err
-	}
-	if n := len(characters); n > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "player %q has %d character(s); delete them first, or give them to another player",
-			p.GetId(), n)
-	}
-	return nil
-}
-
-// Show implements rpgv1.PlayerHandler.
-func (Player) Show(ctx concern.Context, p *rpgv1.Player, _ *emptypb.Empty) (*rpgv1.PlayerView, error) {
-	characters, err := rpgv1.PlayerCharacters(ctx)
-	if err != nil {
-		return nil, err
-	}
-	view := &rpgv1.PlayerView{Id: p.GetId(), Username: p.GetUsername(), Active: p.GetActive(), LimitsId: p.GetLimitsId(), Owner: p.GetOwner()}
-	for _, c := range characters {
-		view.Characters = append(view.Characters, &rpgv1.CharacterSummary{Id: c.GetId(), Fullname: c.GetFullname(), Active: c.GetActive()})
-	}
-	return view, nil
-}
-
-// AddCharacter implements rpgv1.PlayerHandler. A character that the player already has does not
-// count twice.
-func (Player) AddCharacter(ctx concern.Context, p *rpgv1.Player, in *rpgv1.CharacterRef) (*rpgv1.Player, error) {
-	characters, err := rpgv1.PlayerCharacters(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if slices.ContainsFunc(characters, func(c *rpgv1.Character) bool { return c.GetId() == in.GetId() }) {
-		return p, nil
-	}
-	if most := maxCharacters(ctx, p); len(characters) >= most {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q has %d character(s); its limit max_characters_per_player is %d",
-			p.GetId(), len(characters), most).With(errdetail.Field, "player_id")
-	}
+// SetOwner implements rpgv1.PlayerHandler.
+func (Player) SetOwner(_ concern.Context, p *rpgv1.Player, in *rpgv1.Owner) (*rpgv1.Player, error) {
+	p.Owner = in.GetName()
 	return p, nil
 }
 
-// maxCharacters returns the number of characters that a player may have. It falls back to the
-// default Limits, and then to DefaultMaxCharacters.
-func maxCharacters(ctx concern.Context, p *rpgv1.Player) int {
+// ReadCapacity implements rpgv1.PlayerHandler. It falls back to the default Limits, and then to
+// DefaultMaxCharacters.
+func (Player) ReadCapacity(ctx concern.Context, p *rpgv1.Player, _ *emptypb.Empty) (*rpgv1.Capacity, error) {
 	for _, id := range []string{p.GetLimitsId(), DefaultLimits} {
 		if limits, ok := rpgv1.LimitsOf(ctx, id); ok && id != "" {
-			return int(limits.GetMaxCharactersPerPlayer())
+			return &rpgv1.Capacity{MaxCharacters: limits.GetMaxCharactersPerPlayer()}, nil
 		}
 	}
-	return DefaultMaxCharacters
+	return &rpgv1.Capacity{MaxCharacters: DefaultMaxCharacters}, nil
 }
 
 func checkName(field, name string) error {

@@ -1,10 +1,8 @@
 package logic_test
 
 import (
-	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -59,40 +57,7 @@ func TestPlayer(t *testing.T) {
 	}
 }
 
-// with returns the context of a player with characters c00, c01, ...
-func with(characters int) concern.Context {
-	ctx := concern.NewContext(txn.ID{}, rpgv1.PlayerConcern, "p", time.Time{})
-	for i := range characters {
-		id := fmt.Sprintf("c%02d", i)
-		ctx = ctx.WithRelated(rpgv1.CharacterConcern, id, &rpgv1.Character{Id: id, Fullname: "name of " + id, Active: i%2 == 1})
-	}
-	return ctx
-}
-
-func TestPlayerShowsCharacters(t *testing.T) {
-	p := &rpgv1.Player{Id: "p", Username: "anna", Active: true, LimitsId: "l"}
-	got, err := logic.Player{}.Show(with(2), p, &emptypb.Empty{})
-	want := &rpgv1.PlayerView{Id: "p", Username: "anna", Active: true, LimitsId: "l", Characters: []*rpgv1.CharacterSummary{
-		{Id: "c00", Fullname: "name of c00"}, {Id: "c01", Fullname: "name of c01", Active: true},
-	}}
-	if err != nil || !proto.Equal(got, want) {
-		t.Errorf("shows %v, %v; want %v", got, err, want)
-	}
-	// All of the player's characters are shown.
-	shown, fields := got.ProtoReflect().Descriptor().Fields(), p.ProtoReflect().Descriptor().Fields()
-	for i := range fields.Len() {
-		if shown.ByName(fields.Get(i).Name()) == nil {
-			t.Errorf("field %s of a player is not shown", fields.Get(i).Name())
-		}
-	}
-}
-
-func TestPlayerWithCharactersCannotBeDeleted(t *testing.T) {
-	refused(t, logic.Player{}.ValidateDelete(with(0), &rpgv1.Player{Id: "p"}), 0, "")
-	refused(t, logic.Player{}.ValidateDelete(with(3), &rpgv1.Player{Id: "p"}), errcode.FailedPrecondition, "", `"p"`, "3")
-}
-
-func TestAddCharacterEnforcesLimit(t *testing.T) {
+func TestCapacityFollowsLimits(t *testing.T) {
 	limits := func(most map[string]int32) *concern.ConfigSet {
 		set := map[string]proto.Message{}
 		for id, n := range most {
@@ -103,7 +68,7 @@ func TestAddCharacterEnforcesLimit(t *testing.T) {
 	for name, c := range map[string]struct {
 		limits *concern.ConfigSet
 		id     string // limits_id of the player
-		most   int
+		most   int32
 	}{
 		"never published":  {nil, "gold", logic.DefaultMaxCharacters},
 		"none":             {limits(nil), "gold", logic.DefaultMaxCharacters},
@@ -115,17 +80,10 @@ func TestAddCharacterEnforcesLimit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &rpgv1.Player{Id: "p", LimitsId: c.id}
-			add := func(have int, id string) error {
-				got, err := logic.Player{}.AddCharacter(with(have).WithConfig(c.limits), p, &rpgv1.CharacterRef{Id: id})
-				if err == nil && !proto.Equal(got, p) {
-					t.Errorf("returned %v", got)
-				}
-				return err
+			got, err := logic.Player{}.ReadCapacity(concern.Context{}.WithConfig(c.limits), p, &emptypb.Empty{})
+			if err != nil || got.GetMaxCharacters() != c.most {
+				t.Errorf("got %v, %v; want %d", got, err, c.most)
 			}
-			refused(t, add(c.most-1, "new"), 0, "")
-			refused(t, add(c.most, "new"), errcode.FailedPrecondition, "player_id", "max_characters_per_player", fmt.Sprint(c.most))
-			refused(t, add(c.most+1, "new"), errcode.FailedPrecondition, "player_id")
-			refused(t, add(c.most, "c00"), 0, "") // already a character of this player
 		})
 	}
 }

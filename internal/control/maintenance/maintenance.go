@@ -52,10 +52,6 @@ type Config struct {
 	// HistoryGroup is the consumer group that records responses in the history, or "" if there is no
 	// history.
 	HistoryGroup string
-	// Parents lists the Concerns that are the parent in a relation. Maintenance does not resolve a committed
-	// transaction that holds a lock in one of them: an update about a child must reach the parent before the
-	// commit marker, and that update may have been lost along with the marker.
-	Parents []string
 	// LockOverdue is the stall reason with which processors report overdue locks.
 	LockOverdue string
 	Operator    Operator
@@ -77,9 +73,8 @@ type Operator interface {
 	// End records its outcome.
 	End(ctx context.Context, op *rkcyv1.Operation, outcome string) error
 	// ResolveLocks releases the locks in the given process partitions that belong to transactions with a recorded
-	// outcome. It skips a committed transaction that holds a lock in one of the Concerns listed in the parents
-	// argument; see Config.Parents.
-	ResolveLocks(ctx context.Context, partitions []record.TopicPartition, parents []string) error
+	// outcome.
+	ResolveLocks(ctx context.Context, partitions []record.TopicPartition) error
 }
 
 // Worker runs the maintenance tasks. It is not safe for concurrent use.
@@ -196,7 +191,7 @@ func (w *Worker) resolveLocks(ctx context.Context) error {
 	if len(overdue) == 0 {
 		return nil
 	}
-	return w.cfg.Operator.ResolveLocks(ctx, overdue, w.cfg.Parents)
+	return w.cfg.Operator.ResolveLocks(ctx, overdue)
 }
 
 // fenceLateMembers fences the members that have failed to acknowledge the published version in two

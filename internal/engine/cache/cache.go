@@ -16,13 +16,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const (
-	// EntryOverhead is the estimated memory for an instance besides its key and value, in bytes.
-	EntryOverhead = 256
-	// childOverhead is the estimated memory for each copy of a child instance that its parent stores, besides
-	// the copy's data, in bytes.
-	childOverhead = 128
-)
+// EntryOverhead is the estimated memory for an instance besides its key and value, in bytes.
+const EntryOverhead = 256
 
 // entry is an instance in memory.
 type entry struct {
@@ -51,11 +46,7 @@ func (e *entry) size() int64 { return SizeOf(e.key, e.instance) }
 
 // SizeOf returns the estimated memory for a cached instance, in bytes.
 func SizeOf(key string, instance *rkcyv1.Instance) int64 {
-	n := len(key) + len(instance.GetValue()) + EntryOverhead
-	for _, r := range instance.GetRelated() {
-		n += len(r.GetConcern()) + len(r.GetKey()) + len(r.GetValue()) + childOverhead
-	}
-	return int64(n)
+	return int64(len(key) + len(instance.GetValue()) + EntryOverhead)
 }
 
 func (e *entry) pinned() bool { return e.locked || e.change > 0 }

@@ -113,7 +113,7 @@ func New(cfg Config) (*Rehearsal, error) {
 		r.processes[c.Topics.Storage], r.deleted[d.Name] = c.Topics.Process, record.DeletedVersions{}
 	}
 	r.engine = engine.New(engine.Config{
-		Concerns: r.concerns, ResponseTopic: responseTopic, Router: r, Logger: cfg.Logger, EagerParents: true,
+		Concerns: r.concerns, ResponseTopic: responseTopic, Router: r, Logger: cfg.Logger,
 		Functions: cfg.Functions, StrictReplay: true, Observer: cfg.Observer,
 		CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, StateRecords: math.MaxInt,
 	})

@@ -18,7 +18,6 @@ const (
 	KindReceived    = 'n'
 	KindWaiter      = 'p'
 	KindDeferred    = 'q'
-	KindRelated     = 'r'
 	KindTimer       = 't'
 )
 

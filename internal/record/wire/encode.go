@@ -89,7 +89,7 @@ func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	}
 	w.Text(1, c.Key)
 	after := w.Begin(2)
-	if !w.unusual(c.After, len(c.After.Related) > 0) {
+	if !w.unusual(c.After, false) {
 		w.Data(1, c.After.Value)
 		w.Number(2, c.After.Version)
 		w.fixed(4, c.After.Incarnation)
@@ -162,7 +162,7 @@ func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, readEpoch uint64) ([]byt
 func AppendVisit(to []byte, v *rkcyv1.Visit) ([]byte, error) {
 	w := Writer{Bytes: to}
 	visit := w.Begin(1)
-	rare := v.Txn == nil || v.CheckIdempotency || v.Saga != nil || v.Tries != 0 || v.Mismatches != 0 || len(v.Related)+len(v.Constraints)+len(v.Hints) > 0
+	rare := v.Txn == nil || v.CheckIdempotency || v.Saga != nil || v.Tries != 0 || v.Mismatches != 0 || len(v.Constraints)+len(v.Hints) > 0
 	if !w.unusual(v, rare) {
 		txn := w.Begin(1)
 		w.transaction(v.Txn)

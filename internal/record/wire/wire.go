@@ -4,7 +4,6 @@
 package wire
 
 import (
-	"bytes"
 	"slices"
 	"sync"
 
@@ -62,27 +61,6 @@ func (r *reader) next() bool {
 	}
 	r.tag, r.field, r.rest = tag, r.rest[:n+size], r.rest[n+size:]
 	return true
-}
-
-// Same reports whether the given fields are encoded identically in two serialized messages. If so,
-// the fields are equal; the converse does not hold.
-func Same(a, b []byte, fields []protowire.Number) bool {
-	next := func(r *reader) []byte {
-		for r.next() {
-			if r.tag == 0 || slices.Contains(fields, protowire.Number(r.tag>>3)) { //nolint:gosec // field numbers fit in 29 bits
-				return r.field
-			}
-		}
-		return nil
-	}
-	x, y := reader{rest: a}, reader{rest: b}
-	for {
-		if field := next(&x); !bytes.Equal(field, next(&y)) {
-			return false
-		} else if field == nil {
-			return true
-		}
-	}
 }
 
 // shape describes a message type's fields, indexed by field number below maxShape.

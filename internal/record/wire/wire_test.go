@@ -114,12 +114,9 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) { checkDecode(t, "any input", raw, &names) })
 }
 
-// FuzzKnownAndSame checks that Known and Same agree with reflection.
-func FuzzKnownAndSame(f *testing.F) {
+// FuzzKnown checks that Known agrees with reflection.
+func FuzzKnown(f *testing.F) {
 	seed(f)
-	full, _ := filled((&rkcyv1.Visit{}).ProtoReflect(), 4).(*rkcyv1.Visit)
-	f.Add(append(marshal(f, full), 2<<3, 77)) // another attempt
-	f.Add(append(marshal(f, full), 3<<3, 77)) // another visit
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		v := &rkcyv1.Visit{}
 		if proto.Unmarshal(raw, v) != nil {
@@ -128,10 +125,6 @@ func FuzzKnownAndSame(f *testing.F) {
 		raw = marshal(t, v)
 		if got := wire.Known(v.ProtoReflect().Descriptor(), raw); got != (txnlimit.WithoutUnknown(v) == proto.Message(v)) {
 			t.Errorf("known is %v for %v", got, v)
-		}
-		same := v.GetAttempt() == full.GetAttempt() && v.GetReadEpoch() == full.GetReadEpoch()
-		if got := wire.Same(raw, marshal(t, full), []protowire.Number{10, 2}); got != same && (got || len(v.ProtoReflect().GetUnknown()) == 0) {
-			t.Errorf("same is %v for %v", got, v)
 		}
 	})
 }

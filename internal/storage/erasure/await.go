@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -71,8 +69,7 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 	pending := func() error { return await(ctx, until, func() error { return p.checkPending(ctx, r) }) }
 	steps := []func() error{
 		readers, deleted,
-		// Once a database has applied a deletion, the updates for the instance's parents are in the
-		// process topics. Wait until they are processed, and then search the state topics.
+		// Wait until the markers of the deleting transactions are processed, and then search the state topics.
 		readers, state,
 		// awaitState reads the partitions one by one, so it misses a saga that moves to a partition that has
 		// already been read. Every unfinished saga that waits is also stored in the databases as a pending
@@ -94,7 +91,7 @@ func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 func (p *platform) checkDeleted(ctx context.Context, r Request) error {
 	return p.eachTarget(func(name string, t *pg.Target) error {
 		// While a change is rejected, the table keeps the older row. That row may contain data of an
-		// erased instance: its own, a parent's copy of it, or one of its unique values.
+		// erased instance: its own, its entry in an index, or one of its unique values.
 		if rejected, err := t.RejectedRows(ctx); err != nil {
 			return err
 		} else if len(rejected) > 0 {
@@ -297,13 +294,6 @@ func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
 	}
 	if l := s.GetLock(); l != nil && r.includes(concern, l.GetKey()) {
 		return obstacle(fmt.Sprintf(`transaction %v has a lock on one of the instances; see "txn show"`, txn.ID(l.GetTxnId())))
-	}
-	update := s.GetRelated()
-	if deferred := (&rkcyv1.ProcessRecord{}); s.GetDeferred() != nil && proto.Unmarshal(s.GetDeferred().GetValue(), deferred) == nil {
-		update = deferred.GetRelated()
-	}
-	if update != nil && (r.includes(update.GetChild().GetConcern(), update.GetChild().GetKey()) || r.includes(concern, update.GetParent())) {
-		return obstacle(fmt.Sprintf("%s %q has not been written since its children changed, which normally takes up to 10 s; try again", concern, update.GetParent()))
 	}
 	return nil
 }

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -71,11 +69,6 @@ func TestLiveStateBlocksErasure(t *testing.T) {
 			v.Txn = &rkcyv1.Transaction{Id: id[:], Mode: rkcyv1.Mode_MODE_SAGA}
 			return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: v}}}
 		}
-		update := &rkcyv1.Related{Parent: "p", Child: &rkcyv1.RelatedInstance{Concern: "character", Key: c.key}}
-		message, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: update}})
-		if err != nil {
-			t.Fatal(err)
-		}
 		for name, s := range map[string]*rkcyv1.StateRecord{
 			"timer":          {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, DueMs: 1}}},
 			"completed step": saga(&rkcyv1.Visit{Saga: &rkcyv1.Saga{Steps: []*rkcyv1.Step{{Function: "f", Calls: calls}}}}),
@@ -83,8 +76,6 @@ func TestLiveStateBlocksErasure(t *testing.T) {
 			"stuck":          {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Stuck: true}}},
 			"waiter":         {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit}}},
 			"lock":           {Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: c.key}}},
-			"update":         {Kind: &rkcyv1.StateRecord_Related{Related: update}},
-			"deferred":       {Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{Value: message}}},
 		} {
 			if err := r.checkState("character", s); (err != nil) != c.blocks {
 				t.Errorf("%s on %s: error %v, want one: %v", name, c.key, err, c.blocks)

@@ -77,9 +77,7 @@ type row struct {
 	values []any
 	// children has the rows of each child table.
 	children [][][]any
-	// related is the value of RelatedColumn, or nil for NULL.
-	related []byte
-	bytes   int
+	bytes    int
 }
 
 // Apply implements storage.Target.
@@ -349,12 +347,6 @@ func (t *table) encode(l batchChange) (row, error) {
 			r.bytes += sizeOf(values)
 		}
 	}
-	if related := l.change.GetAfter().GetRelated(); t.mapping.Related && len(related) > 0 {
-		if r.related, err = proto.Marshal(&rkcyv1.Instance{Related: related}); err != nil {
-			return row{}, l.reject(fmt.Errorf("related instances: %w", err))
-		}
-		r.bytes += len(r.related)
-	}
 	return r, nil
 }
 
@@ -384,11 +376,8 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 		args = append(args, a)
 	}
 	if !t.mapping.Existing {
-		versions, times, related := platformValues(rows)
+		versions, times := platformValues(rows)
 		args = append(args, versions, times)
-		if t.mapping.Related {
-			args = append(args, related)
-		}
 	}
 	switch {
 	case len(rows) > 0 && rows[0].change.op == opUpsert && t.merged.Load():

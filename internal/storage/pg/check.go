@@ -146,9 +146,6 @@ func written(m storage.Mapping) []storage.Column {
 		columns = append(columns,
 			storage.Column{Name: storage.VersionColumn, Type: pgtype.Bigint, NotNull: true},
 			storage.Column{Name: storage.TimeColumn, Type: pgtype.TimestampTZ, NotNull: true})
-		if m.Related {
-			columns = append(columns, storage.Column{Name: storage.RelatedColumn, Type: pgtype.Bytea})
-		}
 	}
 	return columns
 }

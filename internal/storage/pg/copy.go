@@ -158,13 +158,6 @@ func (t *table) appendRow(b []byte, r row) ([]byte, error) {
 	c := r.change.change
 	b = strconv.AppendUint(append(b, '\t'), c.GetAfter().GetVersion(), 10)
 	b = time.UnixMilli(c.GetEffectiveTimeMs()).UTC().AppendFormat(append(b, '\t'), time.RFC3339Nano)
-	switch {
-	case !t.mapping.Related:
-	case r.related == nil:
-		b = append(b, "\t"+copyNull...)
-	default:
-		b = appendBytea(append(b, '\t'), r.related)
-	}
 	return append(b, '\n'), nil
 }
 

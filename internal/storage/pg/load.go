@@ -108,36 +108,6 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	return loadError(name, err)
 }
 
-// Referring returns the keys of up to 500 instances of a Concern whose column equals text.
-func (t *Target) Referring(ctx context.Context, concern, column, text string) ([]string, error) {
-	tbl, err := t.tableOf(concern)
-	if err != nil {
-		return nil, err
-	}
-	m := tbl.mapping
-	var key []string
-	for _, c := range m.KeyColumns() {
-		key = append(key, "("+readAs(c, quote(c.Name))+")::text")
-	}
-	value := quote(column)
-	if i := slices.IndexFunc(m.Columns, func(c storage.Column) bool { return c.Name == column }); i >= 0 {
-		value = readAs(m.Columns[i], value)
-	}
-	rows, err := t.pool.Query(ctx, fmt.Sprintf("SELECT ARRAY[%s] FROM %s WHERE (%s)::text = $1 LIMIT 500", strings.Join(key, ", "), nameOf(m), value), text)
-	if err != nil {
-		return nil, loadError(concern, err)
-	}
-	keys, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (string, error) {
-		var parts []string
-		err := row.Scan(&parts)
-		return txn.JoinKey(parts...), err
-	})
-	if err != nil {
-		return nil, loadError(concern, err)
-	}
-	return keys, nil
-}
-
 func again(err error) bool {
 	if _, ok := errors.AsType[*txn.Error](err); ok {
 		return false
@@ -153,7 +123,7 @@ func storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s
 // loaded is an instance whose rows are being read.
 type loaded struct {
 	rows        storage.Rows
-	platform    []any // values of the platform's own columns: the version and, if the mapping sets Related, the encoded children
+	platform    []any // values of the platform's own columns, of which only the version is read
 	incarnation uint64
 }
 
@@ -315,13 +285,7 @@ func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
 	if err != nil {
 		return nil, fail(err)
 	}
-	instance := &rkcyv1.Instance{}
-	if raw, _ := l.platform[len(l.platform)-1].([]byte); t.mapping.Related && raw != nil {
-		if err := proto.Unmarshal(raw, instance); err != nil {
-			return nil, fail(fmt.Errorf("column %s: %w", storage.RelatedColumn, err))
-		}
-	}
-	return &rkcyv1.Instance{Value: value, Version: uint64(version), Related: instance.GetRelated(), Incarnation: l.incarnation}, nil
+	return &rkcyv1.Instance{Value: value, Version: uint64(version), Incarnation: l.incarnation}, nil
 }
 
 // breaker is a circuit breaker. It keeps callers from each waiting for an unresponsive database:

@@ -45,14 +45,3 @@ func TestLoadSkipsUnreadableRows(t *testing.T) {
 		t.Errorf("the errors name %v, want b and d", failed)
 	}
 }
-
-func TestReferringRejectsUnmappedConcern(t *testing.T) {
-	target, err := Open(Config{DSN: "postgres://127.0.0.1:1/unused"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer target.Close()
-	if keys, err := target.Referring(t.Context(), "unmapped", "parent_id", "p1"); txn.CodeOf(err) != errcode.Unimplemented {
-		t.Errorf("Referring = %q, %v; want UNIMPLEMENTED", keys, err)
-	}
-}

@@ -115,16 +115,8 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 // Detach changes the database's position by compare-and-set: if the database is at from, it stores to.Log,
 // to.ReadEpoch and to.Diverged, and otherwise it returns storage.ErrStale. If to.Diverged is not empty, no
 // process can use the database until Rebind is called.
-//
-// Unless copies is empty, the same transaction rebuilds the copies that parent instances keep of their
-// children. copies has an entry for each Concern with relations.
-func (t *Target) Detach(ctx context.Context, from, to storage.Position, copies map[string]CopyFunc) error {
-	err := t.transact(ctx, func(tx pgx.Tx) error {
-		if err := setPosition(ctx, tx, from, to); err != nil || len(copies) == 0 {
-			return err
-		}
-		return relatedRebuilder{target: t, tx: tx}.run(ctx, copies)
-	})
+func (t *Target) Detach(ctx context.Context, from, to storage.Position) error {
+	err := t.transact(ctx, func(tx pgx.Tx) error { return setPosition(ctx, tx, from, to) })
 	if err != nil {
 		return fmt.Errorf("postgres: detach the database from its log: %w", Describe(err))
 	}

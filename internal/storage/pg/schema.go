@@ -24,9 +24,6 @@ func Schema(m storage.Mapping) string {
 	columns = append(columns,
 		storage.Column{Name: storage.VersionColumn, Type: pgtype.Bigint, NotNull: true},
 		storage.Column{Name: storage.TimeColumn, Type: timestamp, NotNull: true})
-	if m.Related {
-		columns = append(columns, storage.Column{Name: storage.RelatedColumn, Type: pgtype.Bytea})
-	}
 	var b strings.Builder
 	createTable(&b, nameOf(m), columns, "")
 	for _, index := range m.Indexes {

@@ -60,9 +60,6 @@ func TestValuesUnderHostileSettings(t *testing.T) {
 		const id = "00000000-0000-0000-0000-000000000001"
 		writeChanges(t, target, put(t, m, created, "2026-01-02", "ä€", "{a,NULL}", id, ""))
 		wantTable(t, target, "SELECT length(name), tags[2] IS NULL FROM sample", "(2,t)")
-		if keys, err := target.Referring(t.Context(), "sample", "id", id); err != nil || fmt.Sprint(keys) != "[2026-01-02]" {
-			t.Errorf("the referring keys are %q, %v", keys, err)
-		}
 		wantTable(t, target, fmt.Sprintf("SELECT length(%s), length(%s::bytea)", literal("text", `a\b'`), literal("bytea", []byte{0, 1})), "(4,2)")
 		// Defaults and triggers see the time zone of the application's other programs.
 		wantTable(t, target, "SELECT current_setting('TimeZone')", "(Asia/Kolkata)")

@@ -176,5 +176,5 @@ func (t *table) current(rejected *rkcyv1.Instance, row []any) (*rkcyv1.Instance,
 		return nil, errors.Join(errors.New("decode a rejected row"), err)
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	return &rkcyv1.Instance{Value: value, Version: rejected.GetVersion(), Related: rejected.GetRelated(), Incarnation: rejected.GetIncarnation()}, err
+	return &rkcyv1.Instance{Value: value, Version: rejected.GetVersion(), Incarnation: rejected.GetIncarnation()}, err
 }

@@ -154,6 +154,8 @@ func (s *Snapshot) Load(ctx context.Context, keys []string) (instances map[strin
 	return instances, unreadable, nil
 }
 
+const selectRejectedKeys = `SELECT key FROM ` + rejectedTable + ` WHERE concern = $1`
+
 // scanKeys implements Snapshot.Keys in the given transaction.
 func (t *table) scanKeys(ctx context.Context, tx pgx.Tx, fn func(keys []string) error) error {
 	var columns []string

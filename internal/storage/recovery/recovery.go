@@ -31,7 +31,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -45,8 +44,6 @@ const unfinished = `a recovery has not finished; run "recover" again`
 type Config struct {
 	Log      kafka.Config
 	Platform platformfile.Config
-	// Definitions lists all Concerns of the application.
-	Definitions []concern.Definition
 	// ConfigConcerns lists its config Concerns.
 	ConfigConcerns []configset.Definition
 	// Migrations holds its migrations, which the primary database must have. It may be nil.
@@ -299,14 +296,8 @@ func (p *Plan) Apply(ctx context.Context) error {
 		return err
 	}
 	detached := storage.Position{Log: p.From.Log, ReadEpoch: p.From.ReadEpoch, Diverged: unfinished}
-	copies := map[string]pg.CopyFunc{}
-	for _, d := range p.cfg.Definitions {
-		if len(d.Relations) > 0 {
-			copies[d.Name] = func(key string, value []byte) ([]*rkcyv1.Related, error) { return engine.ParentCopies(&d, key, value) }
-		}
-	}
 	for _, name := range slices.Backward(p.Rebound) {
-		err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached, copies)
+		err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached)
 		if err == nil { // if the recovery is interrupted, the next one may no longer find the old platform topic
 			err = pg.PlatformCopy{Target: p.cfg.Targets[name]}.Replace(ctx, p.Log.ID, p.Carried)
 		}

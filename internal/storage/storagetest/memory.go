@@ -57,7 +57,6 @@ type rejectedChange struct {
 type memoryRow struct {
 	rows        storage.Rows
 	version     uint64
-	related     []*rkcyv1.RelatedInstance
 	incarnation uint64
 }
 
@@ -179,7 +178,7 @@ func (m *Memory) write(concern string, c *rkcyv1.Change, rows storage.Rows) {
 	if a := c.GetAfter(); a.GetVersion() == 0 {
 		delete(m.rows[concern], c.GetKey())
 	} else {
-		m.rows[concern][c.GetKey()] = memoryRow{rows: rows, version: a.GetVersion(), related: a.GetRelated(), incarnation: a.GetIncarnation()}
+		m.rows[concern][c.GetKey()] = memoryRow{rows: rows, version: a.GetVersion(), incarnation: a.GetIncarnation()}
 	}
 }
 
@@ -206,7 +205,7 @@ func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
 		return nil, err
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(message)
-	return &rkcyv1.Instance{Value: value, Version: r.version, Related: r.related, Incarnation: r.incarnation}, err
+	return &rkcyv1.Instance{Value: value, Version: r.version, Incarnation: r.incarnation}, err
 }
 
 // Position implements storage.Target.

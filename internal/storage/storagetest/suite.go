@@ -30,8 +30,7 @@ type Target interface {
 	Require(readEpoch uint64)
 }
 
-// The Concerns of the suite. First and Second have the same message type, and First is the parent
-// of a relation.
+// The Concerns of the suite. First and Second have the same message type.
 const (
 	First  = "first"
 	Second = "second"
@@ -43,9 +42,7 @@ const (
 
 // Mappings returns the mappings of the suite's Concerns.
 func Mappings(k Kind) []storage.Mapping {
-	first := k.Mapping(First, "first")
-	first.Related = true
-	return []storage.Mapping{first, k.Mapping(Second, "user"), storage.UniqueMapping(Names, nil), k.ChildMapping(WithChildren, "own")}
+	return []storage.Mapping{k.Mapping(First, "first"), k.Mapping(Second, "user"), storage.UniqueMapping(Names, nil), k.ChildMapping(WithChildren, "own")}
 }
 
 // Run runs the conformance suite. open must return a new, empty target for the given mappings.
@@ -70,7 +67,6 @@ func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Targe
 		{"ManyRows", (*suite).manyRows},
 		{"Children", (*suite).children},
 		{"ManyChildren", (*suite).manyChildren},
-		{"Related", (*suite).related},
 		{"UniqueValues", (*suite).uniqueValues},
 	} {
 		t.Run(c.name, func(t *testing.T) {

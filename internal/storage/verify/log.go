@@ -97,9 +97,6 @@ func (p *partitionCut) add(r record.Record, of selection, readEpoch uint64) erro
 	if c == nil || c.GetReadEpoch() >= readEpoch {
 		return err
 	}
-	if of.key == "" { // only a repair needs the copies of children
-		c.After.Related = nil
-	}
 	p.last[string(r.Key)] = loggedState{r.Sequence, c.GetAfter()}
 	return nil
 }

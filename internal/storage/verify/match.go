@@ -14,7 +14,7 @@ import (
 // committed state of an instance. An absent instance or row is nil or has version 0.
 //
 // The function ignores the fields that the table does not store, the columns that other programs own,
-// the inserts and deletes that those programs may make, and the copies of children.
+// and the inserts and deletes that those programs may make.
 func Matcher(mappings []storage.Mapping) func(concern, key string, committed, found *rkcyv1.Instance) bool {
 	return func(concern, key string, committed, found *rkcyv1.Instance) bool {
 		return tableOf(mappings, concern).matches(key, committed, found)

@@ -42,14 +42,13 @@ type Repair struct {
 	// State is the state to write. It has version 0 if the instance is to be deleted.
 	State *rkcyv1.Instance
 	// Unlogged is true if the log does not have the instance's last change, so its state before the row was edited
-	// is unknown. If the edit changed the instance's reference to a parent, the repair cannot find the former
-	// parent, which may then keep a stale copy of the instance.
+	// is unknown. If the edit changed an indexed field or a reference, the repair cannot find the old list.
 	Unlogged bool
 
 	verifier           *Verifier
 	table              table
 	concern, key, from string
-	// before is the state that indexes, parents and change handlers have last seen.
+	// before is the state that indexes and change handlers have last seen.
 	before *rkcyv1.Instance
 	// version is the version that the processor currently serves. The repair's transaction requires it
 	// as a precondition.

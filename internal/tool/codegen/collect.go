@@ -98,9 +98,9 @@ func (c *collector) file(f *protogen.File) *fileModel {
 		c.service(s, model, byMessage)
 	}
 	for _, concern := range model.concerns {
-		c.relations(concern, model, byMessage)
 		c.unique(concern)
 		c.secondaryIndexes(concern)
+		c.relations(concern, model, byMessage)
 		c.references(concern, byMessage)
 	}
 	for _, concern := range model.concerns {
@@ -164,7 +164,7 @@ func (c *collector) insertOnly(concern *concernModel) {
 	case !concern.insertOnly:
 	case !concern.existing:
 		c.errorf(concern.message.Desc, "only an existing table can be insert-only; remove \"insert_only\", or set \"existing\"")
-	case len(concern.commands)+len(concern.relations)+len(concern.children)+len(concern.unique)+len(concern.secondary)+len(concern.indexes) > 0,
+	case len(concern.commands)+len(concern.unique)+len(concern.secondary)+len(concern.indexes) > 0,
 		slices.ContainsFunc(concern.columns, described):
 		c.errorf(concern.message.Desc, "an insert-only Concern cannot have commands, relations, unique values, indexes, lists, read-only columns or key columns; remove them, or give the table a primary key")
 	}

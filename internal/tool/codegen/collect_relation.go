@@ -34,68 +34,47 @@ func kindOf(f *protogen.Field) string {
 	}
 }
 
-// relations resolves the refers_to options of a Concern's fields to the parent Concerns. Call it
-// after collecting all Concerns in the file.
+// relations adds a secondary index for each field of a Concern that has the option refers_to. Call it after
+// collecting all Concerns in the file, and the Concern's other indexes.
 func (c *collector) relations(concern *concernModel, file *fileModel, byMessage map[string]*concernModel) {
 	if concern.config {
 		return
 	}
-	parents := map[*concernModel]*protogen.Field{}
 	for _, f := range concern.message.Fields {
 		options := fieldOptions(f)
 		if options.GetRefersTo() == "" {
-			if len(options.GetCopy()) > 0 {
-				c.errorf(f.Desc, "option (rkcy.v1.field).copy requires refers_to; add \"refers_to\", or remove \"copy\"")
-			}
 			continue
 		}
-		parent := byMessage[options.GetRefersTo()]
+		parent, name := byMessage[options.GetRefersTo()], "by_"+strings.ToLower(string(f.Desc.Name()))
+		x := indexModel{
+			option: &rkcyv1.Index{Name: name}, name: concern.name + "_" + name, method: camelCase(name, true), field: f, parent: parent,
+		}
 		switch {
 		case parent == nil:
 			c.errorf(f.Desc, "option (rkcy.v1.field).refers_to is %q, but must name a Concern message of the same file; %s",
 				options.GetRefersTo(), file.knownConcerns())
 		case parent.config:
 			c.errorf(f.Desc, "refers_to names %s, a config Concern, which cannot have children; remove refers_to", options.GetRefersTo())
+		case parent.insertOnly:
+			c.errorf(f.Desc, "refers_to names %s, which is insert-only, so its rows cannot be read; remove refers_to", options.GetRefersTo())
 		case !oneString(f):
 			c.errorf(f.Desc, "a field with refers_to holds a key and must be a single string, but this field is %s; remove refers_to", kindOf(f))
 		case options.GetTransient():
 			c.errorf(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; remove the \"refers_to\" or \"transient\" option")
-		case parents[parent] != nil:
-			c.errorf(f.Desc, "only one field may refer to each parent, and field %s refers to %s already; remove refers_to from one",
-				parents[parent].Desc.Name(), options.GetRefersTo())
-		default:
-			parents[parent] = f
-			concern.relations = append(concern.relations, relationModel{field: f, parent: parent, copies: c.copies(concern, f, options.GetCopy())})
-			parent.children = append(parent.children, concern)
+		case concern.shared() || parent.shared():
+			c.errorf(f.Desc, "other programs may insert and delete the rows of a table with read-only columns, so refers_to cannot be enforced; "+
+				"use the option (rkcy.v1.concern).reference instead")
+		case slices.Contains(concern.methods(), x.method):
+			c.errorf(f.Desc, "refers_to generates the index %s, but a command or another index has the method %s; rename or remove that one", name, x.method)
+		case c.reserveIndex(concern, x.name, "the children of each parent", f.Desc, "rename the field"):
+			concern.secondary = append(concern.secondary, x)
 		}
 	}
 }
 
-// copies resolves the field names in a copy option. It returns the child's fields that are copied
-// to the parent, starting with the child's key.
-func (c *collector) copies(concern *concernModel, f *protogen.Field, names []string) []*protogen.Field {
-	var out []*protogen.Field
-	if concern.key != nil {
-		out = append(out, concern.key)
-	}
-	for _, name := range names {
-		i := slices.IndexFunc(concern.message.Fields, func(o *protogen.Field) bool { return string(o.Desc.Name()) == name })
-		if i < 0 {
-			c.errorf(f.Desc, "the \"copy\" option lists %q, but %s has no such field", name, concern.message.Desc.Name())
-			continue
-		}
-		switch other := concern.message.Fields[i]; {
-		case other == concern.key:
-			c.errorf(f.Desc, "the \"copy\" option lists the key field %q, which is always copied; remove it", name)
-		case slices.Contains(out, other):
-			c.errorf(f.Desc, "the \"copy\" option lists %q twice; remove one", name)
-		case fieldOptions(other).GetTransient():
-			c.errorf(f.Desc, "the \"copy\" option lists %q, which is transient, so its copy could be lost; remove it", name)
-		default:
-			out = append(out, other)
-		}
-	}
-	return out
+// shared reports whether other programs own some columns of the Concern's table.
+func (c *concernModel) shared() bool {
+	return slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described.GetReadOnly() })
 }
 
 // unique collects a Concern's unique fields and UNIQUE constraints. Each of them is enforced by a
@@ -210,7 +189,6 @@ func (c *collector) configConcern(concern *concernModel) {
 			{"unique", options.GetUnique()},
 			{"normalize", options.GetNormalize()},
 			{"refers_to", options.GetRefersTo() != ""},
-			{"copy", len(options.GetCopy()) > 0},
 			{"sensitive", options.GetSensitive() && !options.GetKey()},
 		} {
 			if o.used {

@@ -270,7 +270,7 @@ rpc C(Cart) returns (Cart) { option (rkcy.v1.command).compensation = "A"; }
 		},
 		"relation": {
 			cart + `message Limit { option (rkcy.v1.concern).config = true; string id = 1 [(rkcy.v1.field).key = true]; }
-message Line { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true];
+message Line { string id = 1 [(rkcy.v1.field).key = true];
 string a = 2 [(rkcy.v1.field).refers_to = "Trolley"];
 string b = 3 [(rkcy.v1.field).refers_to = "Note"];
 string c = 4 [(rkcy.v1.field).refers_to = "Limit"];
@@ -278,27 +278,24 @@ repeated string d = 5 [(rkcy.v1.field).refers_to = "Cart"];
 int64 e = 6 [(rkcy.v1.field).refers_to = "Cart"];
 map<string, string> f = 7 [(rkcy.v1.field).refers_to = "Cart"];
 string g = 8 [(rkcy.v1.field) = {refers_to: "Cart", transient: true}];
-string h = 9 [(rkcy.v1.field) = {refers_to: "Cart", copy: "nope", copy: "id", copy: "gone", copy: "k", copy: "k"}];
-string i = 10 [(rkcy.v1.field).refers_to = "Cart"];
-string j = 11 [(rkcy.v1.field).copy = "k"];
-string k = 12;
-string gone = 13 [(rkcy.v1.field).transient = true];
+string h = 9 [(rkcy.v1.field).refers_to = "Cart"];
+string i = 10 [(rkcy.v1.field).refers_to = "Feed"];
+string j = 11 [(rkcy.v1.field).refers_to = "Cart"];
+string k = 12 [(rkcy.v1.field).refers_to = "Cart"];
+option (rkcy.v1.concern).index = {name: "by_k", by: "k"};
 }
+message Feed { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; string x = 2 [(rkcy.v1.field).column = {read_only: true}]; }
 message Note {}`,
 			[]string{
-				`shop.proto:5: field Line.a: option (rkcy.v1.field).refers_to is "Trolley", but must name a Concern message of the same file; it has Cart, Line`,
-				`shop.proto:6: field Line.b: option (rkcy.v1.field).refers_to is "Note", but must name a Concern message of the same file; it has Cart, Line`,
+				`shop.proto:5: field Line.a: option (rkcy.v1.field).refers_to is "Trolley", but must name a Concern message of the same file; it has Cart, Line, Feed`,
+				`shop.proto:6: field Line.b: option (rkcy.v1.field).refers_to is "Note", but must name a Concern message of the same file; it has Cart, Line, Feed`,
 				"shop.proto:7: field Line.c: refers_to names Limit, a config Concern, which cannot have children; remove refers_to",
 				"shop.proto:8: field Line.d: a field with refers_to holds a key and must be a single string, but this field is repeated; remove refers_to",
 				"shop.proto:9: field Line.e: a field with refers_to holds a key and must be a single string, but this field is of kind int64; remove refers_to",
 				"shop.proto:10: field Line.f: a field with refers_to holds a key and must be a single string, but this field is a map; remove refers_to",
 				"shop.proto:11: field Line.g: a transient field is not stored, so the child could never be removed from its parent; remove the \"refers_to\" or \"transient\" option",
-				`shop.proto:12: field Line.h: the "copy" option lists "nope", but Line has no such field`,
-				`shop.proto:12: field Line.h: the "copy" option lists the key field "id", which is always copied; remove it`,
-				`shop.proto:12: field Line.h: the "copy" option lists "gone", which is transient, so its copy could be lost; remove it`,
-				`shop.proto:12: field Line.h: the "copy" option lists "k" twice; remove one`,
-				"shop.proto:13: field Line.i: only one field may refer to each parent, and field h refers to Cart already; remove refers_to from one",
-				"shop.proto:14: field Line.j: option (rkcy.v1.field).copy requires refers_to; add \"refers_to\", or remove \"copy\"",
+				"shop.proto:13: field Line.i: other programs may insert and delete the rows of a table with read-only columns, so refers_to cannot be enforced; use the option (rkcy.v1.concern).reference instead",
+				"shop.proto:15: field Line.k: refers_to generates the index by_k, but a command or another index has the method ByK; rename or remove that one",
 			},
 		},
 		"unique": {
@@ -330,7 +327,7 @@ message F { option (rkcy.v1.concern).table = "line_f"; string id = 1 [(rkcy.v1.f
 		},
 		"config Concern": {
 			`message Limit { option (rkcy.v1.concern) = {config: true, table: "limits"}; string id = 1 [(rkcy.v1.field) = {key: true, index: true}];
-string a = 2 [(rkcy.v1.field) = {unique: true, refers_to: "Limit", copy: "id"}];
+string a = 2 [(rkcy.v1.field) = {unique: true, refers_to: "Limit"}];
 string b = 3 [(rkcy.v1.field).transient = true];
 }
 message Keyless { option (rkcy.v1.concern).config = true; }
@@ -341,33 +338,19 @@ service S { option (rkcy.v1.commands).concern = "Limit"; rpc Get(Limit) returns 
 				"shop.proto:2: field Limit.id: a config Concern has no table and takes no part in transactions; remove the \"index\" option",
 				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"unique\" option",
 				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"refers_to\" option",
-				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"copy\" option",
 				"shop.proto:4: field Limit.b: a config Concern has no table and takes no part in transactions; remove the \"transient\" option",
 				"shop.proto:6: message Keyless: a Concern needs a key; " + keyHint,
 				"shop.proto:7: field Numbered.id: the key is of kind int64; " + keyHint,
 				"shop.proto:8: service S: Limit is a config Concern, which is read-only and has no commands; remove the option",
 			},
 		},
-		"Go names of two children": {
-			cart + `message Ax { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field) = {key: true, refers_to: "Cart"}]; }
-message Axe { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field) = {key: true, refers_to: "Cart"}]; }`,
-			[]string{
-				"shop.proto:2: message Cart: the Go name CartAxes, the accessor for children of type Axe, is taken by the accessor for children of type Ax of message Cart (shop.proto:2); rename one of the two",
-			},
-		},
-		"Go names of relations and config Concerns": {
-			cart + `message Line { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; string cart = 2 [(rkcy.v1.field).refers_to = "Cart"]; }
-message CartLines {}
-message Limit { option (rkcy.v1.concern).config = true; string id = 1 [(rkcy.v1.field).key = true]; }
+		"Go names of config Concerns": {
+			cart + `message Limit { option (rkcy.v1.concern).config = true; string id = 1 [(rkcy.v1.field).key = true]; }
 message NewLimitConfig {}
-message LimitOf {}
-message Box { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field) = {key: true, refers_to: "Cart"}]; }
-service S { option (rkcy.v1.commands).concern = "Cart"; rpc Boxes(Cart) returns (Cart); }`,
+message LimitOf {}`,
 			[]string{
-				"shop.proto:2: message Cart: the Go name CartLines, the accessor for children of type Line, is taken by message CartLines (shop.proto:4); rename one of the two",
-				"shop.proto:9: rpc S.Boxes: the Go name CartBoxes, the constructor of the step, is taken by the accessor for children of type Box of message Cart (shop.proto:2); rename the rpc",
-				"shop.proto:5: message Limit: the Go name LimitOf, the instance lookup function, is taken by message LimitOf (shop.proto:7); rename one of the two",
-				"shop.proto:5: message Limit: the Go name NewLimitConfig, the constructor of the definition, is taken by message NewLimitConfig (shop.proto:6); rename one of the two",
+				"shop.proto:3: message Limit: the Go name LimitOf, the instance lookup function, is taken by message LimitOf (shop.proto:5); rename one of the two",
+				"shop.proto:3: message Limit: the Go name NewLimitConfig, the constructor of the definition, is taken by message NewLimitConfig (shop.proto:4); rename one of the two",
 			},
 		},
 	} {

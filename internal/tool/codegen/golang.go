@@ -87,7 +87,6 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 		p.indexMethods()
 		p.handler()
 		p.constructor()
-		p.childrenOf()
 		p.mapping()
 	}
 	for _, api := range f.apis {
@@ -436,9 +435,6 @@ func (p *goPrinter) mapping() {
 			p.P(strconv.Quote(index), ",")
 		}
 		p.P("},")
-	}
-	if len(p.children) > 0 {
-		p.P("Related: true,")
 	}
 	p.P("New: newMessage,")
 	p.P("Encode: codec.Encode,")

@@ -4,32 +4,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"google.golang.org/protobuf/compiler/protogen"
 )
 
-// derived prints the Relations, Unique and References fields of the Concern's concern.Definition.
+// derived prints the Unique and References fields of the Concern's concern.Definition.
 func (p *goPrinter) derived() {
-	if len(p.relations) > 0 {
-		p.P("Relations: []", concernPackage.Ident("Relation"), "{")
-		for _, r := range p.relations {
-			var numbers []string
-			for _, f := range r.copies {
-				numbers = append(numbers, strconv.Itoa(int(f.Desc.Number())))
-			}
-			p.P("{")
-			p.P("Field: ", strconv.Quote(string(r.field.Desc.Name())), ",")
-			p.P("Parent: ", r.parent.message.GoIdent.GoName, "Concern,")
-			p.P("ParentKey: func(m ", p.message, ") string { return m.(*", p.typ, ").", getter(r.field), "() },")
-			p.P("Copy: func(m ", p.message, ") ", p.message, " { return ", handlerPackage.Ident("Copy"), "(m, ", strings.Join(numbers, ", "), ") },")
-			if n := strconv.Itoa(int(r.field.Desc.Number())); !slices.Contains(numbers, n) {
-				numbers = append(numbers, n)
-			}
-			p.P("Fields: []", protogen.GoImportPath("google.golang.org/protobuf/encoding/protowire").Ident("Number"), "{", strings.Join(numbers, ", "), "},")
-			p.P("},")
-		}
-		p.P("},")
-	}
 	if len(p.unique) > 0 {
 		p.P("Unique: []", concernPackage.Ident("Unique"), "{")
 		for _, u := range p.unique {
@@ -53,13 +31,22 @@ func (p *goPrinter) derived() {
 		}
 		p.P("},")
 	}
-	if len(p.references) > 0 {
+	relations := slices.DeleteFunc(slices.Clone(p.secondary), func(x indexModel) bool { return x.parent == nil })
+	if len(p.references)+len(relations) > 0 {
 		p.P("References: []", concernPackage.Ident("Reference"), "{")
 		for i, parent := range p.references {
 			p.P("{Concern: ", parent.message.GoIdent.GoName, "Concern, Key: ", columnPackage.Ident("Reference"), "(new(", p.typ, "), ", i, ")},")
 		}
+		for _, x := range relations {
+			p.P("{Concern: ", x.parent.message.GoIdent.GoName, "Concern, Key: ", p.parentKey(x), ", Index: ", strconv.Quote(x.name), "},")
+		}
 		p.P("},")
 	}
+}
+
+// parentKey returns the source text of the function that reads the field of a relation.
+func (p *goPrinter) parentKey(x indexModel) string {
+	return "func(m " + p.message + ") string { return m.(*" + p.typ + ")." + getter(x.field) + "() }"
 }
 
 // defaultValidateDelete prints the ValidateDelete field for a Concern to which foreign keys refer. A method of
@@ -67,26 +54,6 @@ func (p *goPrinter) derived() {
 func (p *goPrinter) defaultValidateDelete() {
 	if len(concernOptions(p.concernModel.message).GetReferencedBy()) > 0 {
 		p.P("ValidateDelete: func(_ ", p.context, ", m ", p.message, ") error { return ", columnPackage.Ident("CheckDelete"), "(m) },")
-	}
-}
-
-// childrenOf prints one accessor function for each child Concern.
-func (p *goPrinter) childrenOf() {
-	for _, child := range p.children {
-		typ, name := child.message.GoIdent.GoName, p.childrenName(child)
-		var seen []string
-		for _, r := range child.relations {
-			if r.parent == p.concernModel {
-				for _, f := range r.copies {
-					seen = append(seen, string(f.Desc.Name()))
-				}
-			}
-		}
-		p.doc(name+" returns every "+typ+" that refers to the "+p.typ+" being handled, sorted by key.", "")
-		p.P("// Populated fields: ", list(seen), ".")
-		p.P("func ", name, "(ctx ", p.context, ") ([]*", typ, ", error) {")
-		p.P("return ", concernPackage.Ident("Related"), "(ctx, ", typ, "Concern, func() *", typ, " { return new(", typ, ") })")
-		p.P("}")
 	}
 }
 

@@ -119,13 +119,15 @@ func definitions() []concern.Definition {
 		relation.NewCompany(nil), relation.NewEmployee(nil), relation.NewSubsidiary(nil),
 		awkward.NewPlace(nil), opaque.NewViolin(nil), opaque.NewViolin(nil).Unique[0].Definition(),
 		relation.NewCompany(nil).Unique[0].Definition(), relation.NewCompany(nil).Unique[1].Definition(),
+		relation.NewEmployee(nil).Indexes[0].Definition("employee"), relation.NewEmployee(nil).Indexes[1].Definition("employee"),
+		relation.NewSubsidiary(nil).Indexes[0].Definition("subsidiary"), opaque.NewViolin(nil).Indexes[0].Definition("violin"),
 	}
 }
 
 func mappings() map[string][]storage.Mapping {
 	return map[string][]storage.Mapping{
 		"awkward":  {awkward.PlaceMapping()},
-		"opaque":   {opaque.ViolinMapping(), storage.UniqueMapping("violin_reset", nil)},
+		"opaque":   {opaque.ViolinMapping(), storage.UniqueMapping("violin_reset", nil), storage.ListMapping("violin_by_descriptor", nil)},
 		"plain":    {plain.WalletMapping(), plain.HTTPLog2EntryMapping()},
 		"kinds":    {kinds.EverythingMapping(), kinds.IndexedMapping()},
 		"nested":   {nested.TreeMapping()},
@@ -134,7 +136,8 @@ func mappings() map[string][]storage.Mapping {
 		"saga":     {saga.StockMapping()},
 		"relation": {
 			relation.CompanyMapping(), storage.UniqueMapping("firm_name", nil), storage.UniqueMapping("firm_tax_number", nil),
-			relation.EmployeeMapping(), relation.SubsidiaryMapping(),
+			relation.EmployeeMapping(), storage.ListMapping("employee_by_company_id", nil), storage.ListMapping("employee_by_boss", nil),
+			relation.SubsidiaryMapping(), storage.ListMapping("subsidiary_by_id", nil),
 		},
 		"renamed": {renamedpb.UserMapping(), renamedpb.ThingMapping()},
 	}

@@ -79,9 +79,6 @@ func (n goNames) addConcern(c *collector, concern *concernModel) {
 		}
 		reserve(message.Desc, concern.accessorName, "the accessor for functions", "rename one of the two")
 	}
-	for _, child := range concern.children { // two children's accessors conflict if their names have the same plural
-		reserve(message.Desc, concern.childrenName(child), "the accessor for children of type "+child.message.GoIdent.GoName, "rename one of the two")
-	}
 	for _, cmd := range concern.commands {
 		if providedCommands[strings.ToLower(cmd.method.GoName)] {
 			continue // already reported

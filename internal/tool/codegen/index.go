@@ -23,6 +23,10 @@ type indexModel struct {
 	// name is the name of the index Concern, and method is the name of the accessor's method.
 	name, method string
 	by           []pgtype.IndexField
+	// field and parent are set if the index belongs to a field with refers_to. The key of each list is then the key of
+	// a parent, and option has only a name.
+	field  *protogen.Field
+	parent *concernModel
 }
 
 var validIndexName = regexp.MustCompile(`^[a-z][a-z0-9]*(_[a-z0-9]+)*$`)
@@ -36,10 +40,6 @@ var listColumns = []sqlColumn{
 // secondaryIndexes collects the entries of a Concern's index option. Call it after collecting the commands.
 func (c *collector) secondaryIndexes(concern *concernModel) {
 	d := concern.message.Desc
-	methods := []string{"Create", "Read", "Update", "Delete"}
-	for _, cmd := range concern.commands {
-		methods = append(methods, cmd.method.GoName)
-	}
 	for i, option := range concernOptions(concern.message).GetIndex() {
 		x := indexModel{option: option, i: i, name: concern.name + "_" + option.GetName(), method: camelCase(option.GetName(), true)}
 		parsed, err := &pgtype.SecondaryIndex{}, error(nil)
@@ -53,13 +53,25 @@ func (c *collector) secondaryIndexes(concern *concernModel) {
 			c.errorf(d, "the index name %q must be in lower snake case, such as \"by_customer\"", option.GetName())
 		case err != nil:
 			c.errorf(d, "index %s: %s", option.GetName(), err)
-		case slices.Contains(methods, x.method):
+		case slices.Contains(concern.methods(), x.method):
 			c.errorf(d, "index %s: its method %s has the name of a command or another index; rename the index", option.GetName(), x.method)
 		case c.reserveIndex(concern, x.name, "the lists of an index", d, "rename the index"):
-			x.by, methods = parsed.By, append(methods, x.method)
+			x.by = parsed.By
 			concern.secondary = append(concern.secondary, x)
 		}
 	}
+}
+
+// methods returns the names of the accessor's methods for the commands and indexes that have been collected.
+func (c *concernModel) methods() []string {
+	methods := []string{"Create", "Read", "Update", "Delete"}
+	for _, cmd := range c.commands {
+		methods = append(methods, cmd.method.GoName)
+	}
+	for _, x := range c.secondary {
+		methods = append(methods, x.method)
+	}
+	return methods
 }
 
 // camelCase converts a field or column name to a Go identifier.
@@ -92,6 +104,11 @@ func (p *goPrinter) indexDefinitions() {
 		if part := p.indexPartitionKey(x); part != 0 {
 			partitionKey = ", " + p.partitionKeyField(part)
 		}
+		if x.parent != nil {
+			layout := strconv.Quote("refers_to " + strconv.Itoa(int(x.field.Desc.Number())))
+			p.P("{Name: ", strconv.Quote(x.name), ", Value: ", p.parentKey(x), ", Layout: ", layout, partitionKey, "},")
+			continue
+		}
 		p.P("{Name: ", strconv.Quote(x.name), ", Value: ", v, ".Value, Order: ", v, ".Order, Layout: ", v, ".Layout()", partitionKey, "},")
 	}
 	p.P("},")
@@ -101,6 +118,17 @@ func (p *goPrinter) indexDefinitions() {
 func (p *goPrinter) indexMethods() {
 	for _, x := range p.secondary {
 		if x.option.GetRetired() {
+			continue
+		}
+		key, parse := p.keyType(), "Parse"+p.keyType()
+		if p.keyParts() == nil {
+			parse = "func(key string) (string, error) { return key, nil }"
+		}
+		if x.parent != nil {
+			p.doc(x.method+" returns the keys of the "+p.typ+" instances that refer to the given "+x.parent.message.GoIdent.GoName+", in order.", "")
+			p.P("func (c ", p.typ, "Calls) ", x.method, "(parentKey string) ", concernPackage.Ident("Range"), "[", key, "] {")
+			p.P("return ", concernPackage.Ident("NewRange"), "(c.tx, ", strconv.Quote(x.name), ", parentKey, ", parse, ")")
+			p.P("}")
 			continue
 		}
 		p.P()
@@ -125,10 +153,6 @@ func (p *goPrinter) indexMethods() {
 		}
 		if slices.ContainsFunc(x.by, func(f pgtype.IndexField) bool { return f.Nullable }) {
 			p.P("// A nil argument selects the instances in which the field is not set.")
-		}
-		key, parse := p.keyType(), "Parse"+p.keyType()
-		if p.keyParts() == nil {
-			parse = "func(key string) (string, error) { return key, nil }"
 		}
 		p.P("func (c ", p.typ, "Calls) ", x.method, "(", strings.Join(parameters, ", "), ") ", concernPackage.Ident("Range"), "[", key, "] {")
 		p.P("return ", newRange, "(c.tx, ", strconv.Quote(x.name), ", ", x.variable(), ".ValueOf(", strings.Join(names, ", "), "), ", parse, ")")

@@ -39,11 +39,7 @@ type concernModel struct {
 	partitionColumn string
 	columns         []columnModel
 	commands        []commandModel
-	// relations are the references to this Concern's parents.
-	relations []relationModel
-	// children are the Concerns that refer to this one.
-	children []*concernModel
-	unique   []uniqueModel
+	unique          []uniqueModel
 	// secondary holds the secondary indexes.
 	secondary []indexModel
 	// indexes holds the SQL column list of each index that the list and visibility options need.
@@ -56,14 +52,6 @@ type concernModel struct {
 
 // needsHandler reports whether the Concern's handler has required methods.
 func (c *concernModel) needsHandler() bool { return len(c.commands) > 0 || c.visibility.Custom }
-
-// relationModel is a field that holds a parent's key.
-type relationModel struct {
-	field  *protogen.Field
-	parent *concernModel
-	// copies are the fields copied to the parent, starting with the key.
-	copies []*protogen.Field
-}
 
 // uniqueModel is a unique field or a UNIQUE constraint.
 type uniqueModel struct {
@@ -123,7 +111,7 @@ type outsideModel struct {
 }
 
 // goNames maps the package-level Go names generated for every Concern to their descriptions. It
-// excludes the names generated for children and commands.
+// excludes the names generated for commands.
 func (c *concernModel) goNames() map[string]string {
 	m := c.message.GoIdent.GoName
 	if c.config {
@@ -157,9 +145,4 @@ func (c *concernModel) fitted() bool {
 func concernOptions(m *protogen.Message) *rkcyv1.ConcernOptions {
 	options, _ := proto.GetExtension(m.Desc.Options(), rkcyv1.E_Concern).(*rkcyv1.ConcernOptions)
 	return options
-}
-
-// childrenName returns the name of the generated accessor for a child Concern.
-func (c *concernModel) childrenName(child *concernModel) string {
-	return c.message.GoIdent.GoName + plural(child.message.GoIdent.GoName)
 }

@@ -63,9 +63,13 @@ func (c *concernModel) uniquePartitionKey(u uniqueModel) int {
 	return c.partitionPart(concernOptions(c.message).GetUnique()[u.i].GetColumn())
 }
 
-// indexPartitionKey returns the partition key of the Concern that holds the lists of x. The key of a list is escaped
-// even if it has only one part, so the result is never concern.WholeKey.
+// indexPartitionKey returns the partition key of the Concern that holds the lists of x. The list of a parent's children
+// has the parent's key. The key of any other list is escaped even if it has only one part, so concern.WholeKey does
+// not apply to it.
 func (c *concernModel) indexPartitionKey(x indexModel) int {
+	if x.parent != nil {
+		return x.parent.ownPartitionKey()
+	}
 	return 1 + slices.IndexFunc(x.by, func(f pgtype.IndexField) bool { return f.Column.GetName() == c.partitionColumn })
 }
 

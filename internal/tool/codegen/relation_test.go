@@ -10,56 +10,30 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/plain"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/relation"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/concern/handler"
 )
 
 func TestRelations(t *testing.T) {
-	full := &relation.Employee{
-		Id: "e1", CompanyId: "c1", Boss: proto.String("e0"), Name: "Ann", Nickname: proto.String(""),
-		Address: &relation.Address{City: "Bonn"}, Desks: []string{"a", "b"}, Contact: &relation.Employee_Phone{Phone: "5"}, Salary: 9,
-	}
+	full := &relation.Employee{Id: "e1", CompanyId: "c/1", Boss: proto.String("e0")}
 	for _, c := range []struct {
 		definition    concern.Definition
-		index         int
-		field, parent string
+		i             int
+		index, parent string
 		child         proto.Message
 		key           string
-		seen          proto.Message
 	}{
-		{relation.NewEmployee(nil), 0, "company_id", relation.CompanyConcern, full, "c1", &relation.Employee{
-			Id: "e1", Name: "Ann", Nickname: proto.String(""), Address: &relation.Address{City: "Bonn"}, Desks: []string{"a", "b"},
-			Contact: &relation.Employee_Phone{Phone: "5"},
-		}},
-		{relation.NewEmployee(nil), 0, "company_id", relation.CompanyConcern, &relation.Employee{
-			Id: "e2", Contact: &relation.Employee_Mail{Mail: "m"}, Salary: 9,
-		}, "", &relation.Employee{Id: "e2"}},
-		{relation.NewEmployee(nil), 1, "boss", relation.EmployeeConcern, full, "e0", &relation.Employee{Id: "e1"}},
-		{relation.NewEmployee(nil), 1, "boss", relation.EmployeeConcern, &relation.Employee{Id: "e0"}, "", &relation.Employee{Id: "e0"}},
-		{relation.NewSubsidiary(nil), 0, "id", relation.CompanyConcern, &relation.Subsidiary{Id: "s"}, "s", &relation.Subsidiary{Id: "s"}},
+		{relation.NewEmployee(nil), 0, "employee_by_company_id", relation.CompanyConcern, full, "c/1"},
+		{relation.NewEmployee(nil), 0, "employee_by_company_id", relation.CompanyConcern, &relation.Employee{Id: "e2"}, ""},
+		{relation.NewEmployee(nil), 1, "employee_by_boss", relation.EmployeeConcern, full, "e0"},
+		{relation.NewEmployee(nil), 1, "employee_by_boss", relation.EmployeeConcern, &relation.Employee{Id: "e0"}, ""},
+		{relation.NewSubsidiary(nil), 0, "subsidiary_by_id", relation.CompanyConcern, &relation.Subsidiary{Id: "s"}, "s"},
 	} {
-		r := c.definition.Relations[c.index]
-		if r.Field != c.field || r.Parent != c.parent {
-			t.Errorf("%s.%s refers to %s, want field %s and parent %s", c.definition.Name, r.Field, r.Parent, c.field, c.parent)
+		r, x := c.definition.References[c.i], c.definition.Indexes[c.i]
+		if r.Concern != c.parent || r.Index != c.index || x.Name != c.index {
+			t.Errorf("%s refers to %s with index %s, and has index %s; want %s and %s", c.definition.Name, r.Concern, r.Index, x.Name, c.parent, c.index)
 		}
-		if key := r.ParentKey(c.child); key != c.key {
-			t.Errorf("%s: the parent of %v is %q, want %q", c.field, c.child, key, c.key)
+		if key, list := r.Key(c.child), x.Value(c.child); key != c.key || list != c.key {
+			t.Errorf("%s: %v has parent %q and is in list %q, want %q", c.index, c.child, key, list, c.key)
 		}
-		if part := handler.Copy(c.child, r.Fields...); r.ParentKey(part) != c.key || !proto.Equal(r.Copy(part), c.seen) {
-			t.Errorf("%s: the copied fields of %v are not compared", c.field, c.child)
-		}
-		if seen := r.Copy(c.child); !proto.Equal(seen, c.seen) {
-			t.Errorf("%s: the parent sees %v, want %v", c.field, seen, c.seen)
-		}
-	}
-	if !relation.CompanyMapping().Related || !relation.EmployeeMapping().Related || relation.SubsidiaryMapping().Related {
-		t.Error("exactly the parents' tables must have a column for children")
-	}
-	// The compiler checks the accessors' types. Only parents have accessors.
-	employees, err := relation.CompanyEmployees(concern.Context{})
-	subsidiaries, err2 := relation.CompanySubsidiaries(concern.Context{})
-	below, err3 := relation.EmployeeEmployees(concern.Context{})
-	if err := errors.Join(err, err2, err3); err != nil || len(employees) != 0 || len(subsidiaries) != 0 || len(below) != 0 {
-		t.Errorf("%v, %v, %v, %v", employees, subsidiaries, below, err)
 	}
 }
 

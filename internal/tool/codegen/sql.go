@@ -16,10 +16,6 @@ type sqlColumn struct {
 	index        bool
 }
 
-// relatedColumn stores the copies that a parent instance keeps of its children. It is added to the table of every
-// Concern that has children.
-var relatedColumn = sqlColumn{name: "rkcy_related", typ: pgtype.Bytea}
-
 // indexColumns are the columns of a table that records which values of a unique field are in use.
 var indexColumns = []sqlColumn{
 	{name: "value", typ: pgtype.Text, key: true},
@@ -51,17 +47,17 @@ func writeSQL(g *protogen.GeneratedFile, f *fileModel) {
 			g.P("-- ", c.message.GoIdent.GoName, ": the instances of Concern ", c.name, " are in an existing table.")
 		} else {
 			g.P("-- ", c.message.GoIdent.GoName, ": the instances of Concern ", c.name, ".")
-			g.P(strings.TrimSuffix(createTable(c.table, columns, len(c.children) > 0, c.indexes...), "\n"))
+			g.P(strings.TrimSuffix(createTable(c.table, columns, c.indexes...), "\n"))
 		}
 		for _, u := range c.unique {
 			g.P()
 			g.P("-- The values of ", c.message.GoIdent.GoName, ".", u.label, " that are taken.")
-			g.P(strings.TrimSuffix(createTable(pgtype.IndexTable(u.index, c.existing), indexColumns, false), "\n"))
+			g.P(strings.TrimSuffix(createTable(pgtype.IndexTable(u.index, c.existing), indexColumns), "\n"))
 		}
 		for _, x := range c.secondary {
 			g.P()
 			g.P("-- The lists of index ", x.option.GetName(), " of ", c.message.GoIdent.GoName, ".")
-			g.P(strings.TrimSuffix(createTable(pgtype.IndexTable(x.name, c.existing), listColumns, false), "\n"))
+			g.P(strings.TrimSuffix(createTable(pgtype.IndexTable(x.name, c.existing), listColumns), "\n"))
 		}
 	}
 }
@@ -69,11 +65,8 @@ func writeSQL(g *protogen.GeneratedFile, f *fileModel) {
 // createTable returns the statements that create a table and its indexes. The output must be
 // identical to that of postgres.Schema, which is not called here so that the plugin does not link a
 // database driver.
-func createTable(table string, columns []sqlColumn, related bool, indexes ...string) string {
+func createTable(table string, columns []sqlColumn, indexes ...string) string {
 	all := append(append([]sqlColumn{}, columns...), platformColumns...)
-	if related {
-		all = append(all, relatedColumn)
-	}
 	name, typ := 0, 0
 	for _, c := range all {
 		name, typ = max(name, len(pgtype.Quote(c.name))), max(typ, len(c.typ))

@@ -94,7 +94,7 @@ func keyNames(message string) map[string]string {
 	return map[string]string{message + "Key": "the type of the key", "Parse" + message + "Key": "the parser of the key"}
 }
 
-// GoNames returns the package-level Go names that may be generated for a Concern without commands or children,
+// GoNames returns the package-level Go names that may be generated for a Concern without commands,
 // given the Go name of its message. No other message in the package should have one of these names.
 func GoNames(message string) []string {
 	c := &concernModel{message: &protogen.Message{GoIdent: protogen.GoIdent{GoName: message}}}

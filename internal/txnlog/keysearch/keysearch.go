@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/indexlist"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -18,14 +19,9 @@ type Database interface {
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 }
 
-// childFinder is implemented by a Database that can find the instances that refer to a parent.
-type childFinder interface {
-	Referring(ctx context.Context, concern, column, text string) ([]string, error)
-}
-
 // Expander expands search keys. It is safe for concurrent use if its Database is.
 type Expander struct {
-	// Concerns lists all Concerns, including the indexes of unique values.
+	// Concerns lists all Concerns, including the index Concerns.
 	Concerns []concern.Definition
 	Database Database
 }
@@ -57,7 +53,7 @@ func (x Expander) Expand(ctx context.Context, only, key string) (out []history.I
 				}
 				add(u.Index, value)
 				add(c.Name, entry.GetOwner())
-				if err := x.addChildren(ctx, c.Name, entry.GetOwner(), add); err != nil {
+				if err := x.addChildren(ctx, c, entry.GetOwner(), add); err != nil {
 					return nil, err
 				}
 			}
@@ -66,23 +62,24 @@ func (x Expander) Expand(ctx context.Context, only, key string) (out []history.I
 	return out, nil
 }
 
-// addChildren calls add with the instances that refer to a parent, if the database can find them.
-func (x Expander) addChildren(ctx context.Context, parent, key string, add func(concern string, keys ...string)) error {
-	finder, ok := x.Database.(childFinder)
-	if !ok {
-		return nil
-	}
-	for _, child := range x.Concerns {
-		for _, r := range child.Relations {
-			if r.Parent != parent {
-				continue
-			}
-			keys, err := finder.Referring(ctx, child.Name, r.Field, key)
-			if err != nil {
-				return err
-			}
-			add(child.Name, keys...)
+// maxChildren limits the children of one parent that each relation adds to a search.
+const maxChildren = 500
+
+// addChildren calls add with the instances that refer to a parent.
+func (x Expander) addChildren(ctx context.Context, parent concern.Definition, key string, add func(concern string, keys ...string)) error {
+	for _, index := range x.Concerns {
+		if !slices.Contains(parent.ReferencedBy, index.Name) {
+			continue
 		}
+		found, err := x.Database.Load(ctx, index.Name, []string{key})
+		if err != nil {
+			return err
+		}
+		list := &rkcyv1.IndexList{}
+		if err := proto.Unmarshal(found[key].GetValue(), list); err != nil {
+			return err
+		}
+		add(index.IndexOf, indexlist.Keys(list.GetEntries(), maxChildren, false)...)
 	}
 	return nil
 }

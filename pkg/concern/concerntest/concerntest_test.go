@@ -85,19 +85,14 @@ func TestContext(t *testing.T) {
 	d := relation.NewCompany(nil)
 	d.ValidateDelete = func(ctx concern.Context, _ proto.Message) error {
 		seen = nil
-		employees, err := relation.CompanyEmployees(ctx)
-		for _, e := range employees {
-			seen = append(seen, e.GetId()+" "+e.GetName())
-		}
 		wages, _ := relation.WagesOf(ctx, "low")
 		seen = append(seen, fmt.Sprint(wages.GetMost(), " ", ctx.EffectiveTime().Year(), " ", ctx.Concern(), " ", ctx.Key()))
-		return err
+		return nil
 	}
 	concerntest.Run(t, concerntest.Of(d).Given(&relation.Company{Id: "c"}).
-		WithChild(relation.EmployeeConcern, "e", &relation.Employee{Id: "e", Name: "eve"}).
 		WithConfig(relation.NewWagesConfig(nil), &relation.Wages{Grade: "low", Most: 7}).
 		At(time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC)), relation.CompanyDelete("c")).Gone()
-	if got := strings.Join(seen, "; "); got != "e eve; 7 1999 firm c" {
+	if got := strings.Join(seen, "; "); got != "7 1999 firm c" {
 		t.Error(got)
 	}
 }
@@ -441,13 +436,13 @@ func TestRunnerRelations(t *testing.T) {
 	r.Put(&relation.Employee{Id: "e", CompanyId: "c", Name: "eve"}, &relation.Company{Id: "c", Name: "one"},
 		&relation.Employee{Id: "d", CompanyId: "c", Name: "dan"})
 	names := func() string {
-		var out []string
-		for _, m := range r.Children(relation.CompanyConcern, "c", relation.EmployeeConcern) {
-			out = append(out, m.(*relation.Employee).GetName())
+		children, err := txn.Do(t.Context(), r, concern.Scan("employee_by_company_id", "c", 0, false))
+		if err != nil {
+			t.Fatal(err)
 		}
-		return strings.Join(out, " ")
+		return strings.Join(children.GetKeys(), " ")
 	}
-	if got := names(); got != "dan eve" {
+	if got := names(); got != "d e" {
 		t.Error(got)
 	}
 	do := func(err error) {
@@ -460,8 +455,11 @@ func TestRunnerRelations(t *testing.T) {
 	do(err)
 	_, err = txn.Do(t.Context(), r, relation.EmployeeCreate(&relation.Employee{Id: "f", CompanyId: "c", Name: "fay"}))
 	do(err)
-	if got := names(); got != "eve fay" {
+	if got := names(); got != "e f" {
 		t.Error(got)
+	}
+	if _, err = txn.Do(t.Context(), r, relation.CompanyDelete("c")); txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("a company with employees was deleted: %v", err)
 	}
 	_, err = txn.Do(t.Context(), r, relation.CompanyCreate(&relation.Company{Id: "x", Name: "one"}))
 	if e := txn.AsError(err); e == nil || e.Code != errcode.AlreadyExists || e.Details[errdetail.Constraint] != "firm_name" {

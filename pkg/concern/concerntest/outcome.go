@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Concern is a test fixture: a Concern and the state in which a command runs. Its methods return
@@ -23,16 +22,10 @@ import (
 type Concern struct {
 	definition concern.Definition
 	instance   proto.Message
-	children   []child
 	configured []func(t testing.TB, set *concern.ConfigSet) *concern.ConfigSet
 	now        time.Time
 	caller     txn.Caller
 	impure     bool
-}
-
-type child struct {
-	concern, key string
-	message      proto.Message
 }
 
 // Of returns a fixture with no instances. References (concern.Reference) are not checked.
@@ -44,13 +37,6 @@ func Of(d concern.Definition) Concern {
 // Given returns a fixture in which instance exists.
 func (c Concern) Given(instance proto.Message) Concern {
 	c.instance = proto.Clone(instance)
-	return c
-}
-
-// WithChild returns a fixture in which the instance passed to Given has an additional child.
-// message contains the child's fields that the relation copies to the parent.
-func (c Concern) WithChild(concern, key string, message proto.Message) Concern {
-	c.children = append(slices.Clone(c.children), child{concern, key, message})
 	return c
 }
 
@@ -112,16 +98,6 @@ func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outco
 			t.Fatalf("%s: the %s passed to Given has a different key, %q", out.what, d.Name, key)
 		}
 		r.Put(c.instance)
-	}
-	if len(c.children) > 0 {
-		if c.instance == nil {
-			t.Fatalf("%s: WithChild requires a parent instance; call Given", out.what)
-		}
-		i := proto.CloneOf(r.rehearsal.Instance(d.Name, step.Key))
-		for _, k := range c.children {
-			i.Related = append(i.Related, &rkcyv1.RelatedInstance{Concern: k.concern, Key: k.key, Value: r.marshal(k.message)})
-		}
-		r.store(d.Name, step.Key, i)
 	}
 	var set *concern.ConfigSet
 	for _, configure := range c.configured {

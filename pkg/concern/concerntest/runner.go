@@ -84,6 +84,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	r := &Runner{t: t, now: cfg.Now, submitted: map[txn.ID]*submission{}}
 	var checked []concern.Definition
 	for _, d := range cfg.Concerns {
+		d = d.WithReferrers(cfg.Concerns)
 		r.concerns = append(r.concerns, d)
 		for _, u := range d.Unique {
 			r.concerns = append(r.concerns, u.Definition())

@@ -4,9 +4,6 @@ import (
 	"fmt"
 	"reflect"
 
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -30,19 +27,6 @@ func Optional[V any](h any) (v V, ok bool) {
 		panic(fmt.Sprintf("handler %v: method %s has a pointer receiver; pass a *%v", have, name, have))
 	}
 	return v, false
-}
-
-// Copy returns a new message that contains only the given fields of m. The copy is shallow, so
-// neither message may be modified afterwards.
-func Copy(m proto.Message, fields ...protowire.Number) proto.Message {
-	from := m.ProtoReflect()
-	to := from.New()
-	for _, n := range fields {
-		if fd := from.Descriptor().Fields().ByNumber(n); from.Has(fd) {
-			to.Set(fd, from.Get(fd))
-		}
-	}
-	return to.Interface()
 }
 
 // AsCaller returns a Tx that makes every call with the rights of the caller; see txn.TypedStep.AsCaller.

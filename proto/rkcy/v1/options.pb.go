@@ -841,14 +841,11 @@ type FieldOptions struct {
 	// the field. Create the table of that name in a migration; its topics are created along with the
 	// Concern's. A duplicate value fails with ALREADY_EXISTS and a "constraint" detail.
 	Unique bool `protobuf:"varint,4,opt,name=unique,proto3" json:"unique,omitempty"`
-	// Declares that this string field holds the key of a parent, and names the parent's Concern
-	// message, which must be in the same file. The parent's handlers can list its children, which are
-	// stored in a column of its table. A parent that does not exist records no children, so a
-	// transaction that creates a child must visit the parent first.
+	// Declares that this string field is empty or holds the key of a parent, and names the parent's
+	// Concern message, which must be in the same file. A transaction fails if it sets the field to a
+	// parent that does not exist, or deletes a parent that still has children. The children of each
+	// parent are listed in a secondary index called by_<field>, which needs a table like any other.
 	RefersTo string `protobuf:"bytes,5,opt,name=refers_to,json=refersTo,proto3" json:"refers_to,omitempty"`
-	// Lists the fields of this message, besides the key, that are copied to the parent so that its
-	// handlers can read them. Every change to one of them is sent to the parent. Requires refers_to.
-	Copy []string `protobuf:"bytes,6,rep,name=copy,proto3" json:"copy,omitempty"`
 	// Redacts the value in logs, traces, watch, the portal and other operator tools. Service callers
 	// still see it. A sensitive field cannot be the key or unique, because keys are shown everywhere.
 	// Protobuf's debug_redact option has the same effect.
@@ -927,13 +924,6 @@ func (x *FieldOptions) GetRefersTo() string {
 		return x.RefersTo
 	}
 	return ""
-}
-
-func (x *FieldOptions) GetCopy() []string {
-	if x != nil {
-		return x.Copy
-	}
-	return nil
 }
 
 func (x *FieldOptions) GetSensitive() bool {
@@ -1453,14 +1443,13 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\x12nulls_not_distinct\x18\x04 \x01(\bR\x10nullsNotDistinct\"=\n" +
 	"\tReference\x12\x16\n" +
 	"\x06column\x18\x01 \x03(\tR\x06column\x12\x18\n" +
-	"\aconcern\x18\x02 \x01(\tR\aconcern\"\x82\x02\n" +
+	"\aconcern\x18\x02 \x01(\tR\aconcern\"\xee\x01\n" +
 	"\fFieldOptions\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\bR\x03key\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\bR\x05index\x12\x1c\n" +
 	"\ttransient\x18\x03 \x01(\bR\ttransient\x12\x16\n" +
 	"\x06unique\x18\x04 \x01(\bR\x06unique\x12\x1b\n" +
-	"\trefers_to\x18\x05 \x01(\tR\brefersTo\x12\x12\n" +
-	"\x04copy\x18\x06 \x03(\tR\x04copy\x12\x1c\n" +
+	"\trefers_to\x18\x05 \x01(\tR\brefersTo\x12\x1c\n" +
 	"\tsensitive\x18\a \x01(\bR\tsensitive\x12\x1c\n" +
 	"\tnormalize\x18\b \x01(\bR\tnormalize\x12'\n" +
 	"\x06column\x18\t \x03(\v2\x0f.rkcy.v1.ColumnR\x06column\"E\n" +

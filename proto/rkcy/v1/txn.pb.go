@@ -281,8 +281,6 @@ const (
 	Disposition_DISPOSITION_UNFINISHED Disposition = 4
 	// A saga failed, and some of its effects remain.
 	Disposition_DISPOSITION_PARTIALLY_UNDONE Disposition = 5
-	// An update about a child could not be applied to its parent.
-	Disposition_DISPOSITION_PARENT_NOT_UPDATED Disposition = 6
 	// A request or a source record that may be a duplicate of one that took effect.
 	Disposition_DISPOSITION_UNCERTAIN Disposition = 7
 	// Messages from another partition were acknowledged by the brokers but are not in the log.
@@ -298,20 +296,18 @@ var (
 		3: "DISPOSITION_UNDOING",
 		4: "DISPOSITION_UNFINISHED",
 		5: "DISPOSITION_PARTIALLY_UNDONE",
-		6: "DISPOSITION_PARENT_NOT_UPDATED",
 		7: "DISPOSITION_UNCERTAIN",
 		8: "DISPOSITION_LOST",
 	}
 	Disposition_value = map[string]int32{
-		"DISPOSITION_UNSPECIFIED":        0,
-		"DISPOSITION_UNREADABLE":         1,
-		"DISPOSITION_ABORTED":            2,
-		"DISPOSITION_UNDOING":            3,
-		"DISPOSITION_UNFINISHED":         4,
-		"DISPOSITION_PARTIALLY_UNDONE":   5,
-		"DISPOSITION_PARENT_NOT_UPDATED": 6,
-		"DISPOSITION_UNCERTAIN":          7,
-		"DISPOSITION_LOST":               8,
+		"DISPOSITION_UNSPECIFIED":      0,
+		"DISPOSITION_UNREADABLE":       1,
+		"DISPOSITION_ABORTED":          2,
+		"DISPOSITION_UNDOING":          3,
+		"DISPOSITION_UNFINISHED":       4,
+		"DISPOSITION_PARTIALLY_UNDONE": 5,
+		"DISPOSITION_UNCERTAIN":        7,
+		"DISPOSITION_LOST":             8,
 	}
 )
 
@@ -1419,7 +1415,7 @@ func (x *Participant) GetPartition() int32 {
 
 // Visit carries a transaction to the partition of its next instance.
 //
-// The fields target, steps, constraints, participants, related, hints, reloaded and mismatches describe
+// The fields target, steps, constraints, participants, hints, reloaded and mismatches describe
 // one atomic unit of work: an isolated transaction, or the current step of a saga.
 type Visit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1442,8 +1438,6 @@ type Visit struct {
 	// Number of failed tries of this visit: rejections of a compensation, failed replays of a saga, or
 	// retries of accepted work (see Transaction.accepted). It determines the delay before the next try.
 	Tries uint32 `protobuf:"varint,8,opt,name=tries,proto3" json:"tries,omitempty"`
-	// Updates about changed children, to be sent to their parents when the transaction commits.
-	Related []*Related `protobuf:"bytes,9,rep,name=related,proto3" json:"related,omitempty"`
 	// The highest read epoch that the sender had seen; see EpochReport.
 	ReadEpoch uint64 `protobuf:"varint,10,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	// The instance to visit, as a step without a payload. If unset, it is the first of txn.hints. It is
@@ -1546,13 +1540,6 @@ func (x *Visit) GetTries() uint32 {
 		return x.Tries
 	}
 	return 0
-}
-
-func (x *Visit) GetRelated() []*Related {
-	if x != nil {
-		return x.Related
-	}
-	return nil
 }
 
 func (x *Visit) GetReadEpoch() uint64 {
@@ -1950,159 +1937,6 @@ func (x *Outcome) GetResponse() *Response {
 	return nil
 }
 
-// Related notifies a parent's partition of a change to a child that refers to the parent.
-type Related struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The parent's key.
-	Parent string           `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	Child  *RelatedInstance `protobuf:"bytes,2,opt,name=child,proto3" json:"child,omitempty"`
-	// The child no longer refers to the parent.
-	Removed bool `protobuf:"varint,3,opt,name=removed,proto3" json:"removed,omitempty"`
-	// The parent's Concern.
-	Concern string `protobuf:"bytes,4,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Used in state records only: the update has been applied to the parent in memory, but the parent
-	// has not been written since.
-	Known bool `protobuf:"varint,5,opt,name=known,proto3" json:"known,omitempty"`
-	// The read epoch in which the child changed. It is set when the update is sent.
-	ReadEpoch     uint64 `protobuf:"varint,6,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Related) Reset() {
-	*x = Related{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Related) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Related) ProtoMessage() {}
-
-func (x *Related) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Related.ProtoReflect.Descriptor instead.
-func (*Related) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *Related) GetParent() string {
-	if x != nil {
-		return x.Parent
-	}
-	return ""
-}
-
-func (x *Related) GetChild() *RelatedInstance {
-	if x != nil {
-		return x.Child
-	}
-	return nil
-}
-
-func (x *Related) GetRemoved() bool {
-	if x != nil {
-		return x.Removed
-	}
-	return false
-}
-
-func (x *Related) GetConcern() string {
-	if x != nil {
-		return x.Concern
-	}
-	return ""
-}
-
-func (x *Related) GetKnown() bool {
-	if x != nil {
-		return x.Known
-	}
-	return false
-}
-
-func (x *Related) GetReadEpoch() uint64 {
-	if x != nil {
-		return x.ReadEpoch
-	}
-	return 0
-}
-
-// RelatedInstance is a parent's copy of a child.
-type RelatedInstance struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// The child's message, serialized, with only the copied fields set.
-	Value         []byte `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RelatedInstance) Reset() {
-	*x = RelatedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RelatedInstance) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RelatedInstance) ProtoMessage() {}
-
-func (x *RelatedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RelatedInstance.ProtoReflect.Descriptor instead.
-func (*RelatedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *RelatedInstance) GetConcern() string {
-	if x != nil {
-		return x.Concern
-	}
-	return ""
-}
-
-func (x *RelatedInstance) GetKey() string {
-	if x != nil {
-		return x.Key
-	}
-	return ""
-}
-
-func (x *RelatedInstance) GetValue() []byte {
-	if x != nil {
-		return x.Value
-	}
-	return nil
-}
-
 // Marker commits or aborts one attempt of a transaction at a participant, releasing its locks.
 type Marker struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -2117,7 +1951,7 @@ type Marker struct {
 
 func (x *Marker) Reset() {
 	*x = Marker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2129,7 +1963,7 @@ func (x *Marker) String() string {
 func (*Marker) ProtoMessage() {}
 
 func (x *Marker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2142,7 +1976,7 @@ func (x *Marker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Marker.ProtoReflect.Descriptor instead.
 func (*Marker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Marker) GetTxnId() []byte {
@@ -2183,7 +2017,6 @@ type ProcessRecord struct {
 	//	*ProcessRecord_Outcome
 	//	*ProcessRecord_Cancel
 	//	*ProcessRecord_Retry
-	//	*ProcessRecord_Related
 	//	*ProcessRecord_PositionRequest
 	//	*ProcessRecord_Barrier
 	//	*ProcessRecord_End
@@ -2194,7 +2027,7 @@ type ProcessRecord struct {
 
 func (x *ProcessRecord) Reset() {
 	*x = ProcessRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2039,7 @@ func (x *ProcessRecord) String() string {
 func (*ProcessRecord) ProtoMessage() {}
 
 func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2052,7 @@ func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessRecord.ProtoReflect.Descriptor instead.
 func (*ProcessRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ProcessRecord) GetKind() isProcessRecord_Kind {
@@ -2269,15 +2102,6 @@ func (x *ProcessRecord) GetRetry() *Retry {
 	if x != nil {
 		if x, ok := x.Kind.(*ProcessRecord_Retry); ok {
 			return x.Retry
-		}
-	}
-	return nil
-}
-
-func (x *ProcessRecord) GetRelated() *Related {
-	if x != nil {
-		if x, ok := x.Kind.(*ProcessRecord_Related); ok {
-			return x.Related
 		}
 	}
 	return nil
@@ -2334,10 +2158,6 @@ type ProcessRecord_Retry struct {
 	Retry *Retry `protobuf:"bytes,5,opt,name=retry,proto3,oneof"`
 }
 
-type ProcessRecord_Related struct {
-	Related *Related `protobuf:"bytes,6,opt,name=related,proto3,oneof"`
-}
-
 type ProcessRecord_PositionRequest struct {
 	PositionRequest *PositionRequest `protobuf:"bytes,7,opt,name=position_request,json=positionRequest,proto3,oneof"`
 }
@@ -2360,8 +2180,6 @@ func (*ProcessRecord_Cancel) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_Retry) isProcessRecord_Kind() {}
 
-func (*ProcessRecord_Related) isProcessRecord_Kind() {}
-
 func (*ProcessRecord_PositionRequest) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_Barrier) isProcessRecord_Kind() {}
@@ -2379,7 +2197,7 @@ type End struct {
 
 func (x *End) Reset() {
 	*x = End{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2209,7 @@ func (x *End) String() string {
 func (*End) ProtoMessage() {}
 
 func (x *End) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2222,7 @@ func (x *End) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use End.ProtoReflect.Descriptor instead.
 func (*End) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *End) GetTxnId() []byte {
@@ -2431,7 +2249,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2261,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2274,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2491,7 +2309,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2321,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2334,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -2539,7 +2357,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2369,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2382,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2590,7 +2408,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2602,7 +2420,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2615,7 +2433,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2664,7 +2482,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2494,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2507,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -2731,7 +2549,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +2561,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +2574,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -2823,7 +2641,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +2653,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +2666,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -2900,7 +2718,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2912,7 +2730,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2925,7 +2743,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -2990,7 +2808,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3002,7 +2820,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3015,7 +2833,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -3041,7 +2859,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +2871,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +2884,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -3149,7 +2967,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +2979,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +2992,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -3205,7 +3023,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3217,7 +3035,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3230,7 +3048,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -3254,8 +3072,6 @@ type Instance struct {
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
 	// Starts at 1 and increases with every committed change; 0 if the instance does not exist.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// The children that refer to the instance, sorted by Concern and key.
-	Related []*RelatedInstance `protobuf:"bytes,3,rep,name=related,proto3" json:"related,omitempty"`
 	// Distinguishes the instance from earlier ones with the same key. Set only if the platform has
 	// created the instance, and other programs own some of its columns.
 	Incarnation uint64 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
@@ -3268,7 +3084,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3280,7 +3096,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3293,7 +3109,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -3308,13 +3124,6 @@ func (x *Instance) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
-}
-
-func (x *Instance) GetRelated() []*RelatedInstance {
-	if x != nil {
-		return x.Related
-	}
-	return nil
 }
 
 func (x *Instance) GetIncarnation() uint64 {
@@ -3358,7 +3167,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3179,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3192,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -3483,7 +3292,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3495,7 +3304,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3508,7 +3317,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Event) GetType() string {
@@ -3563,7 +3372,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3575,7 +3384,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3588,7 +3397,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3669,7 +3478,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3490,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3503,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -3744,7 +3553,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3756,7 +3565,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3769,7 +3578,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -3857,7 +3666,7 @@ type IdempotencyBlock struct {
 
 func (x *IdempotencyBlock) Reset() {
 	*x = IdempotencyBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3869,7 +3678,7 @@ func (x *IdempotencyBlock) String() string {
 func (*IdempotencyBlock) ProtoMessage() {}
 
 func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3882,7 +3691,7 @@ func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBlock.ProtoReflect.Descriptor instead.
 func (*IdempotencyBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *IdempotencyBlock) GetDigests() []byte {
@@ -3946,7 +3755,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +3767,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +3780,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -4013,7 +3822,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4025,7 +3834,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4038,7 +3847,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -4064,7 +3873,6 @@ type StateRecord struct {
 	//	*StateRecord_SuspendedVisit
 	//	*StateRecord_IdempotencyRecord
 	//	*StateRecord_Cancel
-	//	*StateRecord_Related
 	//	*StateRecord_Received
 	//	*StateRecord_Snapshot
 	//	*StateRecord_Deferred
@@ -4077,7 +3885,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4089,7 +3897,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4102,7 +3910,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4143,15 +3951,6 @@ func (x *StateRecord) GetCancel() *Cancel {
 	if x != nil {
 		if x, ok := x.Kind.(*StateRecord_Cancel); ok {
 			return x.Cancel
-		}
-	}
-	return nil
-}
-
-func (x *StateRecord) GetRelated() *Related {
-	if x != nil {
-		if x, ok := x.Kind.(*StateRecord_Related); ok {
-			return x.Related
 		}
 	}
 	return nil
@@ -4222,11 +4021,6 @@ type StateRecord_Cancel struct {
 	Cancel *Cancel `protobuf:"bytes,4,opt,name=cancel,proto3,oneof"`
 }
 
-type StateRecord_Related struct {
-	// An update about a child that has not been written with its parent yet. See Related.known.
-	Related *Related `protobuf:"bytes,5,opt,name=related,proto3,oneof"`
-}
-
 type StateRecord_Received struct {
 	Received *Received `protobuf:"bytes,6,opt,name=received,proto3,oneof"`
 }
@@ -4255,8 +4049,6 @@ func (*StateRecord_SuspendedVisit) isStateRecord_Kind() {}
 func (*StateRecord_IdempotencyRecord) isStateRecord_Kind() {}
 
 func (*StateRecord_Cancel) isStateRecord_Kind() {}
-
-func (*StateRecord_Related) isStateRecord_Kind() {}
 
 func (*StateRecord_Received) isStateRecord_Kind() {}
 
@@ -4308,7 +4100,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4112,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4125,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4445,7 +4237,7 @@ type Suspect struct {
 
 func (x *Suspect) Reset() {
 	*x = Suspect{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4457,7 +4249,7 @@ func (x *Suspect) String() string {
 func (*Suspect) ProtoMessage() {}
 
 func (x *Suspect) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4470,7 +4262,7 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
 func (*Suspect) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Suspect) GetTxnId() []byte {
@@ -4524,7 +4316,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4328,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4341,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4641,7 +4433,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4653,7 +4445,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4666,7 +4458,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -4844,7 +4636,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4856,7 +4648,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4869,7 +4661,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -4929,7 +4721,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4941,7 +4733,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4954,7 +4746,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5089,7 +4881,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5101,7 +4893,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5114,7 +4906,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5172,7 +4964,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5184,7 +4976,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5197,7 +4989,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5218,10 +5010,9 @@ func (x *UpdatePayload) GetPaths() []string {
 type RepairPayload struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The state to write; version 0 deletes the instance. The new version is greater than both
-	// after.version and the instance's current version. The child copies in after.related are used only
-	// if the instance does not currently exist.
+	// after.version and the instance's current version.
 	After *Instance `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
-	// The state that unique indexes, parents and change handlers have last seen. Unset if it equals
+	// The state that indexes and change handlers have last seen. Unset if it equals
 	// after.
 	Before        *Instance `protobuf:"bytes,2,opt,name=before,proto3" json:"before,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5230,7 +5021,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5242,7 +5033,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5255,7 +5046,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5281,7 +5072,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5293,7 +5084,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5306,7 +5097,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5410,7 +5201,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"ownVersion\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xa6\x04\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xfa\x03\n" +
 	"\x05Visit\x12&\n" +
 	"\x03txn\x18\x01 \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
@@ -5419,8 +5210,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\fparticipants\x18\x05 \x03(\v2\x14.rkcy.v1.ParticipantR\fparticipants\x12+\n" +
 	"\x11check_idempotency\x18\x06 \x01(\bR\x10checkIdempotency\x12!\n" +
 	"\x04saga\x18\a \x01(\v2\r.rkcy.v1.SagaR\x04saga\x12\x14\n" +
-	"\x05tries\x18\b \x01(\rR\x05tries\x12*\n" +
-	"\arelated\x18\t \x03(\v2\x10.rkcy.v1.RelatedR\arelated\x12\x1d\n" +
+	"\x05tries\x18\b \x01(\rR\x05tries\x12\x1d\n" +
 	"\n" +
 	"read_epoch\x18\n" +
 	" \x01(\x04R\treadEpoch\x12%\n" +
@@ -5457,32 +5247,19 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0fabandon_attempt\x18\x02 \x01(\rR\x0eabandonAttempt\"J\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
-	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\"\xba\x01\n" +
-	"\aRelated\x12\x16\n" +
-	"\x06parent\x18\x01 \x01(\tR\x06parent\x12.\n" +
-	"\x05child\x18\x02 \x01(\v2\x18.rkcy.v1.RelatedInstanceR\x05child\x12\x18\n" +
-	"\aremoved\x18\x03 \x01(\bR\aremoved\x12\x18\n" +
-	"\aconcern\x18\x04 \x01(\tR\aconcern\x12\x14\n" +
-	"\x05known\x18\x05 \x01(\bR\x05known\x12\x1d\n" +
-	"\n" +
-	"read_epoch\x18\x06 \x01(\x04R\treadEpoch\"S\n" +
-	"\x0fRelatedInstance\x12\x18\n" +
-	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"p\n" +
+	"\bresponse\x18\x02 \x01(\v2\x11.rkcy.v1.ResponseR\bresponse\"p\n" +
 	"\x06Marker\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06commit\x18\x03 \x01(\bR\x06commit\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\xb0\x03\n" +
+	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\x82\x03\n" +
 	"\rProcessRecord\x12&\n" +
 	"\x05visit\x18\x01 \x01(\v2\x0e.rkcy.v1.VisitH\x00R\x05visit\x12)\n" +
 	"\x06marker\x18\x02 \x01(\v2\x0f.rkcy.v1.MarkerH\x00R\x06marker\x12,\n" +
 	"\aoutcome\x18\x03 \x01(\v2\x10.rkcy.v1.OutcomeH\x00R\aoutcome\x12)\n" +
 	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12&\n" +
-	"\x05retry\x18\x05 \x01(\v2\x0e.rkcy.v1.RetryH\x00R\x05retry\x12,\n" +
-	"\arelated\x18\x06 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12E\n" +
+	"\x05retry\x18\x05 \x01(\v2\x0e.rkcy.v1.RetryH\x00R\x05retry\x12E\n" +
 	"\x10position_request\x18\a \x01(\v2\x18.rkcy.v1.PositionRequestH\x00R\x0fpositionRequest\x12,\n" +
 	"\abarrier\x18\b \x01(\v2\x10.rkcy.v1.BarrierH\x00R\abarrier\x12 \n" +
 	"\x03end\x18\t \x01(\v2\f.rkcy.v1.EndH\x00R\x03endB\x06\n" +
@@ -5543,11 +5320,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"RequestSet\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x14\n" +
-	"\x05floor\x18\x02 \x01(\x04R\x05floor\"\xb9\x01\n" +
+	"\x05floor\x18\x02 \x01(\x04R\x05floor\"\x85\x01\n" +
 	"\bInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\x122\n" +
-	"\arelated\x18\x03 \x03(\v2\x18.rkcy.v1.RelatedInstanceR\arelated\x12 \n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\x12'\n" +
 	"\x0fdeleted_version\x18\x05 \x01(\x04R\x0edeletedVersion\"\x92\x03\n" +
 	"\x04Lock\x12\x15\n" +
@@ -5608,13 +5384,12 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bfiltered\x18\x04 \x01(\bR\bfiltered\"R\n" +
 	"\fWaitingRetry\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xbb\x04\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\x8d\x04\n" +
 	"\vStateRecord\x12#\n" +
 	"\x04lock\x18\x01 \x01(\v2\r.rkcy.v1.LockH\x00R\x04lock\x12B\n" +
 	"\x0fsuspended_visit\x18\x02 \x01(\v2\x17.rkcy.v1.SuspendedVisitH\x00R\x0esuspendedVisit\x12K\n" +
 	"\x12idempotency_record\x18\x03 \x01(\v2\x1a.rkcy.v1.IdempotencyRecordH\x00R\x11idempotencyRecord\x12)\n" +
-	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12,\n" +
-	"\arelated\x18\x05 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12/\n" +
+	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12/\n" +
 	"\breceived\x18\x06 \x01(\v2\x11.rkcy.v1.ReceivedH\x00R\breceived\x12/\n" +
 	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x12/\n" +
 	"\bdeferred\x18\x0e \x01(\v2\x11.rkcy.v1.DeferredH\x00R\bdeferred\x125\n" +
@@ -5741,15 +5516,14 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Origin\x12\x16\n" +
 	"\x12ORIGIN_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eORIGIN_CREATED\x10\x01\x12\x13\n" +
-	"\x0fORIGIN_REPLACED\x10\x02*\x8b\x02\n" +
+	"\x0fORIGIN_REPLACED\x10\x02*\xe7\x01\n" +
 	"\vDisposition\x12\x1b\n" +
 	"\x17DISPOSITION_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16DISPOSITION_UNREADABLE\x10\x01\x12\x17\n" +
 	"\x13DISPOSITION_ABORTED\x10\x02\x12\x17\n" +
 	"\x13DISPOSITION_UNDOING\x10\x03\x12\x1a\n" +
 	"\x16DISPOSITION_UNFINISHED\x10\x04\x12 \n" +
-	"\x1cDISPOSITION_PARTIALLY_UNDONE\x10\x05\x12\"\n" +
-	"\x1eDISPOSITION_PARENT_NOT_UPDATED\x10\x06\x12\x19\n" +
+	"\x1cDISPOSITION_PARTIALLY_UNDONE\x10\x05\x12\x19\n" +
 	"\x15DISPOSITION_UNCERTAIN\x10\a\x12\x14\n" +
 	"\x10DISPOSITION_LOST\x10\bB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
@@ -5766,7 +5540,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -5791,49 +5565,47 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Cancel)(nil),             // 20: rkcy.v1.Cancel
 	(*Retry)(nil),              // 21: rkcy.v1.Retry
 	(*Outcome)(nil),            // 22: rkcy.v1.Outcome
-	(*Related)(nil),            // 23: rkcy.v1.Related
-	(*RelatedInstance)(nil),    // 24: rkcy.v1.RelatedInstance
-	(*Marker)(nil),             // 25: rkcy.v1.Marker
-	(*ProcessRecord)(nil),      // 26: rkcy.v1.ProcessRecord
-	(*End)(nil),                // 27: rkcy.v1.End
-	(*PositionRequest)(nil),    // 28: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 29: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 30: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 31: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 32: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 33: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 34: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 35: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 36: rkcy.v1.Snapshot
-	(*Received)(nil),           // 37: rkcy.v1.Received
-	(*MessageStream)(nil),      // 38: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 39: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 40: rkcy.v1.Instance
-	(*Lock)(nil),               // 41: rkcy.v1.Lock
-	(*Event)(nil),              // 42: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 43: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 44: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 45: rkcy.v1.IdempotencyRecord
-	(*IdempotencyBlock)(nil),   // 46: rkcy.v1.IdempotencyBlock
-	(*IdempotencyBounds)(nil),  // 47: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 48: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 49: rkcy.v1.StateRecord
-	(*Checkpoint)(nil),         // 50: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 51: rkcy.v1.Suspect
-	(*Deferred)(nil),           // 52: rkcy.v1.Deferred
-	(*Response)(nil),           // 53: rkcy.v1.Response
-	(*CachedInstance)(nil),     // 54: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 55: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 56: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 57: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 58: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 59: rkcy.v1.Empty
-	nil,                        // 60: rkcy.v1.Error.DetailsEntry
-	nil,                        // 61: rkcy.v1.Transaction.HeadersEntry
+	(*Marker)(nil),             // 23: rkcy.v1.Marker
+	(*ProcessRecord)(nil),      // 24: rkcy.v1.ProcessRecord
+	(*End)(nil),                // 25: rkcy.v1.End
+	(*PositionRequest)(nil),    // 26: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 27: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 28: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 29: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 30: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 31: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 32: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 33: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 34: rkcy.v1.Snapshot
+	(*Received)(nil),           // 35: rkcy.v1.Received
+	(*MessageStream)(nil),      // 36: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 37: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 38: rkcy.v1.Instance
+	(*Lock)(nil),               // 39: rkcy.v1.Lock
+	(*Event)(nil),              // 40: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 41: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 42: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 43: rkcy.v1.IdempotencyRecord
+	(*IdempotencyBlock)(nil),   // 44: rkcy.v1.IdempotencyBlock
+	(*IdempotencyBounds)(nil),  // 45: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 46: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 47: rkcy.v1.StateRecord
+	(*Checkpoint)(nil),         // 48: rkcy.v1.Checkpoint
+	(*Suspect)(nil),            // 49: rkcy.v1.Suspect
+	(*Deferred)(nil),           // 50: rkcy.v1.Deferred
+	(*Response)(nil),           // 51: rkcy.v1.Response
+	(*CachedInstance)(nil),     // 52: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 53: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 54: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 55: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 56: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 57: rkcy.v1.Empty
+	nil,                        // 58: rkcy.v1.Error.DetailsEntry
+	nil,                        // 59: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	60, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	58, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	15, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
@@ -5845,7 +5617,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
 	6,  // 12: rkcy.v1.Transaction.hints:type_name -> rkcy.v1.Step
-	61, // 13: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	59, // 13: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 14: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	16, // 15: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
 	14, // 16: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
@@ -5854,78 +5626,73 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	6,  // 19: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
 	16, // 20: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
 	18, // 21: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	23, // 22: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	6,  // 23: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	6,  // 24: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	6,  // 25: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	6,  // 26: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	5,  // 27: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	19, // 28: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,  // 29: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	16, // 30: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	25, // 31: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	53, // 32: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	24, // 33: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
-	17, // 34: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	25, // 35: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	22, // 36: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	20, // 37: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	21, // 38: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	23, // 39: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
-	28, // 40: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	29, // 41: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	27, // 42: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	11, // 43: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	31, // 44: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	32, // 45: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	34, // 46: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	35, // 47: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	35, // 48: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	35, // 49: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	35, // 50: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	32, // 51: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	38, // 52: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	39, // 53: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	24, // 54: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
-	2,  // 55: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	40, // 56: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	42, // 57: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 58: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	17, // 59: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 60: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	44, // 61: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	53, // 62: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	53, // 63: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	48, // 64: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	47, // 65: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 66: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	41, // 67: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	43, // 68: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	45, // 69: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	20, // 70: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	23, // 71: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
-	37, // 72: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	36, // 73: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	52, // 74: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	50, // 75: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	47, // 76: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	51, // 77: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
-	5,  // 78: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	16, // 79: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	54, // 80: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	25, // 81: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	4,  // 82: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 83: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	56, // 84: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 85: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	14, // 86: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	40, // 87: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	40, // 88: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	89, // [89:89] is the sub-list for method output_type
-	89, // [89:89] is the sub-list for method input_type
-	89, // [89:89] is the sub-list for extension type_name
-	89, // [89:89] is the sub-list for extension extendee
-	0,  // [0:89] is the sub-list for field type_name
+	6,  // 22: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	6,  // 23: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	6,  // 24: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	6,  // 25: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	5,  // 26: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	19, // 27: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,  // 28: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	16, // 29: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	23, // 30: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	51, // 31: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	17, // 32: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	23, // 33: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	22, // 34: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	20, // 35: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	21, // 36: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	26, // 37: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	27, // 38: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	25, // 39: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	11, // 40: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	29, // 41: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	30, // 42: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	32, // 43: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	33, // 44: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	33, // 45: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	33, // 46: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	33, // 47: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	30, // 48: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	36, // 49: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	37, // 50: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,  // 51: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	38, // 52: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	40, // 53: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 54: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	17, // 55: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 56: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	42, // 57: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	51, // 58: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	51, // 59: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	46, // 60: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	45, // 61: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 62: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	39, // 63: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	41, // 64: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	43, // 65: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	20, // 66: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	35, // 67: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	34, // 68: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	50, // 69: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	48, // 70: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	45, // 71: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	49, // 72: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 73: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	16, // 74: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	52, // 75: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	23, // 76: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	4,  // 77: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 78: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	54, // 79: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 80: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	14, // 81: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	38, // 82: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	38, // 83: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	84, // [84:84] is the sub-list for method output_type
+	84, // [84:84] is the sub-list for method input_type
+	84, // [84:84] is the sub-list for extension type_name
+	84, // [84:84] is the sub-list for extension extendee
+	0,  // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -5933,29 +5700,27 @@ func file_rkcy_v1_txn_proto_init() {
 	if File_rkcy_v1_txn_proto != nil {
 		return
 	}
-	file_rkcy_v1_txn_proto_msgTypes[21].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[19].OneofWrappers = []any{
 		(*ProcessRecord_Visit)(nil),
 		(*ProcessRecord_Marker)(nil),
 		(*ProcessRecord_Outcome)(nil),
 		(*ProcessRecord_Cancel)(nil),
 		(*ProcessRecord_Retry)(nil),
-		(*ProcessRecord_Related)(nil),
 		(*ProcessRecord_PositionRequest)(nil),
 		(*ProcessRecord_Barrier)(nil),
 		(*ProcessRecord_End)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[32].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[30].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[36].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[44].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[34].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[42].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
 		(*StateRecord_Cancel)(nil),
-		(*StateRecord_Related)(nil),
 		(*StateRecord_Received)(nil),
 		(*StateRecord_Snapshot)(nil),
 		(*StateRecord_Deferred)(nil),
@@ -5968,7 +5733,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   57,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

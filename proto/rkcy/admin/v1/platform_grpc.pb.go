@@ -137,7 +137,6 @@ type PlatformServiceClient interface {
 	// - aborted: the transaction had no effect. It can be redriven as a new transaction.
 	// - unreadable: the record could not be decoded. It can be resent unchanged.
 	// - undoing, unfinished, partially_undone: part of a saga that had effects.
-	// - parent_not_updated: an update about a child could not be applied to its parent.
 	// - uncertain: a request or source record that may already have taken effect.
 	// - lost: the brokers lost messages between two partitions.
 	//
@@ -629,7 +628,6 @@ type PlatformServiceServer interface {
 	// - aborted: the transaction had no effect. It can be redriven as a new transaction.
 	// - unreadable: the record could not be decoded. It can be resent unchanged.
 	// - undoing, unfinished, partially_undone: part of a saga that had effects.
-	// - parent_not_updated: an update about a child could not be applied to its parent.
 	// - uncertain: a request or source record that may already have taken effect.
 	// - lost: the brokers lost messages between two partitions.
 	//

@@ -346,7 +346,7 @@ type TunnelReadResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Index into TunnelReadRequest.keys.
 	Index uint32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	// The instance, without its children. Version 0 means that it does not exist.
+	// The instance. Version 0 means that it does not exist.
 	Instance      *v1.Instance `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	Error         *v1.Error    `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -685,13 +685,13 @@ const file_rpg_v1_edge_proto_rawDesc = "" +
 	"\x12AcceptOfferRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"$\n" +
 	"\x12CancelOfferRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id2\x83\x15\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id2\xfa\x14\n" +
 	"\n" +
 	"RpgService\x12\x8e\x02\n" +
-	"\fCreatePlayer\x12\x1b.rpg.v1.CreatePlayerRequest\x1a\x0e.rpg.v1.Player\"\xd0\x01І\x19\x01\xf2\x86\x19\x8f\x01\"3{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true}*V{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true, \"limits_id\": \"\", \"owner\": \"alice\"}0\x01\x82\xd3\xe4\x93\x022:\x06playerZ\x1b:\x06player\"\x11/v1/player/create\"\v/v1/players\x12\x99\x02\n" +
+	"\fCreatePlayer\x12\x1b.rpg.v1.CreatePlayerRequest\x1a\x0e.rpg.v1.Player\"\xd0\x01І\x19\x01\xf2\x86\x19\x8f\x01\"3{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true}*V{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true, \"limits_id\": \"\", \"owner\": \"alice\"}0\x01\x82\xd3\xe4\x93\x022:\x06playerZ\x1b:\x06player\"\x11/v1/player/create\"\v/v1/players\x12\x90\x02\n" +
 	"\n" +
-	"ReadPlayer\x12\x19.rpg.v1.ReadPlayerRequest\x1a\x12.rpg.v1.PlayerView\"\xdb\x01چ\x19\vPlayer.Show\xf2\x86\x19\x97\x01*\x92\x01{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true, \"limits_id\": \"\", \"owner\": \"alice\", \"characters\": [{\"id\": \"c1\", \"fullname\": \"Brock the Bold\"}]}0\x01\x82\xd3\xe4\x93\x02*Z\x16\x12\x14/v1/player/read/{id}\x12\x10/v1/players/{id}\x12\x9e\x01\n" +
-	"\fUpdatePlayer\x12\x1b.rpg.v1.UpdatePlayerRequest\x1a\x0e.rpg.v1.Player\"aІ\x19\x03\xf2\x86\x19\x15\"\x11{\"active\": false}0\x01\x82\xd3\xe4\x93\x02>:\x06playerZ\x1b:\x06player\"\x11/v1/player/update2\x17/v1/players/{player.id}\x12y\n" +
+	"ReadPlayer\x12\x19.rpg.v1.ReadPlayerRequest\x1a\x12.rpg.v1.PlayerView\"\xd2\x01ʆ\x19\x02\x10\x01\xf2\x86\x19\x97\x01*\x92\x01{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true, \"limits_id\": \"\", \"owner\": \"alice\", \"characters\": [{\"id\": \"c1\", \"fullname\": \"Brock the Bold\"}]}0\x01\x82\xd3\xe4\x93\x02*Z\x16\x12\x14/v1/player/read/{id}\x12\x10/v1/players/{id}\x12\x9e\x01\n" +
+	"\fUpdatePlayer\x12\x1b.rpg.v1.UpdatePlayerRequest\x1a\x0e.rpg.v1.Player\"aʆ\x19\x00\xf2\x86\x19\x15\"\x11{\"active\": false}0\x01\x82\xd3\xe4\x93\x02>:\x06playerZ\x1b:\x06player\"\x11/v1/player/update2\x17/v1/players/{player.id}\x12y\n" +
 	"\fDeletePlayer\x12\x1b.rpg.v1.DeletePlayerRequest\x1a\x0e.rpg.v1.Player\"<І\x19\x04\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02,Z\x18\"\x16/v1/player/delete/{id}*\x10/v1/players/{id}\x12\xf2\x01\n" +
 	"\x0fCreateCharacter\x12\x1e.rpg.v1.CreateCharacterRequest\x1a\x11.rpg.v1.Character\"\xab\x01ʆ\x19\x00\xf2\x86\x19_\"[{\"id\": \"c1\", \"player_id\": \"p1\", \"fullname\": \"Brock the Bold\", \"currency\": {\"gold\": \"1000\"}}0\x01\x82\xd3\xe4\x93\x02>:\tcharacterZ!:\tcharacter\"\x14/v1/character/create\"\x0e/v1/characters\x12\x82\x01\n" +
 	"\rReadCharacter\x12\x1c.rpg.v1.ReadCharacterRequest\x1a\x11.rpg.v1.Character\"@І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x020Z\x19\x12\x17/v1/character/read/{id}\x12\x13/v1/characters/{id}\x12\xc3\x01\n" +

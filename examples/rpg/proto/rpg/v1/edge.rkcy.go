@@ -9,8 +9,22 @@ import (
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	grpc "google.golang.org/grpc"
-	emptypb "google.golang.org/protobuf/types/known/emptypb"
 )
+
+// RpgServiceReadPlayer returns a step that calls the function ReadPlayer.
+//
+// Returns a player with its characters.
+func RpgServiceReadPlayer(in *ReadPlayerRequest) txn.TypedStep[*PlayerView] {
+	return txn.Invoke[*PlayerView](txn.Function{Name: "rpg.v1.RpgService.ReadPlayer", ReadOnly: true}, in)
+}
+
+// RpgServiceUpdatePlayer returns a step that calls the function UpdatePlayer.
+//
+// Changes the fields of a player that update_mask names. A JSON request without a mask changes
+// the fields that it contains. A player with characters keeps its owner.
+func RpgServiceUpdatePlayer(in *UpdatePlayerRequest) txn.TypedStep[*Player] {
+	return txn.Invoke[*Player](txn.Function{Name: "rpg.v1.RpgService.UpdatePlayer"}, in)
+}
 
 // RpgServiceCreateCharacter returns a step that calls the function CreateCharacter.
 //
@@ -60,6 +74,11 @@ func RpgServiceAcceptOffer(in *AcceptOfferRequest) txn.TypedStep[*Character] {
 // RpgServiceHandler implements RpgService. Its methods are called concurrently. A method that takes
 // a txn.Tx or a txn.Saga runs in a processor and must be deterministic. Any other method runs in an edge.
 type RpgServiceHandler interface {
+	// Returns a player with its characters.
+	ReadPlayer(tx txn.Tx, in *ReadPlayerRequest) (*PlayerView, error)
+	// Changes the fields of a player that update_mask names. A JSON request without a mask changes
+	// the fields that it contains. A player with characters keeps its owner.
+	UpdatePlayer(tx txn.Tx, in *UpdatePlayerRequest) (*Player, error)
 	// Creates a character. Its player must exist and be below its character limit. The id is
 	// optional. Only staff can give it money or items.
 	CreateCharacter(tx txn.Tx, in *CreateCharacterRequest) (*Character, error)
@@ -99,6 +118,8 @@ func NewRpgService(h RpgServiceHandler) service.Definition {
 		txn.NewFunction("rpg.v1.RpgService.CreatePlayer", func(tx txn.Tx, in *CreatePlayerRequest) (*Player, error) {
 			return txn.Call(tx, PlayerCreate(service.WithKey(tx, in.GetPlayer(), "id")).AsCaller()).Get()
 		}),
+		txn.NewFunction("rpg.v1.RpgService.ReadPlayer", h.ReadPlayer),
+		txn.NewFunction("rpg.v1.RpgService.UpdatePlayer", h.UpdatePlayer),
 		txn.NewFunction("rpg.v1.RpgService.CreateCharacter", h.CreateCharacter),
 		txn.NewFunction("rpg.v1.RpgService.UpdateCharacter", h.UpdateCharacter),
 		txn.NewFunction("rpg.v1.RpgService.Trade", h.Trade),
@@ -106,6 +127,7 @@ func NewRpgService(h RpgServiceHandler) service.Definition {
 		txn.NewFunction("rpg.v1.RpgService.CreateOffer", h.CreateOffer),
 		txn.NewFunction("rpg.v1.RpgService.AcceptOffer", h.AcceptOffer),
 	}
+	d.Functions[1].ReadOnly = true // ReadPlayer
 	return d
 }
 
@@ -121,21 +143,11 @@ func (s *rpgServiceEdge) CreatePlayer(ctx context.Context, in *CreatePlayerReque
 }
 
 func (s *rpgServiceEdge) ReadPlayer(ctx context.Context, in *ReadPlayerRequest) (*PlayerView, error) {
-	if err := service.Require("id", in.GetId()); err != nil {
-		return nil, err
-	}
-	return txn.Do(ctx, s.runner, PlayerShow(in.GetId(), service.Payload(new(emptypb.Empty), in)).AsCaller().Final())
+	return txn.Do(ctx, s.runner, RpgServiceReadPlayer(in).Final())
 }
 
 func (s *rpgServiceEdge) UpdatePlayer(ctx context.Context, in *UpdatePlayerRequest) (*Player, error) {
-	if err := service.Require("player.id", in.GetPlayer().GetId()); err != nil {
-		return nil, err
-	}
-	paths, err := service.UpdatePaths(in.GetPlayer(), "id", in.GetUpdateMask())
-	if err != nil {
-		return nil, err
-	}
-	return txn.Do(ctx, s.runner, PlayerUpdate(in.GetPlayer(), paths...).AsCaller().Final())
+	return txn.Do(ctx, s.runner, RpgServiceUpdatePlayer(in).Final())
 }
 
 func (s *rpgServiceEdge) DeletePlayer(ctx context.Context, in *DeletePlayerRequest) (*Player, error) {

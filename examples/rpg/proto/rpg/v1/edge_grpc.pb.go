@@ -48,7 +48,7 @@ type RpgServiceClient interface {
 	// Returns a player with its characters.
 	ReadPlayer(ctx context.Context, in *ReadPlayerRequest, opts ...grpc.CallOption) (*PlayerView, error)
 	// Changes the fields of a player that update_mask names. A JSON request without a mask changes
-	// the fields that it contains.
+	// the fields that it contains. A player with characters keeps its owner.
 	UpdatePlayer(ctx context.Context, in *UpdatePlayerRequest, opts ...grpc.CallOption) (*Player, error)
 	// Deletes a player and returns it. The player must have no characters.
 	DeletePlayer(ctx context.Context, in *DeletePlayerRequest, opts ...grpc.CallOption) (*Player, error)
@@ -236,7 +236,7 @@ type RpgServiceServer interface {
 	// Returns a player with its characters.
 	ReadPlayer(context.Context, *ReadPlayerRequest) (*PlayerView, error)
 	// Changes the fields of a player that update_mask names. A JSON request without a mask changes
-	// the fields that it contains.
+	// the fields that it contains. A player with characters keeps its owner.
 	UpdatePlayer(context.Context, *UpdatePlayerRequest) (*Player, error)
 	// Deletes a player and returns it. The player must have no characters.
 	DeletePlayer(context.Context, *DeletePlayerRequest) (*Player, error)

@@ -713,28 +713,28 @@ func (x *PlayerView) GetCharacters() []*CharacterSummary {
 	return nil
 }
 
-// CharacterRef refers to a character.
-type CharacterRef struct {
+// Capacity is what a player may have.
+type Capacity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	MaxCharacters int32                  `protobuf:"varint,1,opt,name=max_characters,json=maxCharacters,proto3" json:"max_characters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CharacterRef) Reset() {
-	*x = CharacterRef{}
+func (x *Capacity) Reset() {
+	*x = Capacity{}
 	mi := &file_rpg_v1_model_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CharacterRef) String() string {
+func (x *Capacity) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CharacterRef) ProtoMessage() {}
+func (*Capacity) ProtoMessage() {}
 
-func (x *CharacterRef) ProtoReflect() protoreflect.Message {
+func (x *Capacity) ProtoReflect() protoreflect.Message {
 	mi := &file_rpg_v1_model_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -746,14 +746,59 @@ func (x *CharacterRef) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CharacterRef.ProtoReflect.Descriptor instead.
-func (*CharacterRef) Descriptor() ([]byte, []int) {
+// Deprecated: Use Capacity.ProtoReflect.Descriptor instead.
+func (*Capacity) Descriptor() ([]byte, []int) {
 	return file_rpg_v1_model_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *CharacterRef) GetId() string {
+func (x *Capacity) GetMaxCharacters() int32 {
 	if x != nil {
-		return x.Id
+		return x.MaxCharacters
+	}
+	return 0
+}
+
+// Owner names a user.
+type Owner struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Owner) Reset() {
+	*x = Owner{}
+	mi := &file_rpg_v1_model_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Owner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Owner) ProtoMessage() {}
+
+func (x *Owner) ProtoReflect() protoreflect.Message {
+	mi := &file_rpg_v1_model_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Owner.ProtoReflect.Descriptor instead.
+func (*Owner) Descriptor() ([]byte, []int) {
+	return file_rpg_v1_model_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Owner) GetName() string {
+	if x != nil {
+		return x.Name
 	}
 	return ""
 }
@@ -780,10 +825,11 @@ const file_rpg_v1_model_proto_rawDesc = "" +
 	"\tfaction_2\x18\x04 \x01(\x03R\bfaction2\"8\n" +
 	"\x04Item\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +
-	"\vdescription\x18\x02 \x01(\tR\vdescription\"\xd9\x02\n" +
+	"\vdescription\x18\x02 \x01(\tR\vdescription\"\xc7\x02\n" +
 	"\tCharacter\x12\x16\n" +
-	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12=\n" +
-	"\tplayer_id\x18\x02 \x01(\tB \xaa\x86\x19\x1c\x10\x01*\x06Player2\bfullname2\x06activeR\bplayerId\x12\x1a\n" +
+	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12+\n" +
+	"\tplayer_id\x18\x02 \x01(\tB\x0e\xaa\x86\x19\n" +
+	"\x10\x01*\x06PlayerR\bplayerId\x12\x1a\n" +
 	"\bfullname\x18\x03 \x01(\tR\bfullname\x12\x16\n" +
 	"\x06active\x18\x04 \x01(\bR\x06active\x12,\n" +
 	"\bcurrency\x18\x05 \x01(\v2\x10.rpg.v1.CurrencyR\bcurrency\x12\"\n" +
@@ -816,12 +862,14 @@ const file_rpg_v1_model_proto_rawDesc = "" +
 	"\x05owner\x18\x06 \x01(\tR\x05owner\x128\n" +
 	"\n" +
 	"characters\x18\x05 \x03(\v2\x18.rpg.v1.CharacterSummaryR\n" +
-	"characters\"\x1e\n" +
-	"\fCharacterRef\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id2\x98\x01\n" +
-	"\x0ePlayerCommands\x12:\n" +
-	"\x04Show\x12\x16.google.protobuf.Empty\x1a\x12.rpg.v1.PlayerView\"\x06\xba\x86\x19\x02\b\x01\x12<\n" +
-	"\fAddCharacter\x12\x14.rpg.v1.CharacterRef\x1a\x0e.rpg.v1.Player\"\x06\xba\x86\x19\x02\x18\x01\x1a\f\xb2\x86\x19\b\n" +
+	"characters\"1\n" +
+	"\bCapacity\x12%\n" +
+	"\x0emax_characters\x18\x01 \x01(\x05R\rmaxCharacters\"\x1b\n" +
+	"\x05Owner\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name2\x93\x01\n" +
+	"\x0ePlayerCommands\x12@\n" +
+	"\fReadCapacity\x12\x16.google.protobuf.Empty\x1a\x10.rpg.v1.Capacity\"\x06\xba\x86\x19\x02\b\x01\x121\n" +
+	"\bSetOwner\x12\r.rpg.v1.Owner\x1a\x0e.rpg.v1.Player\"\x06\xba\x86\x19\x02\x18\x01\x1a\f\xb2\x86\x19\b\n" +
 	"\x06Player2\xe2\x01\n" +
 	"\x11CharacterCommands\x12:\n" +
 	"\x04Fund\x12\r.rpg.v1.Funds\x1a\x11.rpg.v1.Character\"\x10\xba\x86\x19\f\x12\n" +
@@ -844,7 +892,7 @@ func file_rpg_v1_model_proto_rawDescGZIP() []byte {
 	return file_rpg_v1_model_proto_rawDescData
 }
 
-var file_rpg_v1_model_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_rpg_v1_model_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_rpg_v1_model_proto_goTypes = []any{
 	(*Player)(nil),           // 0: rpg.v1.Player
 	(*Limits)(nil),           // 1: rpg.v1.Limits
@@ -856,8 +904,9 @@ var file_rpg_v1_model_proto_goTypes = []any{
 	(*Funds)(nil),            // 7: rpg.v1.Funds
 	(*CharacterSummary)(nil), // 8: rpg.v1.CharacterSummary
 	(*PlayerView)(nil),       // 9: rpg.v1.PlayerView
-	(*CharacterRef)(nil),     // 10: rpg.v1.CharacterRef
-	(*emptypb.Empty)(nil),    // 11: google.protobuf.Empty
+	(*Capacity)(nil),         // 10: rpg.v1.Capacity
+	(*Owner)(nil),            // 11: rpg.v1.Owner
+	(*emptypb.Empty)(nil),    // 12: google.protobuf.Empty
 }
 var file_rpg_v1_model_proto_depIdxs = []int32{
 	2,  // 0: rpg.v1.Character.currency:type_name -> rpg.v1.Currency
@@ -869,13 +918,13 @@ var file_rpg_v1_model_proto_depIdxs = []int32{
 	2,  // 6: rpg.v1.Funds.currency:type_name -> rpg.v1.Currency
 	3,  // 7: rpg.v1.Funds.items:type_name -> rpg.v1.Item
 	8,  // 8: rpg.v1.PlayerView.characters:type_name -> rpg.v1.CharacterSummary
-	11, // 9: rpg.v1.PlayerCommands.Show:input_type -> google.protobuf.Empty
-	10, // 10: rpg.v1.PlayerCommands.AddCharacter:input_type -> rpg.v1.CharacterRef
+	12, // 9: rpg.v1.PlayerCommands.ReadCapacity:input_type -> google.protobuf.Empty
+	11, // 10: rpg.v1.PlayerCommands.SetOwner:input_type -> rpg.v1.Owner
 	7,  // 11: rpg.v1.CharacterCommands.Fund:input_type -> rpg.v1.Funds
 	7,  // 12: rpg.v1.CharacterCommands.DebitFunds:input_type -> rpg.v1.Funds
 	7,  // 13: rpg.v1.CharacterCommands.CreditFunds:input_type -> rpg.v1.Funds
-	9,  // 14: rpg.v1.PlayerCommands.Show:output_type -> rpg.v1.PlayerView
-	0,  // 15: rpg.v1.PlayerCommands.AddCharacter:output_type -> rpg.v1.Player
+	10, // 14: rpg.v1.PlayerCommands.ReadCapacity:output_type -> rpg.v1.Capacity
+	0,  // 15: rpg.v1.PlayerCommands.SetOwner:output_type -> rpg.v1.Player
 	4,  // 16: rpg.v1.CharacterCommands.Fund:output_type -> rpg.v1.Character
 	7,  // 17: rpg.v1.CharacterCommands.DebitFunds:output_type -> rpg.v1.Funds
 	4,  // 18: rpg.v1.CharacterCommands.CreditFunds:output_type -> rpg.v1.Character
@@ -897,7 +946,7 @@ func file_rpg_v1_model_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rpg_v1_model_proto_rawDesc), len(file_rpg_v1_model_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -10,7 +10,6 @@ import (
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 	emptypb "google.golang.org/protobuf/types/known/emptypb"
 )
@@ -41,20 +40,18 @@ func PlayerDelete(id string) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) })
 }
 
-// PlayerShow returns a step that runs Show on the Player with the given id.
+// PlayerReadCapacity returns a step that runs ReadCapacity on the Player with the given id.
 //
-// Returns the player with its characters.
-func PlayerShow(id string, in *emptypb.Empty) txn.TypedStep[*PlayerView] {
-	return txn.NewStep(PlayerConcern, id, "Show", v1.Access_ACCESS_READ, in, func() *PlayerView { return new(PlayerView) })
+// Returns the limits that apply to the player.
+func PlayerReadCapacity(id string, in *emptypb.Empty) txn.TypedStep[*Capacity] {
+	return txn.NewStep(PlayerConcern, id, "ReadCapacity", v1.Access_ACCESS_READ, in, func() *Capacity { return new(Capacity) })
 }
 
-// PlayerAddCharacter returns a step that runs AddCharacter on the Player with the given id.
+// PlayerSetOwner returns a step that runs SetOwner on the Player with the given id.
 //
-// Checks that the player may have another character, which the same transaction creates or moves.
-// This command is not read-only, because it needs an exclusive lock: if two characters are added
-// concurrently, the second check must see the first character.
-func PlayerAddCharacter(id string, in *CharacterRef) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, id, "AddCharacter", v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) }).WithoutCompensation()
+// Gives the player to another user. Only UpdatePlayer calls it, once it has found that the player has no characters.
+func PlayerSetOwner(id string, in *Owner) txn.TypedStep[*Player] {
+	return txn.NewStep(PlayerConcern, id, "SetOwner", v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) }).WithoutCompensation()
 }
 
 // PlayerCalls calls the commands of Player instances within a function.
@@ -86,20 +83,18 @@ func (c PlayerCalls) Delete(id string) txn.Future[*Player] {
 	return txn.Call(c.tx, PlayerDelete(id))
 }
 
-// Show calls the step PlayerShow.
+// ReadCapacity calls the step PlayerReadCapacity.
 //
-// Returns the player with its characters.
-func (c PlayerCalls) Show(id string, in *emptypb.Empty) txn.Future[*PlayerView] {
-	return txn.Call(c.tx, PlayerShow(id, in))
+// Returns the limits that apply to the player.
+func (c PlayerCalls) ReadCapacity(id string, in *emptypb.Empty) txn.Future[*Capacity] {
+	return txn.Call(c.tx, PlayerReadCapacity(id, in))
 }
 
-// AddCharacter calls the step PlayerAddCharacter.
+// SetOwner calls the step PlayerSetOwner.
 //
-// Checks that the player may have another character, which the same transaction creates or moves.
-// This command is not read-only, because it needs an exclusive lock: if two characters are added
-// concurrently, the second check must see the first character.
-func (c PlayerCalls) AddCharacter(id string, in *CharacterRef) txn.Future[*Player] {
-	return txn.Call(c.tx, PlayerAddCharacter(id, in))
+// Gives the player to another user. Only UpdatePlayer calls it, once it has found that the player has no characters.
+func (c PlayerCalls) SetOwner(id string, in *Owner) txn.Future[*Player] {
+	return txn.Call(c.tx, PlayerSetOwner(id, in))
 }
 
 // PlayerHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -111,14 +106,12 @@ func (c PlayerCalls) AddCharacter(id string, in *CharacterRef) txn.Future[*Playe
 //	ValidateUpdate(ctx concern.Context, before, after *Player) error
 //	ValidateDelete(ctx concern.Context, before *Player) error
 type PlayerHandler interface {
-	// Returns the player with its characters.
+	// Returns the limits that apply to the player.
 	//
 	// Read-only: it must not modify the instance.
-	Show(ctx concern.Context, p *Player, in *emptypb.Empty) (*PlayerView, error)
-	// Checks that the player may have another character, which the same transaction creates or moves.
-	// This command is not read-only, because it needs an exclusive lock: if two characters are added
-	// concurrently, the second check must see the first character.
-	AddCharacter(ctx concern.Context, p *Player, in *CharacterRef) (*Player, error)
+	ReadCapacity(ctx concern.Context, p *Player, in *emptypb.Empty) (*Capacity, error)
+	// Gives the player to another user. Only UpdatePlayer calls it, once it has found that the player has no characters.
+	SetOwner(ctx concern.Context, p *Player, in *Owner) (*Player, error)
 }
 
 // NewPlayer returns the Concern's definition, with the default mapping and the methods of h.
@@ -134,20 +127,20 @@ func NewPlayer(h PlayerHandler) concern.Definition {
 		Mapping: PlayerMapping(),
 		Commands: []concern.Command{
 			{
-				Name:       "Show",
+				Name:       "ReadCapacity",
 				ReadOnly:   true,
 				NewPayload: func() proto.Message { return new(emptypb.Empty) },
-				NewResult:  func() proto.Message { return new(PlayerView) },
+				NewResult:  func() proto.Message { return new(Capacity) },
 				Run: func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
-					return h.Show(ctx, instance.(*Player), payload.(*emptypb.Empty))
+					return h.ReadCapacity(ctx, instance.(*Player), payload.(*emptypb.Empty))
 				},
 			},
 			{
-				Name:       "AddCharacter",
-				NewPayload: func() proto.Message { return new(CharacterRef) },
+				Name:       "SetOwner",
+				NewPayload: func() proto.Message { return new(Owner) },
 				NewResult:  func() proto.Message { return new(Player) },
 				Run: func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
-					return h.AddCharacter(ctx, instance.(*Player), payload.(*CharacterRef))
+					return h.SetOwner(ctx, instance.(*Player), payload.(*Owner))
 				},
 			},
 		},
@@ -184,12 +177,6 @@ func NewPlayer(h PlayerHandler) concern.Definition {
 	return d
 }
 
-// PlayerCharacters returns every Character that refers to the Player being handled, sorted by key.
-// Populated fields: id, fullname and active.
-func PlayerCharacters(ctx concern.Context) ([]*Character, error) {
-	return concern.Related(ctx, CharacterConcern, func() *Character { return new(Character) })
-}
-
 // PlayerMapping returns the storage mapping between Player and table player.
 func PlayerMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Player) }
@@ -207,10 +194,9 @@ func PlayerMapping() storage.Mapping {
 		Indexes: []string{
 			"owner, id",
 		},
-		Related: true,
-		New:     newMessage,
-		Encode:  codec.Encode,
-		Decode:  codec.Decode,
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
 	}
 }
 
@@ -336,6 +322,11 @@ func (c CharacterCalls) CreditFunds(id string, in *Funds) txn.Future[*Character]
 	return txn.Call(c.tx, CharacterCreditFunds(id, in))
 }
 
+// ByPlayerId returns the keys of the Character instances that refer to the given Player, in order.
+func (c CharacterCalls) ByPlayerId(parentKey string) concern.Range[string] {
+	return concern.NewRange(c.tx, "character_by_player_id", parentKey, func(key string) (string, error) { return key, nil })
+}
+
 // CharacterHandler implements the Concern's commands. Its methods are called concurrently for different
 // instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
@@ -390,14 +381,11 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 				},
 			},
 		},
-		Relations: []concern.Relation{
-			{
-				Field:     "player_id",
-				Parent:    PlayerConcern,
-				ParentKey: func(m proto.Message) string { return m.(*Character).GetPlayerId() },
-				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1, 3, 4) },
-				Fields:    []protowire.Number{1, 3, 4, 2},
-			},
+		References: []concern.Reference{
+			{Concern: PlayerConcern, Key: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Index: "character_by_player_id"},
+		},
+		Indexes: []concern.Index{
+			{Name: "character_by_player_id", Value: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Layout: "refers_to 2"},
 		},
 		Fit: column.Fit(new(Character)),
 	}

@@ -9,8 +9,7 @@ CREATE TABLE player (
     limits_id    text        NOT NULL,
     owner        text        NOT NULL,
     rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL,
-    rkcy_related bytea
+    rkcy_time    timestamptz NOT NULL
 );
 CREATE INDEX ON player USING hash (username);
 CREATE INDEX ON player (owner, id);
@@ -38,6 +37,14 @@ CREATE TABLE character (
 CREATE INDEX ON character USING hash (player_id);
 CREATE INDEX ON character ((COALESCE(((currency #>> '{gold}')::bigint), 0)) DESC, id DESC);
 CREATE INDEX ON character (owner, id);
+
+-- The lists of index by_player_id of Character.
+CREATE TABLE character_by_player_id (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
 
 -- Offer: the instances of Concern offer.
 CREATE TABLE offer (

@@ -9,7 +9,7 @@ import { poll } from '../poll.js';
 
 const dispositions = {
   aborted: 'The transaction was aborted and had no effect. It can be redriven as a new transaction.', unreadable: 'The record could not be decoded and had no effect. It can be resent unchanged.',
-  undoing: 'The earlier steps of its saga are being undone.', unfinished: 'Its saga tries the step again, or is stuck.', partially_undone: 'Its saga failed, and some of its effects remain.', parent_not_updated: 'An update about a child could not be applied to its parent.',
+  undoing: 'The earlier steps of its saga are being undone.', unfinished: 'Its saga tries the step again, or is stuck.', partially_undone: 'Its saga failed, and some of its effects remain.',
 };
 
 export function deadLetters(root, r) {

@@ -107,7 +107,7 @@ function step(st, number, values) {
       st.before_unknown ? h('p', { class: 'muted small' }, 'The previous version was not found in the change feed.') : null) : null,
     st.calls.map((inner, i) => step(inner, `${number}.${i + 1}`, false)));
 }
-const body = (v) => (v && typeof v === 'object' && 'value' in v ? { ...v.value, ...(v.related ? { related: v.related } : {}) } : v);
+const body = (v) => (v && typeof v === 'object' && 'value' in v ? { ...v.value } : v);
 const isEmpty = (v) => v === null || v === '' || typeof v === 'object' && !Object.keys(v).length;
 const io = (label, v) => h('div', null, h('span', { class: 'io-label' }, label), isEmpty(v) ? h('span', { class: 'j-null' }, 'nothing') : tree(v));
 

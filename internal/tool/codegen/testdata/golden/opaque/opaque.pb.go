@@ -184,12 +184,12 @@ var File_opaque_opaque_proto protoreflect.FileDescriptor
 
 const file_opaque_opaque_proto_rawDesc = "" +
 	"\n" +
-	"\x13opaque/opaque.proto\x12\rgolden.opaque\x1a!google/protobuf/go_features.proto\x1a\x15rkcy/v1/options.proto\"\x9d\x01\n" +
+	"\x13opaque/opaque.proto\x12\rgolden.opaque\x1a!google/protobuf/go_features.proto\x1a\x15rkcy/v1/options.proto\"\x94\x01\n" +
 	"\x06Violin\x12\x1e\n" +
 	"\x06string\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x06string\x12\x1c\n" +
-	"\x05reset\x18\x02 \x01(\tB\x06\xaa\x86\x19\x02 \x01R\x05reset\x125\n" +
+	"\x05reset\x18\x02 \x01(\tB\x06\xaa\x86\x19\x02 \x01R\x05reset\x12,\n" +
 	"\n" +
-	"descriptor\x18\x03 \x01(\tB\x15\xaa\x86\x19\x11*\x06Violin2\amarshalR\n" +
+	"descriptor\x18\x03 \x01(\tB\f\xaa\x86\x19\b*\x06ViolinR\n" +
 	"descriptor\x12\x18\n" +
 	"\amarshal\x18\x04 \x03(\tR\amarshal:\x04\xa2\x86\x19\x00\"0\n" +
 	"\x06Tuning\x12\x1e\n" +

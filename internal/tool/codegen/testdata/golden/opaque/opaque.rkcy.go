@@ -10,7 +10,6 @@ import (
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 )
 
@@ -67,6 +66,11 @@ func (c ViolinCalls) Delete(id string) txn.Future[*Violin] {
 	return txn.Call(c.tx, ViolinDelete(id))
 }
 
+// ByDescriptor returns the keys of the Violin instances that refer to the given Violin, in order.
+func (c ViolinCalls) ByDescriptor(parentKey string) concern.Range[string] {
+	return concern.NewRange(c.tx, "violin_by_descriptor", parentKey, func(key string) (string, error) { return key, nil })
+}
+
 // ViolinHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Violin) error
@@ -83,21 +87,18 @@ func NewViolin(h ViolinHandler) concern.Definition {
 		New:     func() proto.Message { return new(Violin) },
 		KeyOf:   func(m proto.Message) string { return m.(*Violin).GetString() },
 		Mapping: ViolinMapping(),
-		Relations: []concern.Relation{
-			{
-				Field:     "descriptor",
-				Parent:    ViolinConcern,
-				ParentKey: func(m proto.Message) string { return m.(*Violin).GetDescriptor() },
-				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1, 4) },
-				Fields:    []protowire.Number{1, 4, 3},
-			},
-		},
 		Unique: []concern.Unique{
 			{
 				Field: "reset",
 				Index: "violin_reset",
 				Value: func(m proto.Message) string { return m.(*Violin).GetReset() },
 			},
+		},
+		References: []concern.Reference{
+			{Concern: ViolinConcern, Key: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Index: "violin_by_descriptor"},
+		},
+		Indexes: []concern.Index{
+			{Name: "violin_by_descriptor", Value: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Layout: "refers_to 3"},
 		},
 	}
 	if v, ok := handler.Optional[interface {
@@ -124,12 +125,6 @@ func NewViolin(h ViolinHandler) concern.Definition {
 	return d
 }
 
-// ViolinViolins returns every Violin that refers to the Violin being handled, sorted by key.
-// Populated fields: string and marshal.
-func ViolinViolins(ctx concern.Context) ([]*Violin, error) {
-	return concern.Related(ctx, ViolinConcern, func() *Violin { return new(Violin) })
-}
-
 // ViolinMapping returns the storage mapping between Violin and table violin.
 func ViolinMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Violin) }
@@ -143,10 +138,9 @@ func ViolinMapping() storage.Mapping {
 			{Name: "descriptor", Type: column.Text, NotNull: true},
 			{Name: "marshal", Type: column.JSONB, NotNull: true},
 		},
-		Related: true,
-		New:     newMessage,
-		Encode:  codec.Encode,
-		Decode:  codec.Decode,
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
 	}
 }
 

@@ -8,14 +8,21 @@ CREATE TABLE violin (
     descriptor   text        NOT NULL,
     marshal      jsonb       NOT NULL,
     rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL,
-    rkcy_related bytea
+    rkcy_time    timestamptz NOT NULL
 );
 
 -- The values of Violin.reset that are taken.
 CREATE TABLE violin_reset (
     value        text        PRIMARY KEY,
     owner        text        NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- The lists of index by_descriptor of Violin.
+CREATE TABLE violin_by_descriptor (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
 );

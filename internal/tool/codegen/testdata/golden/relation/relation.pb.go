@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: relation/relation.proto
 
-// Children that know their parents, values that are unique, and a config
+// Children that refer to their parents, values that are unique, and a config
 // Concern.
 
 package relation
@@ -387,11 +387,11 @@ const file_relation_relation_proto_rawDesc = "" +
 	"\x04firm\x12\x05firmsB\r\n" +
 	"\v_tax_number\"\x1d\n" +
 	"\aAddress\x12\x12\n" +
-	"\x04city\x18\x01 \x01(\tR\x04city\"\x8c\x03\n" +
+	"\x04city\x18\x01 \x01(\tR\x04city\"\xe5\x02\n" +
 	"\bEmployee\x12\x16\n" +
-	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12S\n" +
+	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12,\n" +
 	"\n" +
-	"company_id\x18\x02 \x01(\tB4\xaa\x86\x190*\aCompany2\x04name2\bnickname2\aaddress2\x05desks2\x05phoneR\tcompanyId\x12'\n" +
+	"company_id\x18\x02 \x01(\tB\r\xaa\x86\x19\t*\aCompanyR\tcompanyId\x12'\n" +
 	"\x04boss\x18\x03 \x01(\tB\x0e\xaa\x86\x19\n" +
 	"*\bEmployeeH\x01R\x04boss\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x1f\n" +

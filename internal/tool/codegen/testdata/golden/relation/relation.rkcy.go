@@ -10,7 +10,6 @@ import (
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 )
 
@@ -120,18 +119,6 @@ func NewCompany(h CompanyHandler) concern.Definition {
 	return d
 }
 
-// CompanyEmployees returns every Employee that refers to the Company being handled, sorted by key.
-// Populated fields: id, name, nickname, address, desks and phone.
-func CompanyEmployees(ctx concern.Context) ([]*Employee, error) {
-	return concern.Related(ctx, EmployeeConcern, func() *Employee { return new(Employee) })
-}
-
-// CompanySubsidiaries returns every Subsidiary that refers to the Company being handled, sorted by key.
-// Populated fields: id only.
-func CompanySubsidiaries(ctx concern.Context) ([]*Subsidiary, error) {
-	return concern.Related(ctx, SubsidiaryConcern, func() *Subsidiary { return new(Subsidiary) })
-}
-
 // CompanyMapping returns the storage mapping between Company and table firms.
 func CompanyMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Company) }
@@ -144,10 +131,9 @@ func CompanyMapping() storage.Mapping {
 			{Name: "name", Type: column.Text, NotNull: true, Index: true},
 			{Name: "tax_number", Type: column.Text},
 		},
-		Related: true,
-		New:     newMessage,
-		Encode:  codec.Encode,
-		Decode:  codec.Decode,
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
 	}
 }
 
@@ -206,6 +192,16 @@ func (c EmployeeCalls) Delete(id string) txn.Future[*Employee] {
 	return txn.Call(c.tx, EmployeeDelete(id))
 }
 
+// ByCompanyId returns the keys of the Employee instances that refer to the given Company, in order.
+func (c EmployeeCalls) ByCompanyId(parentKey string) concern.Range[string] {
+	return concern.NewRange(c.tx, "employee_by_company_id", parentKey, func(key string) (string, error) { return key, nil })
+}
+
+// ByBoss returns the keys of the Employee instances that refer to the given Employee, in order.
+func (c EmployeeCalls) ByBoss(parentKey string) concern.Range[string] {
+	return concern.NewRange(c.tx, "employee_by_boss", parentKey, func(key string) (string, error) { return key, nil })
+}
+
 // EmployeeHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Employee) error
@@ -222,21 +218,13 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 		New:     func() proto.Message { return new(Employee) },
 		KeyOf:   func(m proto.Message) string { return m.(*Employee).GetId() },
 		Mapping: EmployeeMapping(),
-		Relations: []concern.Relation{
-			{
-				Field:     "company_id",
-				Parent:    CompanyConcern,
-				ParentKey: func(m proto.Message) string { return m.(*Employee).GetCompanyId() },
-				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1, 4, 5, 6, 7, 8) },
-				Fields:    []protowire.Number{1, 4, 5, 6, 7, 8, 2},
-			},
-			{
-				Field:     "boss",
-				Parent:    EmployeeConcern,
-				ParentKey: func(m proto.Message) string { return m.(*Employee).GetBoss() },
-				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1) },
-				Fields:    []protowire.Number{1, 3},
-			},
+		References: []concern.Reference{
+			{Concern: CompanyConcern, Key: func(m proto.Message) string { return m.(*Employee).GetCompanyId() }, Index: "employee_by_company_id"},
+			{Concern: EmployeeConcern, Key: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Index: "employee_by_boss"},
+		},
+		Indexes: []concern.Index{
+			{Name: "employee_by_company_id", Value: func(m proto.Message) string { return m.(*Employee).GetCompanyId() }, Layout: "refers_to 2"},
+			{Name: "employee_by_boss", Value: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Layout: "refers_to 3"},
 		},
 	}
 	if v, ok := handler.Optional[interface {
@@ -263,12 +251,6 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 	return d
 }
 
-// EmployeeEmployees returns every Employee that refers to the Employee being handled, sorted by key.
-// Populated fields: id only.
-func EmployeeEmployees(ctx concern.Context) ([]*Employee, error) {
-	return concern.Related(ctx, EmployeeConcern, func() *Employee { return new(Employee) })
-}
-
 // EmployeeMapping returns the storage mapping between Employee and table employee.
 func EmployeeMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Employee) }
@@ -288,10 +270,9 @@ func EmployeeMapping() storage.Mapping {
 			{Name: "mail", Type: column.Text},
 			{Name: "salary", Type: column.Bigint, NotNull: true},
 		},
-		Related: true,
-		New:     newMessage,
-		Encode:  codec.Encode,
-		Decode:  codec.Decode,
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
 	}
 }
 
@@ -350,6 +331,11 @@ func (c SubsidiaryCalls) Delete(id string) txn.Future[*Subsidiary] {
 	return txn.Call(c.tx, SubsidiaryDelete(id))
 }
 
+// ById returns the keys of the Subsidiary instances that refer to the given Company, in order.
+func (c SubsidiaryCalls) ById(parentKey string) concern.Range[string] {
+	return concern.NewRange(c.tx, "subsidiary_by_id", parentKey, func(key string) (string, error) { return key, nil })
+}
+
 // SubsidiaryHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Subsidiary) error
@@ -366,14 +352,11 @@ func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 		New:     func() proto.Message { return new(Subsidiary) },
 		KeyOf:   func(m proto.Message) string { return m.(*Subsidiary).GetId() },
 		Mapping: SubsidiaryMapping(),
-		Relations: []concern.Relation{
-			{
-				Field:     "id",
-				Parent:    CompanyConcern,
-				ParentKey: func(m proto.Message) string { return m.(*Subsidiary).GetId() },
-				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1) },
-				Fields:    []protowire.Number{1},
-			},
+		References: []concern.Reference{
+			{Concern: CompanyConcern, Key: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Index: "subsidiary_by_id"},
+		},
+		Indexes: []concern.Index{
+			{Name: "subsidiary_by_id", Value: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Layout: "refers_to 1"},
 		},
 	}
 	if v, ok := handler.Optional[interface {

@@ -7,8 +7,7 @@ CREATE TABLE firms (
     name         text        NOT NULL,
     tax_number   text,
     rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL,
-    rkcy_related bytea
+    rkcy_time    timestamptz NOT NULL
 );
 CREATE INDEX ON firms USING hash (name);
 
@@ -41,13 +40,36 @@ CREATE TABLE employee (
     mail         text,
     salary       bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL,
-    rkcy_related bytea
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- The lists of index by_company_id of Employee.
+CREATE TABLE employee_by_company_id (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- The lists of index by_boss of Employee.
+CREATE TABLE employee_by_boss (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
 );
 
 -- Subsidiary: the instances of Concern subsidiary.
 CREATE TABLE subsidiary (
     id           text        PRIMARY KEY,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- The lists of index by_id of Subsidiary.
+CREATE TABLE subsidiary_by_id (
+    value        text        PRIMARY KEY,
+    entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
 );

@@ -1,3 +1,0 @@
-2,
-parent
-concernkeyvalue"concern(

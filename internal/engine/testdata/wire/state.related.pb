@@ -1,3 +1,0 @@
-*,
-parent
-concernkeyvalue"concern(
