@@ -37,7 +37,7 @@ func (l *statusCollector) checkPartitions() (problems, warnings []string) {
 			problems = append(problems, Problem(count, recovery))
 		case n < spec.Partitions:
 			problems = append(problems, Problem(count, "add the missing partitions with kafka-topics --alter"))
-		case n > spec.Partitions:
+		case n > spec.Partitions && spec.Name != l.service.Router.Names().JournalTopic(): // see topology.JournalCount
 			warnings = append(warnings, addedPartitions(spec.Name, count, update))
 		}
 	}

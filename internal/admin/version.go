@@ -152,7 +152,7 @@ func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 	for _, a := range u.Actions {
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}
 		switch a.Kind {
-		case rollout.ActionCreateTopic:
+		case rollout.ActionCreateTopic, rollout.ActionAddPartitions:
 			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication) //nolint:gosec // the count is too small to overflow
 		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config

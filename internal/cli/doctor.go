@@ -230,7 +230,7 @@ func (d *doctor) checkVersion(ctx context.Context, version *rkcyv1.PlatformVersi
 			d.add("topics", checkFailed, update, "topic %s does not exist", a.Topic.Name)
 		case rollout.ActionPublish:
 			d.add(check, checkWarning, update, "the file has changes that are not published: %s", strings.Join(a.Changes, "; "))
-		case rollout.ActionAlterTopic:
+		case rollout.ActionAlterTopic, rollout.ActionAddPartitions:
 			// Not reported here: the ActionPublish case covers changes in the file, and doctor.settings covers manual
 			// ones.
 		}

@@ -19,7 +19,7 @@ import (
 // Topics names the topics of one generation of a Concern. All except DeadLetter have the same number
 // of partitions.
 type Topics struct {
-	Process, State, Storage, DeadLetter, Journal string
+	Process, State, Storage, DeadLetter string
 }
 
 // Concern is one generation of a Concern that an engine can serve.

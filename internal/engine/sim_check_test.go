@@ -422,6 +422,7 @@ func TestSimulationFinds(t *testing.T) {
 		"filters of existing keys that start empty": func(s *sim) { s.bugs.tableScansOff = true },
 		"no seal":                              func(s *sim) { s.bugs.sealOff = true },
 		"no check of offsets":                  func(s *sim) { s.bugs.orderOff = true },
+		"catching up past a seal":              func(s *sim) { s.bugs.blindCatchUp = true },
 		"duplicate messages":                   func(s *sim) { s.bugs.numbersOff = true },
 		"duplicate requests":                   func(s *sim) { s.bugs.requestsOff = true },
 		"messages after a gap":                 func(s *sim) { s.bugs.gapsOff = true },

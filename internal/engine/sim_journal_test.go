@@ -35,14 +35,11 @@ type simItem struct {
 }
 
 // counts reports whether a record that writer appends to a journal now is valid, that is, whether
-// the writer has been neither sealed nor replaced.
+// the writer has not been sealed.
 func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool {
 	for _, r := range slices.Backward(br.journals[journal]) {
-		switch {
-		case r.kind == 'c':
-			return r.writer == writer
-		case r.kind == 's' && r.writer == writer:
-			return false
+		if r.writer == writer && r.kind != 'r' {
+			return r.kind == 'c'
 		}
 	}
 	return false
@@ -79,7 +76,7 @@ func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 		}
 		cl.sim.say("%s[%d]@%d commit by %x, valid: %v", w.journal.Topic, w.journal.Partition, at, w.writer, counts)
 		if !cl.sim.bugs.orderOff && at != w.next && !counts {
-			cl.sim.say("another writer has appended to the journal")
+			cl.sim.say("the writer has been sealed")
 			cl.crash(w)
 			return true
 		}
@@ -370,15 +367,22 @@ func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 	r.restorer, r.from = restorer, c
 }
 
-// acquireJournal gives a worker the journal of its first partition.
+// acquireJournal starts a journal in the partition with the number of the worker's first partition. Workers whose first
+// partitions differ only in their Concern share it.
 func (cl *simCluster) acquireJournal(w *simWorker) {
-	coordinator := w.owns[0]
-	w.journal = record.TopicPartition{Topic: cl.sim.served[coordinator.Topic].Topics.Journal, Partition: coordinator.Partition}
+	w.journal = record.TopicPartition{Topic: "journal", Partition: w.owns[0].Partition}
 	cl.sim.brokers.writers++
 	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
 	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal], journaled{kind: 'c', writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
-	cl.sim.say("%s[%d] belongs to %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
+	cl.sim.say("%s[%d] has writer %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
+}
+
+// catchUp moves a worker's position past the records of other writers, unless one of them is its seal.
+func (cl *simCluster) catchUp(w *simWorker) {
+	if w.writer != 0 && (cl.sim.brokers.counts(w.journal, w.writer) || cl.sim.bugs.blindCatchUp) {
+		w.next = int64(len(cl.sim.brokers.journals[w.journal]))
+	}
 }
 
 // tail seals the writer of a checkpoint and reads its commits after that checkpoint.
@@ -389,7 +393,7 @@ func (br *simBrokers) tail(c Checkpoint) *Tail {
 	t := NewTail(c.From)
 	for _, r := range br.journals[c.Journal][c.From:] {
 		switch {
-		case r.kind == 'c' && r.writer != c.Writer, r.kind == 's' && r.writer == c.Writer:
+		case r.kind == 's' && r.writer == c.Writer:
 			return t
 		case r.kind == 'r' && r.writer == c.Writer:
 			br.sim.must(t.Add(r.value))

@@ -88,7 +88,7 @@ func (s *sim) repartition() {
 	old := simFormer{process: s.topic(c), state: from.Topics.State, storage: from.Topics.Storage, count: s.count(c)}
 	s.moving.generations[c]++
 	to := Topics{
-		Process: s.topic(c), State: "state." + c + s.suffix(c), Storage: "storage." + c + s.suffix(c), DeadLetter: from.Topics.DeadLetter, Journal: "journal." + c + s.suffix(c),
+		Process: s.topic(c), State: "state." + c + s.suffix(c), Storage: "storage." + c + s.suffix(c), DeadLetter: from.Topics.DeadLetter,
 	}
 	partitions := int32(1 + s.rng.IntN(4))
 	applied := make([]record.AppliedOffset, old.count)
@@ -151,7 +151,7 @@ func (s *sim) repartition() {
 	s.served[to.Process] = &Concern{Commands: from.Commands, Topics: to, Partitions: partitions, Partitioner: s.partitioner, Generation: uint32(s.moving.generations[c])} //nolint:gosec // the value is too small to overflow
 	for _, f := range s.moving.former[c] {
 		s.served[f.process] = &Concern{
-			Commands: from.Commands, Topics: Topics{Process: f.process, State: f.state, Journal: "journal." + f.process}, Retired: &Retirement{c, to.Process, partitions, f.processEnds},
+			Commands: from.Commands, Topics: Topics{Process: f.process, State: f.state}, Retired: &Retirement{c, to.Process, partitions, f.processEnds},
 			Partitioner: s.partitioner,
 		}
 		if s.moving.forget != "names" {

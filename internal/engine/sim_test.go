@@ -239,6 +239,7 @@ type simBugs struct {
 	locksOff, runningKeysOff, snapshotMarkOff, stampsOff bool
 	sealOff, orderOff, numbersOff, gapsOff, requestsOff  bool
 	earlyResponses, earlyCalls, forgetful                bool
+	blindCatchUp                                         bool
 	readsPastLocks, readsPastCommits, overtakingOff      bool
 	readEpochsOff, progressOff, outcomesOff              bool
 	// These weaken the epoch reports; see simCluster.report.
@@ -439,7 +440,7 @@ func (s *sim) serve(def concern.Definition) {
 	}
 	c := def.Name
 	s.concerns, s.served[processTopic(c)] = append(s.concerns, c), &Concern{Commands: set, Partitions: s.partitions, Partitioner: s.partitioner, Topics: Topics{
-		Process: processTopic(c), State: "state." + c, Storage: "storage." + c, DeadLetter: "error." + c, Journal: "journal." + c,
+		Process: processTopic(c), State: "state." + c, Storage: "storage." + c, DeadLetter: "error." + c,
 	}}
 }
 
@@ -801,6 +802,9 @@ func (s *sim) run(events int) {
 		}
 		if s.rng.IntN(200) == 0 {
 			s.cluster.changeJournal(s.cluster.workers[s.rng.IntN(len(s.cluster.workers))])
+		}
+		if s.clock%7 == 0 {
+			s.cluster.catchUp(s.cluster.workers[s.clock/7%len(s.cluster.workers)])
 		}
 		s.cluster.follow()
 		s.cluster.stray(false)

@@ -91,7 +91,7 @@ func newTraceCluster(t *testing.T) *traceCluster {
 	c.functions, err = function.NewSet(traceFunctions()...)
 	c.check(err)
 	c.concern = &engine.Concern{Commands: commands, Topics: engine.Topics{
-		Process: traceProcess, Journal: traceJournal, State: traceState, Storage: traceStorage, DeadLetter: traceDeadLetter,
+		Process: traceProcess, State: traceState, Storage: traceStorage, DeadLetter: traceDeadLetter,
 	}}
 	return c
 }

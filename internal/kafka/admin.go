@@ -104,7 +104,9 @@ func timeout(ctx context.Context) time.Duration {
 // the names of the created ones. It does not modify existing topics.
 func (a *Admin) EnsureTopics(ctx context.Context, specs []TopicSpec) ([]string, error) {
 	var want []kafka.TopicSpecification
+	usable := map[string]int{}
 	for _, s := range specs {
+		usable[s.Name] = 1 // an existing topic may have any number of partitions
 		want = append(want, kafka.TopicSpecification{
 			Topic: s.Name, NumPartitions: s.Partitions, ReplicationFactor: s.Replication, Config: s.Config,
 		})
@@ -130,23 +132,23 @@ func (a *Admin) EnsureTopics(ctx context.Context, specs []TopicSpec) ([]string, 
 	if err := errors.Join(errs...); err != nil {
 		return created, fmt.Errorf("kafka: create topics: %w", err)
 	}
-	return created, a.awaitTopics(ctx, specs)
+	return created, a.awaitTopics(ctx, usable)
 }
 
-// awaitTopics waits until every partition has a leader.
-func (a *Admin) awaitTopics(ctx context.Context, specs []TopicSpec) error {
+// awaitTopics waits until each topic has at least the given number of partitions, all with a leader.
+func (a *Admin) awaitTopics(ctx context.Context, least map[string]int) error {
 	for {
 		topics, err := a.Topics(ctx)
 		if err != nil {
 			return err
 		}
-		missing := slices.DeleteFunc(slices.Clone(specs), func(s TopicSpec) bool { return topics[s.Name] > 0 })
+		missing := slices.DeleteFunc(slices.Sorted(maps.Keys(least)), func(t string) bool { return topics[t] >= least[t] })
 		if len(missing) == 0 {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("kafka: topic %s is not ready: %w", missing[0].Name, ctx.Err())
+			return fmt.Errorf("kafka: topic %s is not ready: %w", missing[0], ctx.Err())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}

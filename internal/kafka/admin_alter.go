@@ -45,6 +45,24 @@ func setEach(settings map[string]string) map[string]kafka.AlterConfigOpType {
 	return ops
 }
 
+// AddPartitions extends a topic to the given number of partitions, and waits until they all have a leader. It does
+// nothing to a topic that has that many already.
+func (a *Admin) AddPartitions(ctx context.Context, topic string, count int) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
+	defer cancel()
+	results, err := a.a.CreatePartitions(ctx, []kafka.PartitionsSpecification{{Topic: topic, IncreaseTo: count}},
+		kafka.SetAdminOperationTimeout(timeout(ctx)), kafka.SetAdminRequestTimeout(timeout(ctx)))
+	for _, r := range results {
+		if code := r.Error.Code(); code != kafka.ErrNoError && code != kafka.ErrInvalidPartitions {
+			err = denied(r.Error)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("kafka: add partitions to topic %s: %w", topic, err)
+	}
+	return a.awaitTopics(ctx, map[string]int{topic: count})
+}
+
 // DeleteTopics deletes topics and waits until they disappear from the metadata. It ignores topics
 // that do not exist.
 func (a *Admin) DeleteTopics(ctx context.Context, topics []string) error {

@@ -35,9 +35,9 @@ func wantLost(t testing.TB, j *journal.Journal, value string) {
 	}
 }
 
-// Acquiring a journal fences its previous writer. That writer's later records are not committed,
-// and do not affect the new writer.
-func TestJournalHasOneWriter(t *testing.T) {
+// Writers can share a partition until one is sealed. That writer's later records are not committed,
+// and do not affect the other.
+func TestSealFencesOnlyItsWriter(t *testing.T) {
 	t.Parallel()
 	b, ctx := newFixture(t, 1), within(t, time.Minute)
 	a := b.acquire(ctx, t)
@@ -53,15 +53,17 @@ func TestJournalHasOneWriter(t *testing.T) {
 		t.Errorf("writers %d and %d", a.Writer(), c.Writer())
 	}
 	must[int64](t)(c.Append(ctx, []byte("c1")))
+	must[int64](t)(a.Append(ctx, []byte("a3")))
+	b.committed(ctx, t, a.Writer(), began)
 	wantLost(t, a, "late")
 	wantLost(t, a, "later")
 	must[int64](t)(c.Append(ctx, []byte("c2")))
 	for range 2 { // Read fences the writer, and is repeatable
-		if got := b.committed(ctx, t, a.Writer(), began); !slices.Equal(got, []string{"a1", "a2"}) {
+		if got := b.committed(ctx, t, a.Writer(), began); !slices.Equal(got, []string{"a1", "a2", "a3"}) {
 			t.Errorf("the first writer committed %q", got)
 		}
 	}
-	if got := b.committed(ctx, t, a.Writer(), began+1); !slices.Equal(got, []string{"a2"}) {
+	if got := b.committed(ctx, t, a.Writer(), began+1); !slices.Equal(got, []string{"a2", "a3"}) {
 		t.Errorf("the first writer committed %q after its first record", got)
 	}
 	must[int64](t)(c.Append(ctx, []byte("c3")))
@@ -108,11 +110,9 @@ func TestSealOfPreviousWriterIsIgnored(t *testing.T) {
 	c := b.acquire(ctx, t)
 	second := c.Next()
 	must[int64](t)(c.Append(ctx, []byte("c1")))
-	// Start reading after the new writer's acquisition, so that Read does not see the record that
-	// fenced the first writer.
 	before := c.Next()
 	if got := b.committed(ctx, t, a.Writer(), before); len(got) > 0 {
-		t.Errorf("the first writer committed %q after it was fenced", got)
+		t.Errorf("the first writer committed %q after offset %d", got, before)
 	}
 	if at := must[int64](t)(c.Append(ctx, []byte("c2"))); at != before+1 {
 		t.Fatalf("the record is at %d; there should be one seal before it, at %d", at, before)
@@ -121,6 +121,28 @@ func TestSealOfPreviousWriterIsIgnored(t *testing.T) {
 	if got := b.committed(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
 		t.Errorf("the second writer committed %q", got)
 	}
+}
+
+// An idle writer can skip the records of others, but never its own seal.
+func TestCatchUpStopsAtSeal(t *testing.T) {
+	t.Parallel()
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
+	idle, busy := b.acquire(ctx, t), b.acquire(ctx, t)
+	must[int64](t)(busy.Append(ctx, []byte("busy")))
+	for _, want := range []bool{true, false} {
+		if moved, err := idle.CatchUp(ctx); err != nil || moved != want || idle.Next() != busy.Next() {
+			t.Fatalf("moved: %v, to %d, with error %v; want %v and %d", moved, idle.Next(), err, want, busy.Next())
+		}
+	}
+	from := idle.Next()
+	must[int64](t)(idle.Append(ctx, []byte("idle")))
+	if got := b.committed(ctx, t, idle.Writer(), from); !slices.Equal(got, []string{"idle"}) {
+		t.Errorf("the writer committed %q", got)
+	}
+	if moved, err := idle.CatchUp(ctx); err == nil || moved || idle.Next() != from+1 {
+		t.Errorf("after the seal, moved: %v, to %d, with error %v; want an error and %d", moved, idle.Next(), err, from+1)
+	}
+	wantLost(t, idle, "late")
 }
 
 // An append whose response is lost may have been committed, so the writer must stop.

@@ -193,6 +193,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
 		SlotTopic:      m.SlotTopic,
+		Journal:        router.Journal,
 		ResponseTopic:  names.ResponseTopic(),
 		EpochTopic:     names.EpochTopic(),
 		TargetGroup:    names.TargetGroup(primary.GetName()),
@@ -233,7 +234,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 			Generation: names.Generation(name),
 			Topics: engine.Topics{
 				Process: names.ProcessTopic(name), State: names.StateTopic(name),
-				Storage: names.StorageTopic(name), DeadLetter: names.DeadLetterTopic(name), Journal: names.JournalTopic(name),
+				Storage: names.StorageTopic(name), DeadLetter: names.DeadLetterTopic(name),
 			},
 			Partitions:  router.Partitions(name),
 			Partitioner: router.Partitioner(name),
@@ -252,8 +253,8 @@ func retiredTopics(p *rkcyv1.PlatformConfig, names topology.Names, name string) 
 	}
 	for _, r := range c.GetRetired() {
 		out = append(out, processor.Retired{
-			Process: names.Of(name, topology.KindProcess, r.GetGeneration()), Journal: names.Of(name, topology.KindJournal, r.GetGeneration()),
-			State: names.Of(name, topology.KindState, r.GetGeneration()), Partitions: r.GetPartitions(), Ends: r.GetProcessEnds(),
+			Process: names.Of(name, topology.KindProcess, r.GetGeneration()),
+			State:   names.Of(name, topology.KindState, r.GetGeneration()), Partitions: r.GetPartitions(), Ends: r.GetProcessEnds(),
 		})
 	}
 	return out

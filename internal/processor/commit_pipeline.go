@@ -96,10 +96,9 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	})
 }
 
-// acquire acquires a journal unless the worker already has one. It uses the journal of the
+// acquire acquires a journal unless the worker already has one. It chooses the journal by the
 // partition that was assigned to the worker earliest, preferring partitions of the current
-// generation. Two workers therefore compete for a journal only during a rebalance. It is safe for
-// concurrent use.
+// generation. It is safe for concurrent use.
 func (pl *commitPipeline) acquire(ctx context.Context) error {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
@@ -135,7 +134,7 @@ func (pl *commitPipeline) release() {
 	}
 }
 
-// journalOf returns the journal that belongs to a process partition.
+// journalOf returns the partition of the journal topic that the owner of a process partition may use.
 func (p *Processor) journalOf(tp record.TopicPartition) record.TopicPartition {
-	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.Journal, Partition: tp.Partition}
+	return p.cfg.Journal(p.served[tp.Topic].Name(), tp.Partition)
 }

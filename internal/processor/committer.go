@@ -47,6 +47,9 @@ const (
 	busyBatchResponses        = 24
 )
 
+// catchUpInterval is the time between an idle committer's checks for other writers' records; see catchUpLoop.
+const catchUpInterval = 5 * time.Second
+
 // committer appends batches to one journal and sends their effects; see commitPipeline for the
 // stages and invariants. The first failed send stops it permanently. The next owner of its
 // partitions, usually the same worker, sends the effects again from the journal.
@@ -64,7 +67,7 @@ type committer struct {
 	// ctx ends when the committer is closed or fails. Its cause is the failure.
 	ctx  context.Context //nolint:containedctx // this context sets the lifetime of all sends
 	stop context.CancelCauseFunc
-	// wg tracks sendLoop, respondLoop and flushLoop.
+	// wg tracks sendLoop, respondLoop, flushLoop and catchUpLoop.
 	wg sync.WaitGroup
 
 	// sendQueue carries every batch from commit to sendLoop, in journal order.
@@ -75,6 +78,8 @@ type committer struct {
 	flushQueue chan *committedBatch
 	// unacknowledged counts the batches whose responses respondLoop has yet to release.
 	unacknowledged atomic.Int64
+	// caughtUp is set when the journal's position has moved without a commit, and cleared by the worker.
+	caughtUp atomic.Bool
 	// checkpointBatches counts the checkpoint batches that are committed but not delivered.
 	checkpointBatches atomic.Int64
 
@@ -136,6 +141,7 @@ func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kaf
 	c.wg.Go(c.sendLoop)
 	c.wg.Go(c.respondLoop)
 	c.wg.Go(c.flushLoop)
+	c.wg.Go(c.catchUpLoop)
 	return c
 }
 
@@ -394,6 +400,27 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 		}
 	}
 	return rest.Wait(c.ctx)
+}
+
+// catchUpLoop moves the position of an idle journal past the records of other writers in its partition. The
+// worker's checkpoints follow, so that maintenance can delete those records.
+func (c *committer) catchUpLoop() {
+	tick := time.NewTicker(catchUpInterval)
+	defer tick.Stop()
+	for last := c.journal.Next(); ; last = c.journal.Next() {
+		select {
+		case <-tick.C:
+		case <-c.ctx.Done():
+			return
+		}
+		if c.journal.Next() != last {
+			continue
+		}
+		// An error needs no action. If the writer has been sealed, its next append fails.
+		if moved, _ := c.journal.CatchUp(c.ctx); moved {
+			c.caughtUp.Store(true)
+		}
+	}
 }
 
 // fail stops the committer and wakes the worker.

@@ -104,7 +104,7 @@ func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	case remaining == 0:
 		w.releaseJournal()
 	case slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
-		w.changeJournal()
+		w.changeJournal() // the next owner may choose the same partition of the journal topic
 	}
 	w.member.requestLease() // resume direct reads on the remaining partitions
 }

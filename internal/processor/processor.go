@@ -77,6 +77,9 @@ type Config struct {
 	Concerns []Served
 	// Functions holds the application's functions.
 	Functions function.Set
+	// Journal returns the partition of the journal topic that the owner of a Concern's partition may commit to. It
+	// is required. Workers that get the same result are safe, but slower.
+	Journal func(concern string, partition int32) record.TopicPartition
 	// ResponseTopic is the topic to which responses are written.
 	ResponseTopic string
 	// EpochTopic is the topic to which epoch reports are written. It has one partition.
@@ -213,8 +216,8 @@ func (c Config) Validate() error {
 	if slices.Contains([]string{c.Group, c.TargetGroup, c.ResponseTopic, c.EpochTopic}, "") {
 		errs = append(errs, errors.New("the fields Group, TargetGroup, ResponseTopic and EpochTopic are required"))
 	}
-	if c.Router == nil || c.Loader == nil {
-		errs = append(errs, errors.New("both Config.Router and Config.Loader are required"))
+	if c.Router == nil || c.Loader == nil || c.Journal == nil {
+		errs = append(errs, errors.New("the fields Router, Loader and Journal are required"))
 	}
 	if len(c.Concerns) == 0 {
 		errs = append(errs, errors.New("at least one Concern is required in Config.Concerns"))
@@ -233,7 +236,7 @@ func (c Config) Validate() error {
 		if s.Preload && c.Tables == nil {
 			errs = append(errs, fmt.Errorf("concern %q: preloading requires Config.Tables", s.Definition.Name))
 		}
-		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.DeadLetter, t.Journal}, "") || s.Partitions <= 0 {
+		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.DeadLetter}, "") || s.Partitions <= 0 {
 			errs = append(errs, fmt.Errorf("concern %q: all topics and the number of partitions are required", s.Definition.Name))
 		}
 	}
@@ -352,7 +355,7 @@ func (p *Processor) Standby() bool { return p.assigner.settled.Load() && len(p.O
 // that still arrive in the retired process topic to the current one, and redirects references to
 // its partitions, such as a transaction's participants.
 type Retired struct {
-	Process, State, Journal string
+	Process, State string
 	// Partitions is the number of partitions of these topics.
 	Partitions int32
 	// Ends holds an offset for each retired partition. The repartitioning has already moved the
@@ -364,7 +367,7 @@ type Retired struct {
 func (p *Processor) addRetired(s Served, set *engine.CommandSet) {
 	for _, r := range s.Retired {
 		p.served[r.Process] = &engine.Concern{
-			Commands: set, Topics: engine.Topics{Process: r.Process, State: r.State, Journal: r.Journal}, Partitioner: s.Partitioner,
+			Commands: set, Topics: engine.Topics{Process: r.Process, State: r.State}, Partitioner: s.Partitioner,
 			Retired: &engine.Retirement{Concern: s.Definition.Name, Process: s.Topics.Process, Partitions: s.Partitions, Ends: r.Ends},
 		}
 	}

@@ -180,11 +180,12 @@ func (r *rig) config(session time.Duration) Config {
 		ResponseTopic: r.prefix + ".response", EpochTopic: r.prefix + ".epoch", Router: r, Functions: r.functions,
 		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load, Relay: r.relay,
 		SlotTopic: func() string { return r.slotTopic(r.slots.Load()) },
+		Journal:   func(_ string, partition int32) record.TopicPartition { return r.partitionsOf("journal")[partition] },
 		Concerns: []Served{{
 			Definition: lists, Partitions: r.partitions,
 			Topics: engine.Topics{
 				Process: r.prefix + ".list.process", State: r.prefix + ".list.state",
-				Storage: r.prefix + ".list.storage", DeadLetter: r.prefix + ".list.dead-letter", Journal: r.prefix + ".list.journal",
+				Storage: r.prefix + ".list.storage", DeadLetter: r.prefix + ".list.dead-letter",
 			},
 		}},
 	}

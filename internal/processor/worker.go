@@ -305,7 +305,8 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 // flight.
 func (w *worker) startCommit(checkpoint bool) {
 	c := w.pipeline.committer.Load() // nil until a partition is taken over
-	checkpoint = w.checkpointer.begin(checkpoint, w.engine.Dirty() || checkpoint && w.engine.CheckpointDue())
+	caughtUp := c != nil && c.caughtUp.Swap(false)
+	checkpoint = w.checkpointer.begin(checkpoint, caughtUp || w.engine.Dirty() || checkpoint && w.engine.CheckpointDue())
 	b, err := w.engine.Ready(checkpoint)
 	if err != nil {
 		w.stopPartition(err)

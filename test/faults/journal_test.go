@@ -51,14 +51,11 @@ func lateAppend(t *testing.T) {
 
 // loseAppends makes the proxy drop all journal appends. The returned channel receives the first.
 func loseAppends(a *arena, proxy *kafkaProxy) <-chan *request {
-	names := a.site.platform().Names()
-	isJournal := func(topic string) bool {
-		return slices.ContainsFunc(concerns[:], func(c string) bool { return names.JournalTopic(c) == topic })
-	}
+	journal := a.site.platform().Names().JournalTopic()
 	var once sync.Once
 	lost := make(chan *request, 1)
 	proxy.judge(func(r *request) verdict {
-		if r.key != kmsg.Produce || !slices.ContainsFunc(r.topics, isJournal) {
+		if r.key != kmsg.Produce || !slices.Contains(r.topics, journal) {
 			return forward
 		}
 		once.Do(func() { lost <- r })
@@ -83,8 +80,6 @@ func unguarded(t *testing.T) {
 			a := shared(t)
 			without := func(s *site) { s.Off = []failpoint.Switch{c.off} }
 			edge := a.launch("edge", edger)
-			// The steady process keeps its own journal when it takes over. If it acquired the victim's, that
-			// would fence the victim even without a seal.
 			steady := a.launch("steady", processor, without).await()
 			l := startKeylessLoad(t, edge) // idempotency keys could hide the duplicates that this scenario must find
 			rng := source(6)

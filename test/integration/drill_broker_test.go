@@ -126,7 +126,9 @@ func TestDrillPartitionsAdded(t *testing.T) {
 	d.ledger.check(d.system, p)
 	status := d.command("status")
 	for topic, n := range before {
-		status.want(t, 0, fmt.Sprintf("warning: topic %s has %d partitions, but %d are published", topic, n+added, n))
+		if topic != d.names().JournalTopic() { // an earlier version can leave that topic with more partitions, too
+			status.want(t, 0, fmt.Sprintf("warning: topic %s has %d partitions, but %d are published", topic, n+added, n))
+		}
 		for tp, end := range d.endOffsets(admin, topic, n, n+added) {
 			if end != 0 {
 				t.Errorf("%s[%d] has %d records, want none", tp.Topic, tp.Partition, end)
@@ -307,7 +309,7 @@ func TestDrillUpdateRepairsTopics(t *testing.T) {
 		settings map[string]string
 	}{
 		{names.StorageTopic("character"), map[string]string{"retention.ms": "3600000"}},
-		{names.JournalTopic("character"), map[string]string{"retention.bytes": "1000000000"}},
+		{names.JournalTopic(), map[string]string{"retention.bytes": "1000000000"}},
 		{names.StateTopic("character"), map[string]string{"cleanup.policy": "compact"}},
 		{names.ResponseTopic(), nil},
 		{names.DeadLetterTopic("character"), nil},

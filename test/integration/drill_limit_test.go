@@ -100,7 +100,7 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	if err := producer.Send(t.Context(), s.names().JournalTopic("player"), 0, nil, make([]byte, 1<<20)); err == nil || !strings.Contains(err.Error(), "Broker: Message size too large") {
+	if err := producer.Send(t.Context(), s.names().JournalTopic(), 0, nil, make([]byte, 1<<20)); err == nil || !strings.Contains(err.Error(), "Broker: Message size too large") {
 		t.Fatalf("the broker does not enforce the limit: %v", err)
 	}
 	edge, victim := s.start(), s.start()

@@ -127,11 +127,9 @@ func (w *depot) footprintOf(id txn.ID) (f footprint) {
 		return nil
 	}
 	config := state.Current.GetConfig()
-	for _, c := range config.GetConcerns() {
-		for i := range c.GetPartitions() {
-			_, err := reader.ReadTo(w.t.Context(), record.TopicPartition{Topic: topology.NewNames(config).JournalTopic(c.GetName()), Partition: i}, 0, count)
-			w.must(err)
-		}
+	for _, tp := range record.Partitions(topology.NewNames(config).JournalTopic(), topology.JournalCount(config)) {
+		_, err := reader.ReadTo(w.t.Context(), tp, 0, count)
+		w.must(err)
 	}
 	return f
 }

@@ -422,12 +422,7 @@ func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	router := topology.NewRouter(current.GetConfig())
-	var journals []record.TopicPartition
-	for _, c := range router.Config().GetConcerns() {
-		for i := range c.GetPartitions() {
-			journals = append(journals, record.TopicPartition{Topic: router.Names().JournalTopic(c.GetName()), Partition: i})
-		}
-	}
+	journals := record.Partitions(router.Names().JournalTopic(), topology.JournalCount(router.Config()))
 	load, stop := context.WithCancel(t.Context())
 	defer stop()
 	b.run(load, t, 2)

@@ -7,6 +7,7 @@ min_insync_replicas: 2
 # The other replicas in process.yaml are standbys.
 active_processors: 1
 
+# Each partition takes three on the brokers; see docs/guide/managed-services.md.
 concerns:
   - name: player
     partitions: 12

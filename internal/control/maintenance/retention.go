@@ -111,31 +111,31 @@ func (w *Worker) TrimJournals(ctx context.Context) error {
 	return w.admin.DeleteRecordsBefore(ctx, limits)
 }
 
-// journalPartitions returns the existing journal partitions of all generations, and the matching
-// state partitions.
+// journalPartitions returns the partitions of the journal topic, and all state partitions whose checkpoints can
+// refer to them. It lists the brokers' topics, because processors may already use a Concern or a generation that
+// this process has not heard of.
 func (w *Worker) journalPartitions(ctx context.Context) (journals, states []record.TopicPartition, err error) {
 	topics, err := w.admin.Topics(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	names := w.cfg.Router.Names()
-	add := func(concern string, generation uint32, partitions int32) {
-		journal, state := names.Of(concern, topology.KindJournal, generation), names.Of(concern, topology.KindState, generation)
-		if topics[journal] == 0 {
-			return
-		}
-		for i := range partitions {
-			journals = append(journals, record.TopicPartition{Topic: journal, Partition: i})
-			states = append(states, record.TopicPartition{Topic: state, Partition: i})
-		}
-	}
+	names, needed := w.cfg.Router.Names(), map[string]bool{}
 	for _, c := range w.cfg.Router.Config().GetConcerns() {
-		add(c.GetName(), c.GetGeneration(), c.GetPartitions())
-		for _, r := range c.GetRetired() {
-			add(c.GetName(), r.GetGeneration(), r.GetPartitions())
+		needed[names.StateTopic(c.GetName())] = true
+	}
+	for topic := range topics {
+		platform, environment, _, kind, _, _ := topology.ParseTopic(topic)
+		if platform == names.Platform && environment == names.Environment && kind == topology.KindState {
+			needed[topic] = true
 		}
 	}
-	return journals, states, nil
+	for topic := range needed {
+		if topics[topic] == 0 {
+			return nil, nil, fmt.Errorf("topic %s is missing or has a partition without a leader, so its checkpoints are unknown", topic)
+		}
+		states = append(states, record.Partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count
+	}
+	return record.Partitions(names.JournalTopic(), int32(topics[names.JournalTopic()])), states, nil //nolint:gosec // a partition count
 }
 
 // DeleteRetired deletes the topics of the retired generations that are no longer needed: all targets
@@ -166,7 +166,7 @@ func (w *Worker) deleteGeneration(
 	ctx context.Context, progress *generation.Progress, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, targets []string, now time.Time,
 ) error {
 	var topics []string
-	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal} {
+	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState} {
 		if topic := names.Of(c.GetName(), kind, r.GetGeneration()); progress.Exists(topic) {
 			topics = append(topics, topic)
 		}

@@ -221,6 +221,10 @@ func (r *Change) prepare(ctx context.Context) error {
 		switch a.Kind {
 		case rollout.ActionCreateTopic:
 			specs = append(specs, a.Topic)
+		case rollout.ActionAddPartitions:
+			if err := r.admin.AddPartitions(ctx, a.Topic.Name, a.Topic.Partitions); err != nil {
+				return txn.Errorf(errcode.Unavailable, "%w", err)
+			}
 		case rollout.ActionAlterTopic: // applied later, after the version is published
 		case rollout.ActionPublish:
 		}
@@ -518,7 +522,7 @@ func (r *Change) moveConcern(
 func (r *Change) topicsOf(name string, generation uint32) engine.Topics {
 	return engine.Topics{
 		Process: r.old.Of(name, topology.KindProcess, generation), State: r.old.Of(name, topology.KindState, generation),
-		Storage: r.old.Of(name, topology.KindStorage, generation), DeadLetter: r.old.DeadLetterTopic(name), Journal: r.old.Of(name, topology.KindJournal, generation),
+		Storage: r.old.Of(name, topology.KindStorage, generation), DeadLetter: r.old.DeadLetterTopic(name),
 	}
 }
 

@@ -30,7 +30,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 	own := l.names.Prefix() + "."
 	kinds := func(operations map[topology.Kind][]string) {
 		for _, concern := range c.GetConcerns() {
-			for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindDeadLetter, topology.KindJournal} {
+			for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindDeadLetter} {
 				l.topic(concern.GetName(), kind, operations[kind]...)
 			}
 		}
@@ -38,8 +38,9 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 	switch role {
 	case "process":
 		kinds(map[topology.Kind][]string{
-			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read", "Write", "Delete"}, topology.KindStorage: {"Read", "Write"}, topology.KindDeadLetter: {"Write"}, topology.KindJournal: {"Read", "Write"},
+			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read", "Write", "Delete"}, topology.KindStorage: {"Read", "Write"}, topology.KindDeadLetter: {"Write"},
 		})
+		l.topic(topology.ReservedConcern, topology.KindJournal, "Read", "Write")
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Write")
 		l.topic(topology.ReservedConcern, topology.KindEpoch, "Write")
 		l.topic(topology.ReservedConcern, topology.KindConfig, "Read")
@@ -56,8 +57,9 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		}
 	case "edge", "portal":
 		kinds(map[topology.Kind][]string{ // PlatformService reads all topics, and redrives dead letters
-			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read"}, topology.KindStorage: {"Read"}, topology.KindDeadLetter: {"Read", "Write"}, topology.KindJournal: {"Read"},
+			topology.KindProcess: {"Read", "Write"}, topology.KindState: {"Read"}, topology.KindStorage: {"Read"}, topology.KindDeadLetter: {"Read", "Write"},
 		})
+		l.topic(topology.ReservedConcern, topology.KindJournal, "Read")
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")
 		l.topic(topology.ReservedConcern, topology.KindConfig, "Read")
 		l.topic(topology.ReservedConcern, topology.KindSlot, "Describe") // otherwise "status" reports it as missing

@@ -71,7 +71,7 @@ func setGeneration(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topi
 	for {
 		c.Generation++
 		free := true
-		for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindJournal} {
+		for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage} {
 			if _, exists := topics[n.Of(c.GetName(), kind, c.Generation)]; exists {
 				free = false
 			}

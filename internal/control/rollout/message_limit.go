@@ -60,11 +60,6 @@ func RaiseMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 	for _, spec := range topology.Topics(p) {
 		topics = append(topics, spec.Name)
 	}
-	for _, c := range p.GetConcerns() {
-		for _, r := range c.GetRetired() { // a worker that has only retired partitions commits to one of their journals
-			topics = append(topics, topology.NewNames(p).Of(c.GetName(), topology.KindJournal, r.GetGeneration()))
-		}
-	}
 	configs, err := admin.TopicConfigs(ctx, slices.DeleteFunc(topics, func(topic string) bool {
 		_, exists := existing[topic]
 		return !exists

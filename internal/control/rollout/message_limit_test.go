@@ -245,14 +245,14 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 		"calling saga":    {records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, Call: &rkcyv1.CallState{SinceMs: 1}}), blocker: running},
 		"running saga":    {records: []record.Record{visit(saga)}, blocker: running},
 		"unsent saga":     {unsent: []record.Record{visit(saga)}, blocker: running},
-		"unsent change":   {changes: []record.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic("player") + "[0]"},
+		"unsent change":   {changes: []record.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic() + "[0]"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			log := registrytest.Broker(t, 1)
 			registrytest.Update(t, log, registrytest.Small)
 			p := must[*kafka.Producer](t)(kafka.NewProducer(log))
 			defer p.Close()
-			j := must[*journal.Journal](t)(journal.Acquire(t.Context(), log, p, record.TopicPartition{Topic: names.JournalTopic("player")}))
+			j := must[*journal.Journal](t)(journal.Acquire(t.Context(), log, p, record.TopicPartition{Topic: names.JournalTopic()}))
 			checkpoint := engine.Checkpoint{Epoch: 1, Next: c.next, Writer: j.Writer(), Journal: j.Partition(), From: j.Next()}
 			batch := &engine.Batch{Effects: engine.Effects{Changes: c.changes, Messages: c.unsent}, Offset: j.Next()}
 			must[int64](t)(j.Append(t.Context(), batch.Marshal(nil)))

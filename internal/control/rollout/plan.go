@@ -30,15 +30,16 @@ type ActionKind string
 
 // The kinds of actions.
 const (
-	ActionCreateTopic ActionKind = "create topic"
-	ActionAlterTopic  ActionKind = "change topic"
-	ActionPublish     ActionKind = "publish"
+	ActionCreateTopic   ActionKind = "create topic"
+	ActionAddPartitions ActionKind = "add partitions"
+	ActionAlterTopic    ActionKind = "change topic"
+	ActionPublish       ActionKind = "publish"
 )
 
 // Action is one step of an update.
 type Action struct {
 	Kind ActionKind
-	// Topic is the topic to create or, for ActionAlterTopic, its name and changed settings.
+	// Topic is the topic to create or extend or, for ActionAlterTopic, its name and changed settings.
 	Topic kafka.TopicSpec
 	// Retention describes the effective retention of a new topic; see topology.RetentionMs.
 	Retention string
@@ -54,6 +55,8 @@ func (a Action) String() string {
 	case ActionCreateTopic:
 		return fmt.Sprintf("create topic %s (partitions %d, replicas %d, retention %s)",
 			a.Topic.Name, a.Topic.Partitions, a.Topic.Replication, a.Retention)
+	case ActionAddPartitions:
+		return fmt.Sprintf("extend topic %s to %d partitions", a.Topic.Name, a.Topic.Partitions)
 	case ActionAlterTopic:
 		var settings []string
 		for _, name := range slices.Sorted(maps.Keys(a.Topic.Config)) {
@@ -78,7 +81,16 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	}
 	var actions, alter []Action
 	for _, spec := range topology.Topics(wanted) {
-		switch n, exists := topics[spec.Name]; {
+		n, exists := topics[spec.Name]
+		// No key maps to a journal, so that topic can grow in place, and surplus partitions are harmless. A count
+		// of 0 is unknown.
+		if published := have[spec.Name].Partitions; exists && spec.Name == topology.NewNames(wanted).JournalTopic() && (n == 0 || n >= published) {
+			if max(n, published) < spec.Partitions {
+				actions = append(actions, Action{Kind: ActionAddPartitions, Topic: spec})
+			}
+			n = spec.Partitions
+		}
+		switch {
 		case !exists && have[spec.Name].Name != "" && topology.IsIrreplaceable(spec.Name):
 			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s", spec.Name, storage.RecoverRemedy))
 		case !exists:

@@ -229,13 +229,15 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 	if err := u.Check(ctx); err != nil {
 		return nil, err
 	}
-	var specs []kafka.TopicSpec
+	var specs, grown []kafka.TopicSpec
 	settings := map[string]map[string]string{}
 	publish := false
 	for _, a := range u.Actions {
 		switch a.Kind {
 		case ActionCreateTopic:
 			specs = append(specs, a.Topic)
+		case ActionAddPartitions:
+			grown = append(grown, a.Topic)
 		case ActionAlterTopic:
 			settings[a.Topic.Name] = maps.Clone(a.Topic.Config)
 		case ActionPublish:
@@ -253,6 +255,11 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 	}
 	if _, err := admin.EnsureTopics(ctx, specs); err != nil {
 		return nil, registry.Unavailable(err)
+	}
+	for _, spec := range grown {
+		if err := admin.AddPartitions(ctx, spec.Name, spec.Partitions); err != nil {
+			return nil, registry.Unavailable(err)
+		}
 	}
 	version := u.Current
 	if publish {

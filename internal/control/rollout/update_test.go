@@ -55,7 +55,7 @@ func TestUpdate(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, n := range map[string]int{
-		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.DeadLetterTopic("player"): 1, names.JournalTopic("player"): 2,
+		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.DeadLetterTopic("player"): 1, names.JournalTopic(): 2,
 		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1, names.EpochTopic(): 1, names.SlotTopic(1): 1,
 	} {
 		if topics[name] != n {
@@ -84,6 +84,36 @@ func TestUpdate(t *testing.T) {
 	}
 	if got, err := registry.Current(t.Context(), log, names); err != nil || !proto.Equal(got, v) {
 		t.Errorf("current: %v %v", got, err)
+	}
+}
+
+// The journal topic grows with the number of workers that a version permits, and keeps its partitions afterward.
+func TestUpdateExtendsJournalTopic(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	admin := must[*kafka.Admin](t)(kafka.NewAdmin(log))
+	defer admin.Close()
+	const guild = registrytest.Small + "  - {name: guild, partitions: 3}\n"
+	for _, c := range []struct {
+		file     string
+		want     int
+		extended bool
+	}{
+		{registrytest.Small, 2, false},
+		{guild, 3, true},
+		{guild + "active_processors: all\n", 5, true},
+		{guild + "active_processors: 2\n", 5, false},
+		{guild + "active_processors: all\n", 5, false},
+	} {
+		u, v := registrytest.Update(t, log, c.file)
+		extended := slices.ContainsFunc(u.Actions, func(a rollout.Action) bool { return a.Kind == rollout.ActionAddPartitions })
+		topics, journal := must[map[string]int](t)(admin.Topics(t.Context())), topology.NewNames(v.GetConfig()).JournalTopic()
+		if topics[journal] != c.want || extended != c.extended {
+			t.Errorf("%d partitions after %v, want %d:\n%s", topics[journal], u.Actions, c.want, c.file)
+		}
+		topics[journal] = 1 // fewer than published, so the topic has been replaced
+		if actions, err := rollout.Plan(v, v.GetConfig(), topics); txn.CodeOf(err) != errcode.FailedPrecondition {
+			t.Errorf("a journal topic that has shrunk: %v, %v; want an error", actions, err)
+		}
 	}
 }
 
@@ -148,7 +178,7 @@ func TestUpdateKeepsPartitionKeys(t *testing.T) {
 func TestPlanDoesNotReplaceDeletedLogTopics(t *testing.T) {
 	_, v := registrytest.Update(t, registrytest.Broker(t, 1), registrytest.Small)
 	names, specs := topology.NewNames(v.GetConfig()), topology.Topics(v.GetConfig())
-	irreplaceable := []string{names.ProcessTopic("player"), names.StateTopic("player"), names.JournalTopic("player"), names.StorageTopic("player"), names.EpochTopic()}
+	irreplaceable := []string{names.ProcessTopic("player"), names.StateTopic("player"), names.JournalTopic(), names.StorageTopic("player"), names.EpochTopic()}
 	for _, deleted := range specs {
 		topics := map[string]int{}
 		for _, spec := range specs {

@@ -61,6 +61,8 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		spec(n.PlatformTopic(), 1, nil),
 		spec(n.ConfigTopic(), 1, nil),
 		spec(n.SlotTopic(SlotCount(p)), SlotCount(p), nil),
+		// Trimmed by maintenance, once no checkpoint needs the commits.
+		spec(n.JournalTopic(), JournalCount(p), map[string]string{"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll}),
 		// Trimmed by maintenance, along with the storage topics.
 		spec(n.EpochTopic(), 1, segmentRoll(EpochRetentionMs(p))),
 		spec(n.ResponseTopic(), p.GetEdgeSlots(), map[string]string{
@@ -76,8 +78,6 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetProcessRetentionMs())),
 			// Trimmed by the partition's owner, after a snapshot.
 			spec(n.StateTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(stateSegment), "segment.ms": roll}),
-			// Trimmed by maintenance, once no checkpoint needs the commits.
-			spec(n.JournalTopic(c.GetName()), c.GetPartitions(), map[string]string{"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll}),
 			// Trimmed by maintenance, once every target has applied the changes.
 			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetStorageRetentionMs())),
 			spec(n.DeadLetterTopic(c.GetName()), 1, expiry(c.GetDeadLetterRetentionMs())),

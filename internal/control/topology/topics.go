@@ -24,7 +24,7 @@ const (
 	KindProcess Kind = "process"
 	// KindState topics hold the locks, waiters, timers and checkpoints that a new owner restores.
 	KindState Kind = "state"
-	// KindJournal topics hold the committed batches.
+	// KindJournal is the topic of the committed batches of all Concerns; see JournalCount.
 	KindJournal Kind = "journal"
 	// KindStorage topics hold committed changes: the change feed.
 	KindStorage Kind = "storage"
@@ -106,8 +106,8 @@ func (n Names) ProcessTopic(concern string) string { return n.topic(concern, Kin
 // StateTopic returns the topic of a Concern's locks, waiters and checkpoints.
 func (n Names) StateTopic(concern string) string { return n.topic(concern, KindState) }
 
-// JournalTopic returns the topic of a Concern's journals.
-func (n Names) JournalTopic(concern string) string { return n.topic(concern, KindJournal) }
+// JournalTopic returns the topic of the workers' journals.
+func (n Names) JournalTopic() string { return n.topic(ReservedConcern, KindJournal) }
 
 // StorageTopic returns the topic of a Concern's committed changes.
 func (n Names) StorageTopic(concern string) string { return n.topic(concern, KindStorage) }
@@ -187,7 +187,7 @@ func StorageOf(p *rkcyv1.PlatformConfig, name string) (c *rkcyv1.ConcernConfig, 
 	return c, NewNames(p).StorageTopic(name), nil
 }
 
-// PartitionsOf returns the published number of partitions of a Concern's process, state, journal or
+// PartitionsOf returns the published number of partitions of a Concern's process, state or
 // storage topic, which may belong to a retired generation.
 func PartitionsOf(c *rkcyv1.ConcernConfig, topic string) int32 {
 	_, _, _, _, generation, _ := ParseTopic(topic)

@@ -1,5 +1,5 @@
-// Package journal implements single-writer commits to a partition; see "One writer" in
-// docs/design.md. Its tests are in package kafka, where they share a broker with other tests.
+// Package journal implements fenced commits to a partition; see "Fencing" in docs/design.md. Its tests are in
+// package kafka, where they share a broker with other tests.
 package journal
 
 import (
@@ -18,15 +18,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Journal is a partition with one writer at a time. The writer learns for each record whether it is
+// Journal is one writer's sequence of records in a partition. The writer learns for each record whether it is
 // committed, that is, whether it precedes any takeover. Fencing relies only on the order of the
 // log, not on a lock or a lease:
 //
 //   - A writer starts by appending an acquisition record with a unique writer id.
-//   - A record is committed unless another writer's acquisition, or a seal for its own
-//     writer, precedes it.
+//   - A record is committed unless a seal for its writer precedes it.
 //   - A record that directly follows the writer's previous one is therefore committed.
 //     If there is a gap, the writer must read the records in the gap.
+//
+// Writers that share a partition do not fence each other, but pay for reading each other's records.
 //
 // A value that does not fit in one message is appended as fragments, followed by a manifest that
 // lists their offsets. The manifest is the record that commits; fragments without one have no effect.
@@ -37,13 +38,14 @@ type Journal struct {
 	p      *kafka.Producer
 	tp     record.TopicPartition
 	writer uint64
-	// next is the offset after the last commit, so it never points between the fragments of a value.
+	// next is an offset that follows the last commit, and that no seal for the writer precedes. It never points
+	// between the fragments of a value, and never decreases.
 	next atomic.Int64
 }
 
-// ErrLost means that another writer has taken over the journal, or that the outcome of an append is
+// ErrLost means that another worker has sealed the journal, or that the outcome of an append is
 // unknown. The writer must discard its in-memory state and restore from the log.
-var ErrLost = errors.New("kafka: the journal belongs to another writer, or a record may be missing")
+var ErrLost = errors.New("kafka: another worker has sealed the journal, or a record may be missing")
 
 // Kinds of journal records. A record's key consists of its kind followed by the writer id.
 const (
@@ -69,14 +71,8 @@ func parseJournalKey(key []byte) (kind byte, writer uint64) {
 	return key[0], binary.BigEndian.Uint64(key[1:])
 }
 
-// fences reports whether the given writer is fenced by a journal record. The other two arguments
-// are the kind and writer id from that record's key.
-func fences(writer uint64, kind byte, by uint64) bool {
-	return kind == journalAcquire && by != writer || kind == journalSeal && by == writer
-}
-
-// Acquire makes the caller the only writer of a partition, fencing all earlier writers. No record of the
-// journal will exceed cfg.MaxMessageBytes.
+// Acquire starts a journal with a new writer id at the end of a partition. No record of the journal will exceed
+// cfg.MaxMessageBytes.
 func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg.WithDefaults(), p: p, tp: tp, writer: writerid.Journal()}
 	at, err := appendOne(ctx, p, tp, journalKey(journalAcquire, j.writer), nil)
@@ -139,9 +135,34 @@ func (j *Journal) appendAt(ctx context.Context, next int64, kind byte, value []b
 	return at, nil
 }
 
-// checkGap reads the records between two of the writer's records, from offset next on, and returns
-// an error if one of them fences the writer. Seals for earlier writers, and late records from those
-// writers, are harmless. A deleted record is an error: retention keeps everything that the current
+// CatchUp moves Next past the records that others have appended since the writer's last one, and reports whether
+// it moved. Checkpoints refer to Next, so an idle writer would otherwise keep those records from being deleted.
+// After an error, Next is unchanged and the journal can still be used. CatchUp may run concurrently with Append.
+func (j *Journal) CatchUp(ctx context.Context) (moved bool, err error) {
+	r, err := kafka.NewReader(j.cfg)
+	if err != nil {
+		return false, err
+	}
+	defer r.Close()
+	admin, err := r.Admin()
+	if err != nil {
+		return false, err
+	}
+	next := j.next.Load()
+	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{j.tp})
+	if err != nil || ends[j.tp] <= next {
+		return false, err
+	}
+	// The check fails if a concurrent Append has written before the end, so Next never skips a commit.
+	if err := j.checkGap(ctx, next, ends[j.tp]); err != nil {
+		return false, err
+	}
+	return j.next.CompareAndSwap(next, ends[j.tp]), nil
+}
+
+// checkGap reads the records from offset next up to the offset before, exclusive, and returns
+// an error if one of them fences the writer. The records of other writers, and their seals, are
+// harmless. A deleted record is an error: retention keeps everything that the current
 // writer's partitions need, so this writer must have been frozen and replaced.
 func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 	if before < next {
@@ -153,9 +174,8 @@ func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 	}
 	defer r.Close()
 	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
-		// Also fail on a record with this writer's own id. It comes from an append whose response
-		// was lost.
-		if kind, by := parseJournalKey(r.Key); fences(j.writer, kind, by) || by == j.writer {
+		// A record with this writer's id is either its seal, or comes from an append whose response was lost.
+		if _, writer := parseJournalKey(r.Key); writer == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
 		if r.Offset == next {
@@ -192,9 +212,9 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		}
 		want++
 		switch kind, by := parseJournalKey(r.Key); {
-		case fences(writer, kind, by):
-			fenced = true
 		case by != writer:
+		case kind == journalSeal:
+			fenced = true
 		case kind == journalRecord:
 			return fn(r.Value)
 		case kind == journalFragment:

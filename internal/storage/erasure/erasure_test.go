@@ -37,7 +37,7 @@ events:
 		"rkcy.shop.dev.order.storage.0001":     7 * day,
 		"rkcy.shop.dev.order.storage.0002":     7 * day,
 		"rkcy.shop.dev.order.state.0001":       12 * time.Hour,
-		"rkcy.shop.dev.order.journal.0001":     0,
+		"rkcy.shop.dev.platform.journal.0001":  0,
 		"rkcy.shop.dev.order.dead-letter.0001": 37 * day,
 		"rkcy.shop.dev.order.unknown.0001":     unlimited,
 		"rkcy.shop.dev.platform.response.0001": time.Hour,

@@ -331,7 +331,7 @@ func (x *PlatformConfig) GetActiveProcessors() int32 {
 type ConcernConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Number of partitions of the process, journal, state and storage topics.
+	// Number of partitions of the process, state and storage topics.
 	Partitions int32 `protobuf:"varint,2,opt,name=partitions,proto3" json:"partitions,omitempty"`
 	// Generation of the Concern's topics. It starts at 1 and increases when the partition count
 	// changes.

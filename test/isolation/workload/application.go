@@ -154,6 +154,11 @@ func (s site) topic(name, kind string) string { return s.Prefix + "." + name + "
 
 func (s site) responses() string { return s.Prefix + ".response" }
 
+// journalPartitions is the number of partitions of the journal topic.
+const journalPartitions = 3
+
+func (s site) journals() string { return s.Prefix + ".journal" }
+
 func (s site) epochs() string { return s.Prefix + ".epoch" }
 
 func (s site) slots() string {
@@ -164,6 +169,10 @@ func (s site) processor(log kafka.Config) processor.Config {
 	cfg := processor.Config{
 		Stream: log, Group: s.Prefix + ".process", TargetGroup: s.Prefix + ".storage", ResponseTopic: s.responses(), EpochTopic: s.epochs(), Router: s,
 		Functions: functions(), Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session, SlotTopic: s.slots, Logger: log.Logger,
+		// There are fewer journal partitions than workers can be, so some workers share one.
+		Journal: func(_ string, partition int32) record.TopicPartition {
+			return record.TopicPartition{Topic: s.journals(), Partition: partition % journalPartitions}
+		},
 		// Keep this limit low, so that processors often replace the records of a state partition with a snapshot.
 		StateRecords: 500,
 	}
@@ -172,7 +181,7 @@ func (s site) processor(log kafka.Config) processor.Config {
 			Definition: definition(name), Partitions: s.Partitions,
 			Topics: engine.Topics{
 				Process: s.topic(name, "process"), State: s.topic(name, "state"),
-				Storage: s.topic(name, "storage"), DeadLetter: s.topic(name, "error"), Journal: s.topic(name, "journal"),
+				Storage: s.topic(name, "storage"), DeadLetter: s.topic(name, "error"),
 			},
 		})
 	}

@@ -139,8 +139,9 @@ func (s site) topics(ctx context.Context, log kafka.Config) error {
 	defer admin.Close()
 	specs := []kafka.TopicSpec{{Name: s.responses(), Partitions: 1, Replication: 1}, {Name: s.epochs(), Partitions: 1, Replication: 1}}
 	specs = append(specs, kafka.TopicSpec{Name: s.slots(), Partitions: int(s.Slots), Replication: 1})
+	specs = append(specs, kafka.TopicSpec{Name: s.journals(), Partitions: journalPartitions, Replication: 1})
 	for _, c := range concerns {
-		for _, kind := range []string{"process", "state", "storage", "journal"} {
+		for _, kind := range []string{"process", "state", "storage"} {
 			specs = append(specs, kafka.TopicSpec{Name: s.topic(c, kind), Partitions: int(s.Partitions), Replication: 1})
 		}
 		specs = append(specs, kafka.TopicSpec{Name: s.topic(c, "error"), Partitions: 1, Replication: 1})

@@ -1,0 +1,38 @@
+package topology
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// JournalCount returns the number of partitions that the journal topic needs: one for each worker that the
+// configuration can keep busy. Normally, that is one for each partition number. If all processors are active, they
+// may serve different Concerns, so it is one for each process partition.
+//
+// The topic has more partitions if an earlier version needed more.
+func JournalCount(p *rkcyv1.PlatformConfig) int32 {
+	if p.GetActiveProcessors() != AllProcessors {
+		return MaxPartitionCount(p)
+	}
+	var n int32
+	for _, c := range p.GetConcerns() {
+		n += c.GetPartitions()
+	}
+	return max(n, 1)
+}
+
+// Journal returns the partition of the journal topic that the owner of a process partition may use. Workers with
+// different partitions normally get different results. Only their speed depends on that.
+func (r *Router) Journal(concern string, partition int32) record.TopicPartition {
+	t := r.table.Load()
+	if t.config.GetActiveProcessors() == AllProcessors {
+		for _, c := range t.config.GetConcerns() {
+			if c.GetName() == concern {
+				break
+			}
+			partition += c.GetPartitions()
+		}
+	}
+	// A retired generation can have more partitions than the current one.
+	return record.TopicPartition{Topic: t.names.JournalTopic(), Partition: partition % JournalCount(t.config)}
+}
