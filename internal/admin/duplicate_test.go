@@ -107,7 +107,7 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 	}
 
 	seen := records{ctx: t.Context(), kinds: map[string]int{}}
-	if err := l.WatchRecords(&adminv1.WatchRecordsRequest{SinceMs: 1, Once: true}, seen); err != nil {
+	if err := l.WatchRecords(&adminv1.WatchRecordsRequest{SinceMs: 1, Once: true, Bookkeeping: true}, seen); err != nil {
 		t.Fatal(err)
 	}
 	if seen.kinds["storage"] != 5 || seen.kinds["dead-letter"] != 3 || seen.kinds["state"] != 4 {

@@ -44,6 +44,19 @@ func (e *Record) Touches(concern, key string) bool {
 	return slices.ContainsFunc(e.instances, func(i instance) bool { return i.key == key && (concern == "" || concern == i.concern) })
 }
 
+// isBookkeeping reports whether the record only serves the protocol. The other records say where a transaction is, what it
+// waits for, what it has changed and how it has ended, or that something is wrong.
+func (e *Record) isBookkeeping() bool {
+	switch kind, what := topology.Kind(e.GetKind()), e.GetWhat(); {
+	case kind == topology.KindDeadLetter, what == "undecodable":
+		return false
+	case kind == topology.KindState:
+		return !slices.Contains(waitingStates(), what)
+	default:
+		return !slices.Contains([]string{"key_check", "visit", "cancel", "retry", "change", "deleted", "response", "error"}, what)
+	}
+}
+
 // Decoder decodes records for display. It is not safe for concurrent use.
 type Decoder struct {
 	types Types
@@ -282,6 +295,8 @@ func (d *Decoder) response(e *Record, m *rkcyv1.Response) {
 	e.What, e.TxnId, e.Text = "response", idText(m.GetTxnId()), outcomeText(m)
 	if m.GetError() != nil {
 		e.What = "error"
+	} else if m.GetPartition() != nil {
+		e.What = "position"
 	}
 	if original := idText(m.GetOriginalTxnId()); original != "" {
 		e.Text += ", as " + original

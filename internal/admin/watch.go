@@ -170,7 +170,7 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 			if _, _, _, kind, _, _ := topology.ParseTopic(r.Topic); kind != topology.KindState && !once.Take(&r) {
 				continue
 			}
-			if e := decode(r); selected.wants(e) {
+			if e := decode(r); selected.wants(e) && (in.GetBookkeeping() || !e.isBookkeeping()) {
 				if err := send(e.WatchedRecord); err != nil {
 					return err
 				}

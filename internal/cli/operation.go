@@ -48,6 +48,8 @@ type operation struct {
 	publishes bool
 	// prepare, if not nil, completes the request before it is sent.
 	prepare func(app node.Application, f *opsFlags, in proto.Message) error
+	// note, if not nil, returns a remark to print on standard error before the call, or "". It is not used with --json.
+	note func(ctx context.Context, c caller) string
 	// table defines the columns for the list in the response.
 	table []column
 	// empty is the message that is printed instead of the table if the list has no elements.
@@ -172,6 +174,9 @@ func (o *operation) run(ctx context.Context, cmd *cobra.Command, c caller, m pro
 	out, width := cmd.OutOrStdout(), 0
 	if !asJSON {
 		width = terminalWidth(out)
+		if o.note != nil {
+			_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "%s", o.note(ctx, c))
+		}
 	}
 	if m.IsStreamingServer() {
 		err := c(ctx, m, in, func() {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -43,7 +44,7 @@ func operations() []operation {
 	const short, long = 15 * time.Second, 30 * time.Second
 	return []operation{
 		{use: "status", method: "PlatformService.GetStatus", examples: []string{"", "--watch"}, timeout: long, databases: true, watch: true, text: printerFor(printStatus), failure: statusFailure},
-		{use: "watch", method: "PlatformService.WatchRecords", examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"}, reveals: true, text: printerFor(printRecord)},
+		{use: "watch", method: "PlatformService.WatchRecords", examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"}, reveals: true, note: routingNote, text: printerFor(printRecord)},
 		{use: "decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: printerFor(printRecords)},
 		{use: "pause [CONCERN [PARTITION]]", method: "PlatformService.Pause", examples: []string{`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
 		{use: "resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason fixed"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
@@ -339,6 +340,18 @@ func printPlatform(w io.Writer, v *rkcyv1.PlatformVersion) {
 }
 
 // printRecord writes a record as a line, and its content below it.
+// routingNote explains why a watch shows few visits, unless the platform routes them through the log.
+func routingNote(ctx context.Context, c caller) (note string) {
+	get := (&operation{method: "PlatformService.GetPlatform"}).descriptor()
+	_ = c(ctx, get, &adminv1.GetPlatformRequest{}, nil, func(out proto.Message) error { // the watch reports any error itself
+		if v, ok := out.(*rkcyv1.PlatformVersion); ok && !v.GetConfig().GetLogRouting() {
+			note = "most visits bypass the process topics; to see them all, set \"routing: log\" in the platform file and run \"platform update\"\n"
+		}
+		return nil
+	})
+	return note
+}
+
 func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
 	place := fmt.Sprintf("%s[%d]@%d", firstOf(r.GetConcern(), "platform"), r.GetPartition(), r.GetOffset())
 	line := fmt.Sprintf("%s %-8s %-24s %-11s %s", formatTimeMillis(r.GetTimeMs()), r.GetKind(), place, r.GetWhat(), firstOf(r.GetTxnId(), "-"))

@@ -53,6 +53,8 @@ type environment struct {
 	// configSet holds the current instances of the config Concerns, for handlers to read. It comes from
 	// Input.Config.
 	configSet *concern.ConfigSet
+	// logRouting comes from Input.LogRouting.
+	logRouting bool
 	// current is the message being processed, or nil.
 	current *message
 }
@@ -69,6 +71,15 @@ func (env *environment) ownerOf(concern, key string) *partition {
 		return nil
 	}
 	return env.partition(topic, partition)
+}
+
+// reach returns to if a transaction in the partition from can use it without a message, and otherwise nil. to is nil if
+// the engine does not own that partition.
+func (env *environment) reach(from, to *partition) *partition {
+	if env.logRouting && to != from {
+		return nil
+	}
+	return to
 }
 
 // New returns an engine that owns no partition.

@@ -60,7 +60,7 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	to := x.env.partition(topic, partition)
-	if to == nil || x.out.isFull() || x.env.mustYield(v) {
+	if to == nil || x.env.logRouting || x.out.isFull() || x.env.mustYield(v) {
 		x.sendThroughLog(p, record.TopicPartition{Topic: topic, Partition: partition}, v)
 		return
 	}

@@ -282,7 +282,7 @@ func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) 
 	}
 	key := t.GetIdempotency().GetKey()
 	r.ReadEpoch = k.out.readEpoch
-	if p := k.env.partitions[tpOf(coordinator)]; p != nil && k.complete(p, key, r) {
+	if p := k.env.partitions[tpOf(coordinator)]; p != nil && !k.env.logRouting && k.complete(p, key, r) {
 		return false
 	}
 	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), outcomeRecord(key, r))

@@ -56,7 +56,7 @@ func (x *executor) start(p *partition, v *rkcyv1.Visit) {
 // instance of another worker.
 //
 // An attempt that has already chosen a target moves only to an earlier hint, so it cannot move forever.
-func (x *executor) betterStart(v *rkcyv1.Visit) *rkcyv1.Step {
+func (x *executor) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.Step {
 	hints, hot := hintsOf(v)
 	if len(hints) < 2 || len(v.GetSteps()) > 0 {
 		return nil
@@ -67,7 +67,7 @@ func (x *executor) betterStart(v *rkcyv1.Visit) *rkcyv1.Step {
 		others, fromHot = hints[:at], at >= hot
 	}
 	for _, h := range others {
-		if p := x.env.ownerOf(h.GetConcern(), h.GetKey()); p == nil && fromHot || p != nil && p.isBusy(v, h) {
+		if p := x.env.reach(from, x.env.ownerOf(h.GetConcern(), h.GetKey())); p == nil && fromHot || p != nil && p.isBusy(v, h) {
 			return h
 		}
 	}
@@ -87,7 +87,7 @@ func (r *run) postpones(s *rkcyv1.Step) bool {
 		if protocol.SameInstance(h, r.target) {
 			return false
 		}
-		if p := r.x.env.ownerOf(h.GetConcern(), h.GetKey()); p != nil && !p.isBusy(r.v, h) {
+		if p := r.x.env.reach(r.p, r.x.env.ownerOf(h.GetConcern(), h.GetKey())); p != nil && !p.isBusy(r.v, h) {
 			return false
 		}
 		i := indexOfInstance(r.v.GetSteps(), h)

@@ -17,7 +17,7 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) {
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, ReadEpoch: x.out.readEpoch}
 	}
 	for _, at := range v.GetParticipants() {
-		if own := x.env.partitions[tpOf(at)]; own != nil && !x.out.isFull() && x.resolveLocks(own, marker()) {
+		if own := x.env.partitions[tpOf(at)]; own != nil && !x.env.logRouting && !x.out.isFull() && x.resolveLocks(own, marker()) {
 			continue
 		}
 		m := marker()

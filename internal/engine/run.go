@@ -75,7 +75,7 @@ type entry struct {
 	// first is the first call on the instance in this run.
 	first *rkcyv1.Step
 	key   string
-	// part is nil if the engine does not own the instance.
+	// part is nil if the run cannot reach the instance; see environment.reach.
 	part *partition
 	// blocked is set once a call could not run. Later calls on the instance must then wait too.
 	blocked bool
@@ -357,7 +357,7 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 		if err != nil {
 			return nil, protocol.StepError(err, s)
 		}
-		e.part = r.x.env.partition(topic, partition)
+		e.part = r.x.env.reach(r.p, r.x.env.partition(topic, partition))
 		e.blocked = e.part == nil
 	}
 	if r.entries = append(r.entries, e); len(r.entries) > maxLinearEntries {

@@ -109,6 +109,7 @@ type sim struct {
 	partitioner record.Partitioner
 	// coordinator is the index of the Concern that coordinates idempotency keys.
 	coordinator int
+	routing     simRouting
 	// noRoute is a Concern that the router does not know.
 	noRoute string
 	// rejectUndo, if not nil, can reject a compensation.
@@ -701,9 +702,10 @@ func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
 // commit. It reports whether the worker did anything.
 func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	e := w.engine
+	cl.sim.chooseRouting(e)
 	inputs := cl.fetch(e, calm)
 	for _, r := range w.direct {
-		if in := e.decoder.decode(r); in != nil && in.part.concern.Retired == nil {
+		if in := e.decoder.decode(r); in != nil && in.part.concern.Retired == nil && !e.env.logRouting {
 			in.submission = &Submission{Record: r}
 			inputs = slices.Insert(inputs, cl.sim.rng.IntN(len(inputs)+1), in)
 		}

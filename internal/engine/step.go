@@ -52,6 +52,9 @@ type Input struct {
 	// Fenced holds the ids of the edges that were excluded from the platform for not acknowledging a change;
 	// see docs/design/platform-topic.md. The engine rejects their new transactions. Pass it with every Step.
 	Fenced map[uint64]bool
+	// LogRouting turns off every shortcut around the process topics: the engine declines submissions, and sends messages
+	// even to its own partitions; see docs/design/routing.md. Pass it with every Step. It may change at any time.
+	LogRouting bool
 }
 
 // Offer is a row that a direct read has loaded after a miss. The engine caches it unless it may be
@@ -74,7 +77,7 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 	d := e.dispatcher
 	e.guard(func() {
 		now := in.Now()
-		e.env.nowMs = now.UnixMilli()
+		e.env.nowMs, e.env.logRouting = now.UnixMilli(), in.LogRouting
 		e.syncDatabase(&in)
 		d.fenced, e.out.reports.log = in.Fenced, cmp.Or(in.EpochLog, e.out.reports.log)
 		queued := len(d.queue)

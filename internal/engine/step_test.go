@@ -151,6 +151,8 @@ func TestSubmissionIsReturnedExactlyOnce(t *testing.T) {
 			t.Errorf("%s: submissions %v, want %v", where, got, want)
 		}
 	}
+	direct := &Submission{Record: s.request("Append", "a")}
+	want("Step with log routing", s.Step(Input{Now: stepTime, Submissions: []*Submission{direct}, LogRouting: true}), direct)
 	accepted, declined := submit()
 	want("first Step", declined)
 	want("batch", s.commit().Submissions, accepted)

@@ -40,7 +40,7 @@ func isDirect(r *record.Record) bool { return r.Offset == directOffset }
 
 func (d *dispatcher) enqueueSubmission(s *Submission) {
 	switch s.Record.Offset = directOffset; {
-	case d.env.partition(s.Record.Topic, s.Record.Partition) == nil:
+	case d.env.logRouting, d.env.partition(s.Record.Topic, s.Record.Partition) == nil:
 		d.declined = append(d.declined, s)
 	case isRelayed(&s.Record):
 		d.held = append(d.held, s)

@@ -55,7 +55,7 @@ func (x *executor) rejectUnloaded(p *partition, v *rkcyv1.Visit) {
 
 // runUnit runs the unit of a visit as far as this engine can, and then commits, aborts or suspends it.
 func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
-	if hint := x.betterStart(v); hint != nil {
+	if hint := x.betterStart(p, v); hint != nil {
 		v.Target = hint
 		x.forward(p, v)
 		return

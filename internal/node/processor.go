@@ -203,6 +203,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		Loader:         r.targets[primary.GetName()],
 		Tables:         r.targets[primary.GetName()],
 		Relay:          submit.Relay(r.peers),
+		LogRouting:     func() bool { return m.State().Current.GetConfig().GetLogRouting() },
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),
 		BatchMax:       int(limits.GetBatchMax()),

@@ -102,6 +102,9 @@ type Config struct {
 	// Relay submits messages to the processes that own their partitions, and reports for each record whether its
 	// commit was confirmed. It must return when ctx ends. Default: messages for other processes go through the log.
 	Relay func(ctx context.Context, records []record.Record) (committed []bool)
+	// LogRouting reports whether transactions must travel through the process topics; see engine.Input.LogRouting. It is
+	// called before each step of an engine. Default: false.
+	LogRouting func() bool
 
 	// Workers is the number of workers that share the processor's partitions. Default 1.
 	Workers int
@@ -179,6 +182,9 @@ func (c Config) WithDefaults() Config {
 	}
 	if c.Position == nil {
 		c.Position = func() *storage.Position { return nil }
+	}
+	if c.LogRouting == nil {
+		c.LogRouting = func() bool { return false }
 	}
 	if c.SlotTopic == nil {
 		c.SlotTopic = func() string { return "" }

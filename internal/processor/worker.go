@@ -291,7 +291,7 @@ func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	began := time.Now()
 	in := engine.Input{
 		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), EpochLog: w.reporter.permit(),
-		Records: records, Submissions: direct, CallResults: w.calls.take(),
+		Records: records, Submissions: direct, CallResults: w.calls.take(), LogRouting: w.cfg.LogRouting(),
 	}
 	w.database.fill(&in)
 	decline(w.engine.Step(in))

@@ -43,6 +43,13 @@ func (a *arena) setActive(n string) {
 	eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
 }
 
+// setRouting publishes a routing.
+func (a *arena) setRouting(routing string) {
+	a.t.Helper()
+	a.site.Routing = routing
+	eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
+}
+
 // Role sets to pass to launch.
 var (
 	processor = node.Roles{Processor: true}

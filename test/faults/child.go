@@ -44,6 +44,8 @@ type site struct {
 	CacheBytes int64
 	// Active is the number of active processors, or empty for all.
 	Active string
+	// Routing is the platform file's setting, or empty for the default.
+	Routing string
 	// MaxInFlight limits the edge's concurrent requests; 0 is the default.
 	MaxInFlight int
 	// If Exact is true, the process runs the garbage collector before each report of its live heap
@@ -79,6 +81,7 @@ func (s site) platform() platformfile.Config {
 	timeout := strconv.FormatInt(cmp.Or(s.SendTimeout, 4*time.Second).Milliseconds(), 10)
 	cfg := platformfile.Config{File: &platformv1.File{
 		ActiveProcessors: new(cmp.Or(s.Active, "all")),
+		Routing:          new(cmp.Or(s.Routing, platformv1.Default_File_Routing)),
 		Name:             new(s.Name),
 		Kafka: &platformv1.Kafka{Bootstrap: new(s.Bootstrap), Extra: map[string]string{
 			"delivery.timeout.ms": timeout, "socket.timeout.ms": timeout,

@@ -11,6 +11,7 @@ func scenarios() []scenario {
 		{"implicit-ack", implicitAck},
 		{"kill", killRoles},
 		{"standbys", standbys},
+		{"log-routing", logRouting},
 		{"failpoints", killAtPoints},
 		{"zombie", zombie},
 		{"shop", shop},

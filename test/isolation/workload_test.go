@@ -65,6 +65,17 @@ func findAnomaly(t *testing.T, mix workload.Mix) {
 // The history of a platform under load must be strictly serializable, even while partitions move
 // and processors are killed.
 func TestWorkload(t *testing.T) {
+	t.Run("direct", func(t *testing.T) { checkWorkload(t, false) })
+	t.Run("log", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("a second platform at full speed")
+		}
+		checkWorkload(t, true)
+	})
+}
+
+func checkWorkload(t *testing.T, logRouting bool) {
+	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -83,7 +94,7 @@ func TestWorkload(t *testing.T) {
 	t.Logf("-seed=%d", *seed)
 	h, stats, err := workload.Run(t.Context(), workload.Config{
 		Stream: kafkatest.Config(t), Prefix: kafkatest.Name("isolation"), Seed: *seed, Duration: *duration,
-		Least: least(),
+		Least: least(), LogRouting: logRouting,
 		Child: self, Disturb: *disturb, Slots: []int{4, 2}[*seed%2], // with two slots, one processor is a standby
 	})
 	if *keep != "" {
@@ -113,6 +124,9 @@ func TestWorkload(t *testing.T) {
 	}
 	if stats.Kills == 0 || stats.Moves == 0 || stats.Engine.LockWaits == 0 || stats.Engine.Markers == 0 || stats.Engine.Replays == 0 {
 		t.Errorf("the run lacks faults, conflicts or replays: %+v", stats)
+	}
+	if shortcuts := stats.Engine.LocalVisits + stats.Engine.Relayed; logRouting && shortcuts > 0 {
+		t.Errorf("%d visits or messages have bypassed the log: %+v", shortcuts, stats)
 	}
 	// The clients record these errors as failed or unknown operations, which the checker accepts.
 	if stats.Engine.Mismatches > 0 || stats.Engine.Ended[errcode.Internal] > 0 {

@@ -141,11 +141,11 @@ var all = []slice{
 	{"simulation", "10,000 seeds of the simulation, and its negative controls", []call{{
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
 	}, {
-		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation(Repartition|Replays|Programs)$"}, flags: []string{"-sim.seeds=2000"},
+		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation(Repartition|Replays|Programs|LogRouting|MixedRouting)$"}, flags: []string{"-sim.seeds=2000"},
 	}, {
 		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation.*Find"},
 	}}},
-	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
+	{"isolation", "a minute of the isolation checker with each routing, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
 	}}},
 	{"access", "every method on every protocol, as every kind of caller", []call{{packages: []string{"test/access"}}}},
@@ -171,7 +171,7 @@ const drills = "^TestDrill"
 // Groups of fault scenarios. Each is a regular expression that matches subtest names of TestChaos in test/faults.
 const (
 	leaders   = "leaders|implicit-ack"
-	processes = "kill|failpoints|zombie|shop|shop-webhook"
+	processes = "kill|log-routing|failpoints|zombie|shop|shop-webhook"
 	members   = "standbys|storm|storm-standbys|clocks|upgrade"
 	functions = "sagas|function-upgrade|unversioned-upgrade"
 	brokers   = "brokers|broker-disk-full"

@@ -264,6 +264,7 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 		ReplicationFactor: c.GetReplicationFactor(), MinInsyncReplicas: c.GetMinInsyncReplicas(), Development: c.GetDevelopment(), Schedules: c.GetSchedules(), Sources: c.GetSources(),
 		Callers: c.GetEdge().GetCallers(), IdempotencyWindowMs: quantity.RetentionMs(c.GetIdempotencyWindow()),
 		MaxMessageBytes: quantity.Size(c.GetKafka().GetMaxMessageBytes()), ActiveProcessors: c.activeProcessors(),
+		LogRouting: c.GetRouting() == topology.RoutingLog,
 	}
 	for _, k := range c.GetConcerns() {
 		r := k.GetRetention()

@@ -19,7 +19,7 @@ func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
 		ReplicationFactor: new(p.GetReplicationFactor()), MinInsyncReplicas: new(p.GetMinInsyncReplicas()),
 		IdempotencyWindow: duration(p.GetIdempotencyWindowMs()), Schedules: p.GetSchedules(), Sources: p.GetSources(),
 		Edge:    &platformv1.Edge{Slots: new(p.GetEdgeSlots()), Callers: p.GetCallers()},
-		Storage: &platformv1.Storage{}, ActiveProcessors: new(topology.ActiveProcessorsText(p)),
+		Storage: &platformv1.Storage{}, ActiveProcessors: new(topology.ActiveProcessorsText(p)), Routing: new(topology.Routing(p)),
 	}
 	if len(p.GetEventTopics()) > 0 {
 		f.Events = &platformv1.Events{Topics: p.GetEventTopics()}

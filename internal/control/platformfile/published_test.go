@@ -18,6 +18,7 @@ replication_factor: 3
 min_insync_replicas: 2
 idempotency_window: 36h
 active_processors: all
+routing: log
 concerns:
   - {name: stock, partitions: 8, retention: {process: 2d, storage: forever, dead_letter: 90m}}
   - {name: order, change_handlers: [{name: mail}, {name: index, from: beginning}]}

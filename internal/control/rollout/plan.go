@@ -174,6 +174,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		}
 	}
 	change("active_processors", topology.ActiveProcessorsText(current), topology.ActiveProcessorsText(wanted))
+	change("routing", topology.Routing(current), topology.Routing(wanted))
 	change("development", current.GetDevelopment(), wanted.GetDevelopment())
 	for _, have := range current.GetConcerns() {
 		want, err := topology.ConcernOf(wanted, have.GetName())

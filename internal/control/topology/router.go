@@ -104,3 +104,17 @@ func IdempotencyWindow(p *rkcyv1.PlatformConfig) time.Duration {
 func MessageBytes(p *rkcyv1.PlatformConfig) int {
 	return cmp.Or(int(p.GetMaxMessageBytes()), defaults.MessageBytes)
 }
+
+// Values of the platform file's "routing".
+const (
+	RoutingDirect = "direct"
+	RoutingLog    = "log"
+)
+
+// Routing returns the published routing as the platform file spells it.
+func Routing(p *rkcyv1.PlatformConfig) string {
+	if p.GetLogRouting() {
+		return RoutingLog
+	}
+	return RoutingDirect
+}

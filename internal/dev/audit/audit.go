@@ -75,6 +75,46 @@ func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int
 	return nil
 }
 
+// CheckVisited returns an error unless every change in a Concern's storage topic was made by a transaction that has a
+// visit in the same partition of the Concern's process topic, as with "routing: log". There must be at least one change.
+// Transactions may still be running.
+func CheckVisited(ctx context.Context, cfg kafka.Config, process, storage string, partitions int32) error {
+	type visit struct {
+		id        txn.ID
+		partition int32
+	}
+	missing := map[visit]string{}
+	err := ReadAll(ctx, cfg, storage, partitions, func(r record.Record) error {
+		c := &rkcyv1.Change{}
+		err := proto.Unmarshal(r.Value, c)
+		if err == nil && c.GetKey() != "" && c.GetTxnId() != nil {
+			missing[visit{txn.ID(c.GetTxnId()), r.Partition}] = c.GetKey()
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if len(missing) == 0 {
+		return fmt.Errorf("%s has no changes", storage)
+	}
+	err = readAll(ctx, cfg, process, partitions, func(r record.Record) error {
+		m := &rkcyv1.ProcessRecord{}
+		err := proto.Unmarshal(r.Value, m)
+		if v := m.GetVisit(); err == nil && v != nil && !v.GetCheckIdempotency() {
+			delete(missing, visit{txn.ID(v.GetTxn().GetId()), r.Partition})
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for v, key := range missing {
+		return fmt.Errorf("transaction %v has changed %q, but has no visit in %s[%d]; %d visits are missing", v.id, key, process, v.partition, len(missing))
+	}
+	return nil
+}
+
 // Lag returns the number of offsets in a process topic that the group has not committed yet. If it
 // is 0, the effects of all records in the topic have been written to the log.
 func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions int32) (int64, error) {

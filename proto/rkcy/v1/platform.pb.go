@@ -167,8 +167,10 @@ type PlatformConfig struct {
 	Recovered bool `protobuf:"varint,19,opt,name=recovered,proto3" json:"recovered,omitempty"`
 	// Number of processors that own partitions; 0 for all of them.
 	ActiveProcessors int32 `protobuf:"varint,25,opt,name=active_processors,json=activeProcessors,proto3" json:"active_processors,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Transactions travel through the process topics, even if there is a direct route.
+	LogRouting    bool `protobuf:"varint,28,opt,name=log_routing,json=logRouting,proto3" json:"log_routing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlatformConfig) Reset() {
@@ -325,6 +327,13 @@ func (x *PlatformConfig) GetActiveProcessors() int32 {
 		return x.ActiveProcessors
 	}
 	return 0
+}
+
+func (x *PlatformConfig) GetLogRouting() bool {
+	if x != nil {
+		return x.LogRouting
+	}
+	return false
 }
 
 // ConcernConfig is the published configuration of one Concern.
@@ -2135,7 +2144,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\ttopic_ids\x18\b \x03(\v2&.rkcy.v1.PlatformVersion.TopicIdsEntryR\btopicIds\x1a;\n" +
 	"\rTopicIdsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa6\x06\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc7\x06\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
@@ -2156,7 +2165,9 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\fevent_topics\x18\x0f \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\veventTopics\x12\x15\n" +
 	"\x06log_id\x18\x12 \x01(\tR\x05logId\x12\x1c\n" +
 	"\trecovered\x18\x13 \x01(\bR\trecovered\x12+\n" +
-	"\x11active_processors\x18\x19 \x01(\x05R\x10activeProcessors\"\x81\x04\n" +
+	"\x11active_processors\x18\x19 \x01(\x05R\x10activeProcessors\x12\x1f\n" +
+	"\vlog_routing\x18\x1c \x01(\bR\n" +
+	"logRouting\"\x81\x04\n" +
 	"\rConcernConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +

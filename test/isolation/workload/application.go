@@ -140,6 +140,7 @@ type site struct {
 	Workers    int
 	Session    time.Duration
 	Slots      int32
+	LogRouting bool
 }
 
 // Route implements protocol.Router.
@@ -173,6 +174,7 @@ func (s site) processor(log kafka.Config) processor.Config {
 		Journal: func(_ string, partition int32) record.TopicPartition {
 			return record.TopicPartition{Topic: s.journals(), Partition: partition % journalPartitions}
 		},
+		LogRouting: func() bool { return s.LogRouting },
 		// Keep this limit low, so that processors often replace the records of a state partition with a snapshot.
 		StateRecords: 500,
 	}

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -46,6 +47,8 @@ type Config struct {
 	Session time.Duration
 	// Slots is the number of active processors. The default is one slot per partition.
 	Slots int
+	// LogRouting selects "routing: log". Run then fails if a change lacks its visit in the process topics.
+	LogRouting bool
 	// Now is the clock of the processors in this process. The default is time.Now.
 	Now func() time.Time
 }
@@ -107,7 +110,7 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 	defer cancel()
 	s := site{
 		Bootstrap: cfg.Stream.Bootstrap, Prefix: cfg.Prefix, Partitions: int32(cfg.Partitions), Workers: cfg.Workers,
-		Session: cfg.Session, Slots: int32(cmp.Or(cfg.Slots, cfg.Partitions)),
+		Session: cfg.Session, Slots: int32(cmp.Or(cfg.Slots, cfg.Partitions)), LogRouting: cfg.LogRouting,
 	}
 	if err := s.topics(ctx, cfg.Stream); err != nil {
 		return nil, stats, fmt.Errorf("workload: %w", err)
@@ -147,6 +150,11 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 	g.Go(func() error { return cl.disturb(load, rand.New(rand.NewPCG(cfg.Seed, 1<<32)), recorder) }) //nolint:gosec // a fixed seed makes the run reproducible
 	if err = g.Wait(); err == nil {
 		err = readAll(ctx, cfg, keys, txns, recorder)
+	}
+	for _, c := range concerns {
+		if err == nil && cfg.LogRouting {
+			err = audit.CheckVisited(ctx, cfg.Stream, s.topic(c, "process"), s.topic(c, "storage"), s.Partitions)
+		}
 	}
 	if err != nil {
 		err = fmt.Errorf("workload: %w", err)

@@ -5954,7 +5954,9 @@ type WatchRecordsRequest struct {
 	// Stop at the current end of the log.
 	Once bool `protobuf:"varint,6,opt,name=once,proto3" json:"once,omitempty"`
 	// Include payloads and instances.
-	Details       bool `protobuf:"varint,7,opt,name=details,proto3" json:"details,omitempty"`
+	Details bool `protobuf:"varint,7,opt,name=details,proto3" json:"details,omitempty"`
+	// Also show the platform's own records, such as markers, locks, barriers and checkpoints.
+	Bookkeeping   bool `protobuf:"varint,8,opt,name=bookkeeping,proto3" json:"bookkeeping,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6034,6 +6036,13 @@ func (x *WatchRecordsRequest) GetOnce() bool {
 func (x *WatchRecordsRequest) GetDetails() bool {
 	if x != nil {
 		return x.Details
+	}
+	return false
+}
+
+func (x *WatchRecordsRequest) GetBookkeeping() bool {
+	if x != nil {
+		return x.Bookkeeping
 	}
 	return false
 }
@@ -6669,7 +6678,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x05R\x05count\"M\n" +
 	"\x13ReadRecordsResponse\x126\n" +
-	"\arecords\x18\x01 \x03(\v2\x1c.rkcy.admin.v1.WatchedRecordR\arecords\"\xb7\x01\n" +
+	"\arecords\x18\x01 \x03(\v2\x1c.rkcy.admin.v1.WatchedRecordR\arecords\"\xd9\x01\n" +
 	"\x13WatchRecordsRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x15\n" +
@@ -6677,7 +6686,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x05kinds\x18\x04 \x03(\tR\x05kinds\x12\x19\n" +
 	"\bsince_ms\x18\x05 \x01(\x03R\asinceMs\x12\x12\n" +
 	"\x04once\x18\x06 \x01(\bR\x04once\x12\x18\n" +
-	"\adetails\x18\a \x01(\bR\adetails\"\xa3\x02\n" +
+	"\adetails\x18\a \x01(\bR\adetails\x12 \n" +
+	"\vbookkeeping\x18\b \x01(\bR\vbookkeeping\"\xa3\x02\n" +
 	"\rWatchedRecord\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1c\n" +

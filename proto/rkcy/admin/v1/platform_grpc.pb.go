@@ -223,6 +223,9 @@ type PlatformServiceClient interface {
 	ReadRecords(ctx context.Context, in *ReadRecordsRequest, opts ...grpc.CallOption) (*ReadRecordsResponse, error)
 	// Follow the log and show each record as it is written.
 	//
+	// With "routing: log" in the platform file, a transaction can be seen moving from topic to topic.
+	// Otherwise most visits bypass the topics, and only their changes appear.
+	//
 	// A Concern or key filter selects the transactions that touch that Concern or instance. All later
 	// records of those transactions are shown too, whichever topic they are in.
 	WatchRecords(ctx context.Context, in *WatchRecordsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchedRecord], error)
@@ -713,6 +716,9 @@ type PlatformServiceServer interface {
 	// Decode the records at an offset, including payloads and instances.
 	ReadRecords(context.Context, *ReadRecordsRequest) (*ReadRecordsResponse, error)
 	// Follow the log and show each record as it is written.
+	//
+	// With "routing: log" in the platform file, a transaction can be seen moving from topic to topic.
+	// Otherwise most visits bypass the topics, and only their changes appear.
 	//
 	// A Concern or key filter selects the transactions that touch that Concern or instance. All later
 	// records of those transactions are shown too, whichever topic they are in.

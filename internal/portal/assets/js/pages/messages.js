@@ -78,7 +78,7 @@ export function messages(root, r) {
     records = []; pending = []; dropped = 0; failed = null; opened = false;
     draw();
     const from = filter.since === 'all' ? '1' : filter.since ? String(Math.round(now() - Number(filter.since))) : '';
-    const query = { concern: filter.concern, key: filter.key, txn_id: filter.txn, kinds: filter.kinds, details: true, since_ms: from };
+    const query = { concern: filter.concern, key: filter.key, txn_id: filter.txn, kinds: filter.kinds, details: true, bookkeeping: true, since_ms: from };
     const gate = setTimeout(() => { opened = true; draw(); }, 1500);
     let last = 0;
     for (;;) {
