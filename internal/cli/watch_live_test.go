@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -42,7 +43,7 @@ func (s servers) live(t *testing.T, args ...string) *lockedBuffer {
 // duplicates.
 func TestFollowAcrossRepartition(t *testing.T) {
 	t.Parallel()
-	s := newServers(t)
+	s := newServers(t).rewrite(t, "active_processors:", "routing: log\nactive_processors:")
 	s.want(t, 0, nil, "platform", "update")
 	s.want(t, 0, nil, "db", "migrate")
 	n, _ := s.node(t, node.AllRoles())
@@ -80,4 +81,28 @@ func TestFollowAcrossRepartition(t *testing.T) {
 	if n := strings.Count(tailed.String(), "on player pp1"); n != 1 {
 		t.Errorf("the first is shown %d times:\n%s", n, tailed.String())
 	}
+}
+
+// A running platform follows a change of its routing. watch names the setting until it is on, and then shows the visit
+// to each Concern.
+func TestWatchShowsVisitsWithLogRouting(t *testing.T) {
+	t.Parallel()
+	s := newServers(t)
+	s.want(t, 0, nil, "platform", "update")
+	s.want(t, 0, nil, "db", "migrate")
+	n, _ := s.node(t, node.AllRoles())
+	s.want(t, 0, []string{`set "routing: log"`}, "watch", "--since", "1h", "--once")
+
+	s = s.rewrite(t, "active_processors:", "routing: log\nactive_processors:")
+	s.want(t, 0, []string{"routing: log instead of direct"}, "platform", "update")
+	if _, err := player(t, n).CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
+		t.Fatal(err)
+	}
+	moves := regexp.MustCompile(`(?s)process +player\[\d\]@\d+ +visit .*process +player_username\[\d\]@\d+ +visit `)
+	bookkeeping := regexp.MustCompile(`@\d+ +(commit|checkpoint) `)
+	shown := s.want(t, 0, nil, "watch", "--since", "1h", "--once")
+	if !moves.MatchString(shown.out) || bookkeeping.MatchString(shown.out) || strings.Contains(shown.err, "routing") {
+		t.Errorf("want both visits, no bookkeeping and no note:\n%s%s", shown.err, shown.out)
+	}
+	s.want(t, 0, []string{" commit ", " checkpoint "}, "watch", "--since", "1h", "--once", "--bookkeeping")
 }
