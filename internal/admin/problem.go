@@ -31,8 +31,8 @@ func (c *Config) command(args string) string {
 }
 
 // startRemedy returns the remedy for a role that is not running.
-func (c *Config) startRemedy(args string) string {
-	return fmt.Sprintf("start %s or %s; if it is running, read its log", c.command(args), c.command("run"))
+func (c *Config) startRemedy(role string) string {
+	return fmt.Sprintf("start %s or %s; if it is running, read its log", c.command("run --role "+role), c.command("run"))
 }
 
 // stallProblems returns a problem for each stall (a report that partitions cannot make progress) that a live

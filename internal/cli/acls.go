@@ -59,7 +59,7 @@ update, rollback, replace, repartitioning, purge and dead-letters redrive.`,
 			return writeACLs(cmd.OutOrStdout(), cfg.GetKafka().GetBootstrap(), acls)
 		},
 	}
-	file.addKafka(cmd, app, "")
+	file.add(cmd, app)
 	logs.add(cmd, "error")
 	flags := cmd.Flags()
 	flags.StringSliceVar(&roles, "role", nil, "include only the ACLs of this role: "+strings.Join(rollout.ACLRoles(), ", ")+" (repeatable)")

@@ -64,12 +64,12 @@ func (f *serverFlags) with(cmd *cobra.Command, app node.Application, create bool
 	_, stopped := stoppedRunDir(app.Name)
 	switch at, running := runIn(f.dataDir); {
 	case f.embedded && f.file.kafka+f.file.postgres != "":
-		return usagef("--embedded uses its own servers; omit --kafka and --postgres")
+		return usagef("--embedded uses its own servers; do not override their addresses")
 	case !f.embedded && cmd.Flags().Changed("data-dir"):
 		return usagef("--data-dir requires --embedded")
 	case f.embedded && running && at.Kafka != "":
 		useEmbeddedServers(&cfg, at.Kafka, at.Postgres)
-	case f.embedded, stopped && f.file == fileFlags{}:
+	case f.embedded, stopped && !f.file.namesServers():
 		if !hasRun(f.dataDir) && !create {
 			return usagef("--data-dir: %s has no data of an embedded run", f.dataDir)
 		}

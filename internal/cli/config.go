@@ -157,7 +157,7 @@ type configFlags struct {
 }
 
 func (f *configFlags) add(cmd *cobra.Command, app node.Application) {
-	f.platform.addKafka(cmd, app, f.fileFlag)
+	f.platform.addNamed(cmd, app, f.fileFlag)
 	f.logs.add(cmd, "error")
 	cmd.Flags().DurationVar(&f.timeout, "timeout", 30*time.Second, "time limit for the command")
 }

@@ -23,7 +23,7 @@ import (
 func newDatabase(app node.Application) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "db",
-		Short: "Create, check and restore the tables in the platform's databases (storage targets)",
+		Short: "Migrate, verify, back up and restore the databases (storage targets)",
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
@@ -146,7 +146,7 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 // to succeed.
 func hasTarget(cfg platformfile.Config) error {
 	if len(cfg.GetStorage().GetTargets()) == 0 {
-		return usagef("no database is configured; set postgres://user:password@host:port/name with --postgres, in %s, or in storage.targets in the platform file", platformfile.EnvPostgresDSN)
+		return usagef("no database is configured; set postgres://user:password@host:port/name in %s, or in storage.targets in the platform file", platformfile.EnvPostgresDSN)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app no
 	if err != nil {
 		return err
 	}
-	if dir, ok := stoppedRunDir(app.Name); ok && f.file+f.kafka+f.postgres == "" {
+	if dir, ok := stoppedRunDir(app.Name); ok && !f.namesServers() {
 		e, failed := startDatabase(ctx, app, dir, cmd.ErrOrStderr())
 		if failed != nil {
 			return failed

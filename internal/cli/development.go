@@ -38,7 +38,7 @@ func (f *runFlags) issuer(cfg platformfile.Config) (*devtoken.Issuer, error) {
 		return nil, nil //nolint:nilnil // nil means that development mode is off
 	}
 	if cfg.Authenticates() {
-		return nil, usagef("--dev-key gives full access to callers without credentials, so it cannot be combined with authentication; omit it, or --auth-keys, --jwt-issuer and edge.auth")
+		return nil, usagef("--dev-key gives full access to callers without credentials, so it cannot be combined with authentication; omit it or edge.auth")
 	}
 	i, err := devtoken.LoadOrCreate(f.devKey)
 	if err != nil {
@@ -59,7 +59,7 @@ func newToken(app node.Application) *cobra.Command {
 
 Only an edge in development mode accepts the token: the edge of "run --embedded" in this
 directory, or one that was started with the same --dev-key. In production, tokens come from
-your identity provider; see --jwt-issuer of "run".`,
+your identity provider; see edge.auth.issuers in the platform file.`,
 		Example: fmt.Sprintf("  %[1]s token alice > alice.token\n  %[1]s edge … --token-file alice.token\n  curl -H \"Authorization: Bearer $(%[1]s token bob --tenant acme)\" …", app.Name),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if len(args) != 1 {

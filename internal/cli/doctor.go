@@ -109,7 +109,7 @@ The exit code is 0 if there are no problems or only warnings, and %d otherwise.`
 		},
 	}
 	f.add(cmd, app, time.Minute)
-	f.addDatabases(cmd)
+	f.databases = true
 	cmd.Flags().StringVar(&dataDir, "data-dir", "."+app.Name, "directory in which \"run --embedded\" keeps its data")
 	return cmd
 }
@@ -157,7 +157,7 @@ func (d *doctor) brokers(ctx context.Context) {
 	n, err := admin.Brokers(first)
 	cancel()
 	if err != nil {
-		d.add("brokers", checkFailed, "start the brokers, or set their address with --kafka, "+platformfile.EnvKafkaBootstrap+" or kafka.bootstrap in the platform file", "%v", err)
+		d.add("brokers", checkFailed, "start the brokers, or set their address with "+platformfile.EnvKafkaBootstrap+" or kafka.bootstrap in the platform file", "%v", err)
 		return
 	}
 	d.add("brokers", checkOK, "", "%d, at %s", n, d.cfg.GetKafka().GetBootstrap())
@@ -443,7 +443,7 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	case txn.CodeOf(err) == errcode.Unauthenticated:
 		d.add(check, checkFailed, "fix the credentials or parameters in its dsn, or the database's access rules", "%v", err)
 	case txn.CodeOf(err) == errcode.Unavailable:
-		d.add(check, checkFailed, "start the database, or set its address with --postgres, "+platformfile.EnvPostgresDSN+" or dsn in the platform file", "%s is unreachable: %v", pg.Redact(t.GetDsn()), err)
+		d.add(check, checkFailed, "start the database, or set its address with "+platformfile.EnvPostgresDSN+" or dsn in the platform file", "%s is unreachable: %v", pg.Redact(t.GetDsn()), err)
 	case errors.Is(err, pg.ErrUnsafeSchema):
 		d.add(check, checkFailed, "change the tables or the .proto file as described", "%v", err)
 	default:

@@ -100,7 +100,7 @@ const (
 // It creates the directory if necessary. Only the owner can read the address, which may contain a password.
 func RecordDatabase(dir, dsn string) error {
 	if _, err := os.Stat(filepath.Join(dir, databaseDir)); err == nil {
-		return usagef("the log in %s belongs to an embedded database, so it cannot be used with %s; omit --postgres and unset %s, or choose another --data-dir",
+		return usagef("the log in %s belongs to an embedded database, so it cannot be used with %s; remove the override, such as %s, or choose another --data-dir",
 			dir, pg.Redact(dsn), platformfile.EnvPostgresDSN)
 	}
 	if recorded, _ := recordedDatabase(dir); recorded == dsn {

@@ -60,7 +60,7 @@ does. Backups, logs and the consumers of events are not covered.`,
 		},
 	}
 	f.ops.add(cmd, app, 30*time.Minute)
-	f.ops.addDatabases(cmd)
+	f.ops.databases = true
 	cmd.Flags().StringVar(&f.request.Reason, "reason", "", "reason to record in the audit log; it must not contain personal data")
 	cmd.Flags().BoolVar(&f.request.DryRun, "dry-run", false, "show what would be erased and when, and change nothing")
 	cmd.Flags().StringVar(&f.check, "check", "", "check whether the erasure with this audit `ID` is complete")

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -14,20 +15,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// fileFlags select the platform file and override its server addresses.
+// fileFlags select the platform file and override its keys.
 type fileFlags struct {
-	file, kafka, postgres string
+	file string
+	set  []string
+	// kafka and postgres are the addresses of the brokers and of the primary database if an override other than the
+	// two variables that LocalRun knows has set them. Loading the file fills them in.
+	kafka, postgres string
 }
 
-func (f *fileFlags) add(cmd *cobra.Command, app node.Application) {
-	f.addKafka(cmd, app, "")
-	cmd.Flags().StringVar(&f.postgres, "postgres", "", "address of the primary database, as postgres://user:password@host:port/name (default: $"+platformfile.EnvPostgresDSN+" if set, else the address in the platform file)")
-}
+func (f *fileFlags) add(cmd *cobra.Command, app node.Application) { f.addNamed(cmd, app, "") }
 
-// addKafka adds --kafka and the platform file flag to cmd, but not --postgres. The platform file flag is
-// called --file unless name is non-empty; commands that use --file for another purpose pass a different
-// name.
-func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name string) {
+// addNamed is like add, but calls the platform file flag name instead of --file if name is not empty, for commands
+// that use --file for another purpose.
+func (f *fileFlags) addNamed(cmd *cobra.Command, app node.Application, name string) {
 	flags := cmd.Flags()
 	file := "YAML or JSON file with the platform's configuration"
 	if app.PlatformFile != nil {
@@ -38,8 +39,19 @@ func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name stri
 	} else {
 		flags.StringVarP(&f.file, "file", "f", "", file)
 	}
-	flags.StringVar(&f.kafka, "kafka", "", "comma-separated host:port addresses of the Kafka brokers (default: $"+platformfile.EnvKafkaBootstrap+" if set, else the addresses in the platform file)")
+	flags.StringArrayVar(&f.set, "set", nil, "override a key of the platform file with `KEY=VALUE`, as in kafka.bootstrap=HOST:PORT (repeatable).\n"+
+		"Each key also has a variable, such as "+platformfile.EnvKafkaBootstrap)
+	_ = cmd.RegisterFlagCompletionFunc("set", func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+		keys := platformfile.Keys()
+		for i := range keys {
+			keys[i] += "="
+		}
+		return keys, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
+	})
 }
+
+// namesServers reports whether the flags name a platform file or servers. The file must have been loaded.
+func (f *fileFlags) namesServers() bool { return f.file+f.kafka+f.postgres != "" }
 
 // load reads the platform file and applies the overrides from the environment and the flags. If no servers
 // are specified and "run --embedded" is running in the working directory, the result points at that
@@ -60,13 +72,13 @@ func (f *fileFlags) loadExplicit(app node.Application) (platformfile.Config, err
 	if err != nil {
 		return cfg, err
 	}
-	if f.kafka != "" {
-		cfg.SetBootstrap(f.kafka)
+	if cfg.Origin("kafka.bootstrap") == platformfile.SetFlag {
+		f.kafka = cfg.GetKafka().GetBootstrap()
 	}
-	if f.postgres != "" {
-		cfg.SetPrimaryDSN(f.postgres)
+	if origin := cfg.PrimaryOrigin(); origin != "" && origin != platformfile.EnvPostgresDSN {
+		f.postgres = cfg.Primary().GetDsn()
 	}
-	return app.Complete(cfg), cfg.Validate()
+	return app.Complete(cfg), nil
 }
 
 // checkConcerns verifies that the Concerns, schedules and sources in a platform file match the
@@ -93,9 +105,22 @@ func checkConcerns(app node.Application, cfg platformfile.Config, read error) er
 	return nil
 }
 
+// read parses the platform file with the overrides. Those of --set come last, and so take precedence.
 func (f *fileFlags) read(app node.Application) (platformfile.Config, error) {
+	overrides := platformfile.FromEnvironment(os.Environ())
+	for _, set := range f.set {
+		key, value, ok := strings.Cut(set, "=")
+		if !ok {
+			return platformfile.Config{}, usagef("--set: %q has no value; write KEY=VALUE, as in edge.admin_api=true", key)
+		}
+		overrides = append(overrides, platformfile.Override{Origin: platformfile.SetFlag, Key: key, Value: value})
+	}
+	return f.parse(app, overrides)
+}
+
+func (f *fileFlags) parse(app node.Application, overrides []platformfile.Override) (platformfile.Config, error) {
 	if f.file != "" {
-		cfg, err := platformfile.Load(f.file, os.Getenv)
+		cfg, err := platformfile.Load(f.file, overrides...)
 		if errors.Is(err, fs.ErrNotExist) {
 			return cfg, usagef("platform file %s does not exist", f.file)
 		}
@@ -107,10 +132,5 @@ func (f *fileFlags) read(app node.Application) (platformfile.Config, error) {
 	if app.PlatformFile == nil {
 		return platformfile.Config{}, usagef("no platform file; specify one with --file")
 	}
-	cfg, err := platformfile.Parse(app.PlatformFile, "built-in platform file")
-	if err != nil {
-		return cfg, err
-	}
-	cfg.ApplyEnv(os.Getenv)
-	return cfg, nil
+	return platformfile.Parse(app.PlatformFile, "built-in platform file", overrides...)
 }

@@ -78,12 +78,12 @@ func brokersHint(app string, err error) string {
 		return "The embedded broker did not respond. Check that the machine is not overloaded and allows connections on loopback."
 	}
 	if at, ok := LocalRun(app); ok && at.Kafka != "" {
-		return fmt.Sprintf("To use the broker of the embedded run in this directory, add --kafka %s.", at.Kafka)
+		return fmt.Sprintf("To use the broker of the embedded run in this directory, add --set kafka.bootstrap=%s.", at.Kafka)
 	}
 	if _, ok := stoppedRunDir(app); ok {
 		return fmt.Sprintf("The embedded run in this directory has stopped. Start it again with: %s run --embedded", app)
 	}
-	return fmt.Sprintf("Are the brokers running? Set another address with --kafka, %s or kafka.bootstrap in the platform file.\n"+
+	return fmt.Sprintf("Are the brokers running? Set another address with kafka.bootstrap in the platform file, --set or %s.\n"+
 		"To reach an embedded run, run the command in the directory where you started it, which contains .%s.", platformfile.EnvKafkaBootstrap, app)
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -84,29 +83,48 @@ func formatError(name string, err error) string {
 // New returns the program's command line.
 func New(app node.Application) *cobra.Command {
 	root := newRoot(app.Name, app.Name+", an application on Rocketcycle", longHelp(app.Name))
-	root.AddCommand(newRun(app), newProcess(app), newStorage(app), newPortal(app), newAdmin(app), newPlatform(app), newDatabase(app), newBackup(app), newRecover(app))
+	root.CompletionOptions.HiddenDefaultCmd = true // longHelp mentions it
+	platform, db, instance := newPlatform(app), newDatabase(app), group("instance", "Inspect, repair and erase instances")
+	log := group("log", "Decode and purge Kafka records, or recover from the loss of the log")
+	platform.Short = "Publish the configuration, pause work, create credentials, read the audit log"
+	db.AddCommand(newBackup(app), newVerify(app))
+	instance.AddCommand(newRepair(app), newErase(app))
+	log.AddCommand(newRecover(app))
+	root.AddCommand(newRun(app), platform, db, newDoctor(app), newTransactions(app), instance, log,
+		group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List, run and pause schedules"))
+	addOperations(root, app, slices.Concat(platformOperations(), operations()))
 	if len(app.ConfigConcerns) > 0 {
 		root.AddCommand(newConfig(app))
 	}
-	root.AddCommand(newErase(app))
-	edge := newEdge(app)
 	if len(app.Services) > 0 {
-		addEdgeServe(edge, app)
-		root.AddCommand(newToken(app))
+		platform.AddCommand(newToken(app))
 	}
-	if edge.HasSubCommands() {
-		root.AddCommand(edge)
-	}
-	instance := group("instance", "Inspect and repair instances")
-	instance.AddCommand(newRepair(app))
-	root.AddCommand(newTransactions(app), group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List, run and pause schedules"),
-		instance, newDoctor(app), newVerify(app))
-	addOperations(root, app, slices.Concat(platformOperations(), operations()))
-	if len(app.Services) > 0 && edge.PersistentFlags().Lookup("edge") != nil {
+	if s := app.MainService(); s.Descriptor != nil {
+		cfg := edgeConfig(app)
+		cfg.Service, cfg.OpenAPI, cfg.Examples = s.Descriptor, s.OpenAPI, app.Examples
+		root.AddCommand(edgecmd.New(cfg))
 		addOperations(root, app, clusterOperations())
 	}
+	groupByTask(root)
 	root.AddCommand(app.Commands...)
 	return root
+}
+
+// groupByTask arranges the built-in commands in the help. The application's own commands follow them.
+func groupByTask(root *cobra.Command) {
+	for _, task := range []struct{ title, commands string }{
+		{"Run and call", "run edge"},
+		{"Set up and change", "platform config db"},
+		{"Inspect", "status doctor watch txn instance"},
+		{"Operate", "dead-letters schedule log"},
+	} {
+		root.AddGroup(&cobra.Group{ID: task.title, Title: task.title + ":"})
+		for name := range strings.FieldsSeq(task.commands) {
+			if cmd := subcommand(root, name); cmd != nil {
+				cmd.GroupID = task.title
+			}
+		}
+	}
 }
 
 func newRoot(name, short, long string) *cobra.Command {
@@ -124,24 +142,9 @@ func newRoot(name, short, long string) *cobra.Command {
 func longHelp(name string) string {
 	return strings.ReplaceAll(`APP, an application on Rocketcycle.
 
-Try it without installing anything else:
-
-  APP run --embedded             start it with its own broker and database
-  APP edge --help                in another terminal: send requests
-
-With your own servers:
-
-  APP platform update -f FILE    create topics, publish the configuration
-  APP db migrate -f FILE         create tables
-  APP run -f FILE
-
-You can also run each role separately, in any number of processes: APP process,
-APP storage, APP edge serve, APP admin, APP portal.
-
-Inspect a running platform: APP status, APP watch, APP txn list, APP doctor.
-
-Set the addresses of your servers in the platform file, with flags, or with the
-variables `+platformfile.EnvKafkaBootstrap+` and `+platformfile.EnvPostgresDSN+`.`, "APP", name)
+  APP run --embedded         start it with its own broker and database
+  APP run --update -f FILE   start it on your own servers
+  APP completion --help      set up shell completion`, "APP", name)
 }
 
 // ExitCode returns the exit code of the program for an error.

@@ -28,6 +28,8 @@ import (
 type operation struct {
 	// use is the command's path and arguments, such as "dead-letters show CONCERN OFFSET".
 	use string
+	// mode, if not empty, is the flag that selects this operation instead of the previous one with the same use.
+	mode string
 	// method is the method's name, as Service.Method.
 	method string
 	// without is a space-separated list of request fields that get no flag.
@@ -38,7 +40,7 @@ type operation struct {
 	timeout time.Duration
 	// reveals is true if the output can contain sensitive fields. It adds the --reveal flag.
 	reveals bool
-	// databases adds --postgres, and connects to the storage targets.
+	// databases is true if the command connects to the storage targets.
 	databases bool
 	// watch adds --watch, which repeats the call.
 	watch bool
@@ -78,7 +80,7 @@ const responseAnnotation = "response"
 // command builds the operation's command for app.
 func (o operation) command(app node.Application, comments edgecmd.Comments) *cobra.Command {
 	m := o.descriptor()
-	f := opsFlags{publishes: o.publishes}
+	f := opsFlags{publishes: o.publishes, databases: o.databases}
 	summary, more := comments.Method(m)
 	path := strings.Fields(o.use)
 	words := slices.IndexFunc(path, func(w string) bool { return w != strings.ToLower(w) })
@@ -93,6 +95,9 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 		cmd.Annotations[responseAnnotation] += ", one per line"
 	}
 	for _, e := range o.examples {
+		if o.mode != "" {
+			e = "--" + o.mode + " " + e
+		}
 		cmd.Example += strings.TrimRight(fmt.Sprintf("\n  %s %s %s", app.Name, strings.Join(path[:words], " "), strings.ReplaceAll(e, "{c}", firstConcern(app))), " ")
 	}
 	cmd.Example = strings.TrimPrefix(cmd.Example, "\n")
@@ -100,9 +105,6 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 		f.add(cmd, app, o.timeout)
 		f.addEdge(cmd)
 		hideInherited(cmd)
-	}
-	if o.databases {
-		f.addDatabases(cmd)
 	}
 	if o.reveals {
 		f.addReveal(cmd)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -45,16 +46,16 @@ func operations() []operation {
 	return []operation{
 		{use: "status", method: "PlatformService.GetStatus", examples: []string{"", "--watch"}, timeout: long, databases: true, watch: true, text: printerFor(printStatus), failure: statusFailure},
 		{use: "watch", method: "PlatformService.WatchRecords", examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"}, reveals: true, note: routingNote, text: printerFor(printRecord)},
-		{use: "decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: printerFor(printRecords)},
-		{use: "pause [CONCERN [PARTITION]]", method: "PlatformService.Pause", examples: []string{`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason fixed"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "skip CHANGE-HANDLER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "no other changes are failing"},
+		{use: "log decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: printerFor(printRecords)},
+		{use: "platform pause [CONCERN [PARTITION]]", method: "PlatformService.Pause", examples: []string{`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
+		{use: "platform resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason fixed"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
+		{use: "platform skip CHANGE-HANDLER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "no other changes are failing"},
 		{use: "schedule list", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short, watch: true, table: columns(scheduleTable), empty: "the platform file has no schedules"},
 		{use: "schedule run SCHEDULE", method: "PlatformService.RunSchedule", examples: []string{`nightly-report --reason "the prices were wrong"`}, timeout: short, table: columns(scheduleTable)},
 		{use: "schedule pause SCHEDULE", method: "PlatformService.Pause", examples: []string{"nightly-report --reason maintenance"}, without: "concern partition target", timeout: short, table: columns(pauseTable)},
 		{use: "schedule resume SCHEDULE", method: "PlatformService.Resume", examples: []string{"nightly-report --reason fixed"}, without: "concern partition target", timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "reviewed"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "no records are old enough"},
-		{use: "audit", method: "PlatformService.ListAudit", examples: []string{"", "--since 24h --json"}, timeout: short, table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"), empty: "the audit log is empty"},
+		{use: "log purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "reviewed"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "no records are old enough"},
+		{use: "platform audit", method: "PlatformService.ListAudit", examples: []string{"", "--since 24h --json"}, timeout: short, table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"), empty: "the audit log is empty"},
 		{use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"}, timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, DISPOSITION: disposition, REDRIVE: redrive_state, TRANSACTION: txn_id, FUNCTION: function, KEY: key, SOURCE: source_topic reason"), empty: noDeadLetters},
 		{use: "dead-letters show CONCERN OFFSET", method: "PlatformService.GetDeadLetter", examples: []string{"{c} 0"}, timeout: short, reveals: true, text: printerFor(printDeadLetter)},
 		{use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive", examples: []string{"--all --dry-run", `{c} 17 --wait --reason "handler fixed"`, `{c} --error "division by zero" --rate 5 --reason "handler fixed"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches"},
@@ -64,16 +65,16 @@ func operations() []operation {
 		{use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"), empty: "the change feed has no changes of this instance"},
 		{use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "the instance has no locks or waiters"},
 		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--state sleeping,awaiting --function Checkout", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds a lock or is waiting"},
-		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--function Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
-		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, text: printFields, failure: unknownTransaction},
-		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, text: printFields, failure: unfinishedTransaction},
+		{use: "txn list", mode: "ended", method: "PlatformService.SearchTransactions", examples: []string{"--key brock --since 24h", "--function Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: printerFor(printSearchResults)},
+		{use: "txn list", mode: "follow", method: "PlatformService.FollowTransactions", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, databases: true, text: printerFor(printActivity)},
+		{use: "txn show ID", method: "PlatformService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: printerFor(printTrace), failure: unknownTransaction},
+		{use: "txn show ID", mode: "status", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, text: printFields, failure: unknownTransaction},
+		{use: "txn show ID", mode: "wait", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, text: printFields, failure: unfinishedTransaction},
 		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`, exampleID + ` --force --reason "settled by hand"`}, edge: true, text: printFields, failure: cancelFailure},
 		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, text: printFields, failure: stuckTransaction},
 		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution)},
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
-		{use: "txn show ID", method: "PlatformService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: printerFor(printTrace), failure: unknownTransaction},
-		{use: "txn tail", method: "PlatformService.FollowTransactions", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, databases: true, text: printerFor(printActivity)},
 	}
 }
 
@@ -107,8 +108,16 @@ var adminComments = sync.OnceValue(func() edgecmd.Comments {
 // addOperations adds each operation to root, or to the command group named by the first word of
 // operation.use. An existing command with the same name takes precedence.
 func addOperations(root *cobra.Command, app node.Application, list []operation) {
-	for _, o := range list {
-		cmd, parent := o.command(app, adminComments()), root
+	for len(list) > 0 {
+		o := list[0]
+		var modes []mode
+		for ; len(list) > 0 && list[0].use == o.use; list = list[1:] {
+			modes = append(modes, mode{list[0].mode, list[0].command(app, adminComments())})
+		}
+		cmd, parent := modes[0].cmd, root
+		if len(modes) > 1 {
+			cmd = mergeModes(modes)
+		}
 		if group, rest, _ := strings.Cut(o.use, " "); strings.HasPrefix(rest, cmd.Name()) {
 			parent = subcommand(root, group)
 		}
@@ -137,8 +146,8 @@ func printerFor[M proto.Message](show func(io.Writer, M)) func(io.Writer, proto.
 	return func(w io.Writer, m proto.Message) { show(w, m.(M)) } //nolint:forcetypeassert // M is the method's response type
 }
 
-// withFile sets the request's file field to the platform file, unless the request compares
-// published versions.
+// withFile sets the request's file field to the platform file, unless the request compares published versions. It
+// applies only the overrides that get published, since the others may hold secrets.
 func withFile(app node.Application, f *opsFlags, in proto.Message) error {
 	if from, ok := in.(interface{ GetFrom() uint64 }); ok && from.GetFrom() != 0 {
 		return nil
@@ -148,6 +157,18 @@ func withFile(app node.Application, f *opsFlags, in proto.Message) error {
 		var err error
 		if text, err = os.ReadFile(f.file.file); err != nil {
 			return usagef("%w", err)
+		}
+	}
+	cfg, err := f.file.read(app)
+	if err != nil && f.edge != "" { // without --edge, loading the file reports this error along with others
+		return err
+	}
+	if published := cfg.PublishedOverrides(); err == nil && len(published) > 0 {
+		if cfg, err = f.file.parse(app, published); err != nil {
+			return err
+		}
+		if text, err = (protojson.MarshalOptions{UseProtoNames: true, Multiline: true}).Marshal(cfg.File); err != nil {
+			return err
 		}
 	}
 	m := in.ProtoReflect()
@@ -575,7 +596,7 @@ func printOwners(w io.Writer, out *adminv1.ListOwnersResponse) {
 // newTransactions returns the "txn" command group. Its commands inherit the flags for calling an
 // edge.
 func newTransactions(app node.Application) *cobra.Command {
-	cmd := group("txn", "Inspect, wait for and cancel transactions")
+	cmd := group("txn", "Find, follow, cancel and retry transactions")
 	edgecmd.AddFlags(cmd, edgeConfig(app))
 	if s := app.MainService(); s.Descriptor != nil {
 		explain := edgeConfig(app)

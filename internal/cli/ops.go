@@ -48,7 +48,7 @@ type opsFlags struct {
 }
 
 func (f *opsFlags) add(cmd *cobra.Command, app node.Application, timeout time.Duration) {
-	f.file.addKafka(cmd, app, "")
+	f.file.add(cmd, app)
 	f.logs.add(cmd, "error")
 	cmd.Flags().BoolVar(&f.json, "json", false, "print the result as JSON")
 	if timeout > 0 {
@@ -58,13 +58,7 @@ func (f *opsFlags) add(cmd *cobra.Command, app node.Application, timeout time.Du
 
 // addEdge adds --edge, which sends the request to an edge instead of serving it locally.
 func (f *opsFlags) addEdge(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to this gRPC address (host:port) of a portal, or of an edge with --admin-api, instead of connecting to the Kafka brokers directly")
-}
-
-// addDatabases adds --postgres, and makes the command connect to the storage targets.
-func (f *opsFlags) addDatabases(cmd *cobra.Command) {
-	f.databases = true
-	cmd.Flags().StringVar(&f.file.postgres, "postgres", "", "address of the primary database, as postgres://user:password@host:port/name (default: $"+platformfile.EnvPostgresDSN+" if set, else the address in the platform file)")
+	cmd.Flags().StringVar(&f.edge, "edge", "", "send the request to this gRPC address (host:port) of a portal, or of an edge with edge.admin_api, instead of connecting to the Kafka brokers directly")
 }
 
 // addReveal adds the flag that shows sensitive fields.

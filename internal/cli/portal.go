@@ -1,16 +1,12 @@
 package cli
 
 import (
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
-
-// rolePortal is the role of the web portal.
-const rolePortal = "portal"
 
 // portalOff is the value of --portal that disables the portal.
 const portalOff = "off"
@@ -22,31 +18,15 @@ type portalFlags struct {
 	hosts      []string
 }
 
-// add registers the portal's flags. If optional is true, the address flags are --PREFIX and
-// --PREFIX-grpc, and the first accepts "off" to disable the portal. Otherwise they are --http and
-// --grpc.
-func (f *portalFlags) add(cmd *cobra.Command, prefix string, optional bool) {
+func (f *portalFlags) add(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	off, grpc := "", "grpc"
-	if optional {
-		off, grpc = ", and \""+portalOff+"\" disables the portal", prefix+"-grpc"
-	}
-	http := prefix
-	if !optional {
-		http = "http"
-	}
-	flags.StringVar(&f.http, http, "", "host:port on which to serve the web portal; port 0 picks a free port"+off+" (default: "+node.DefaultPortalAddr+", or a free port if that is in use)")
-	flags.StringVar(&f.grpc, grpc, "", "gRPC address of the portal's API (default: a free port on loopback)")
+	flags.StringVar(&f.http, "portal", "", "host:port on which to serve the web portal; port 0 picks a free port, and \""+portalOff+"\" disables the portal (default: "+node.DefaultPortalAddr+", or a free port if that is in use)")
+	flags.StringVar(&f.grpc, "portal-grpc", "", "gRPC address of the portal's API (default: a free port on loopback)")
 	flags.StringVar(&f.traceURL, "trace-url", "", "URL template with which the portal links to a trace in your tracing system, such as http://127.0.0.1:16686/trace/{trace_id}")
 	flags.StringSliceVar(&f.hosts, "portal-host", nil, "additional host name that the portal accepts in requests, such as the name of a reverse proxy on this machine (repeatable)")
 }
 
 func (f *portalFlags) off() bool { return f.http == portalOff }
-
-func (f *portalFlags) roles(r node.Roles) node.Roles {
-	r.Portal = !f.off()
-	return r
-}
 
 func (f *portalFlags) config() node.PortalConfig {
 	if f.off() {
@@ -65,7 +45,7 @@ func (f *portalFlags) listeners() []listener {
 // args returns the flags for a portal child process.
 func (f *portalFlags) args() []string {
 	var args []string
-	for _, a := range [][2]string{{"--http", f.http}, {"--grpc", f.grpc}, {"--trace-url", f.traceURL}} {
+	for _, a := range [][2]string{{"--portal", f.http}, {"--portal-grpc", f.grpc}, {"--trace-url", f.traceURL}} {
 		if a[1] != "" {
 			args = append(args, a[0], a[1])
 		}
@@ -91,31 +71,4 @@ func (a Addresses) portalURL() string {
 		return "https://" + a.Portal
 	}
 	return "http://" + a.Portal
-}
-
-func newPortal(app node.Application) *cobra.Command {
-	var f roleFlags
-	cmd := &cobra.Command{
-		Use:   rolePortal,
-		Short: "Run the web portal for operators",
-		Long: `Run the web portal, which shows transactions, instances, Concerns, storage targets, dead
-letters, the platform's configuration and history, and Kafka records as they arrive. The
-portal needs access to the Kafka brokers. If it can reach the databases, it also shows their rows.
-
-Everything it shows is also available through the API described at /openapi.json. The portal
-uses the same authentication and roles as the edge (--auth-keys, --jwt-issuer, or the platform
-file). Without authentication, every caller has full access, so by default the portal
-listens only on a loopback address.
-
-When it is ready, it prints a line that begins with "ready".`,
-		Example: fmt.Sprintf("  %[1]s portal\n  %[1]s portal --http 127.0.0.1:8080 --trace-url 'http://127.0.0.1:16686/trace/{trace_id}'", app.Name),
-		Args:    noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return runRole(cmd, app, f, rolePortal, node.Roles{Portal: true})
-		},
-	}
-	f.add(cmd, app)
-	f.run.portal.add(cmd, "", false)
-	f.run.security.add(cmd)
-	return cmd
 }

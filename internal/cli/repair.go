@@ -62,7 +62,7 @@ the repair does nothing and fails. The command waits until all databases have th
 		},
 	}
 	f.add(cmd, app, 0)
-	f.addDatabases(cmd)
+	f.databases = true
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false, revealUsage)
 	cmd.Flags().StringVar(&f.from, "from", "", "source of the correct state: log, database or cache (required)")
 	cmd.Flags().StringVar(&f.reason, "reason", "", "reason to record in the audit log (required, except with --dry-run)")

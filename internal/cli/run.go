@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -35,36 +36,14 @@ type runFlags struct {
 	update    bool
 	dataDir   string
 	kafkaAddr string
-	http      string
-	grpc      string
 	readyFile string
 	seedFile  string
 	runner    string
 	session   time.Duration
 	insecure  bool
-	adminAPI  bool
 	devKey    string
-	security  securityFlags
+	roles     roleFlags
 	portal    portalFlags
-}
-
-// addAddresses adds the flags of the edge role: its addresses and security.
-func (f *runFlags) addAddresses(cmd *cobra.Command) {
-	flags := cmd.Flags()
-	flags.StringVar(&f.http, "http", "", "host:port on which the edge serves HTTP; port 0 picks a free port (default: the address in the platform file, or else "+platformv1.Default_Edge_Http+")")
-	flags.StringVar(&f.grpc, "grpc", "", "host:port on which the edge serves gRPC (default: the address in the platform file, or else "+platformv1.Default_Edge_Grpc+")")
-	flags.BoolVar(&f.adminAPI, "admin-api", false, "serve the admin API on the edge's addresses too, and not only on the portal's (default: the setting in the platform file)")
-	flags.StringVar(&f.devKey, "dev-key", "", "run the edge in development mode, with the key in this file, which is created if necessary: callers without\ncredentials have full access and can get a token for any user (see \"token\"). Never use it in production")
-	f.security.add(cmd)
-}
-
-// override applies the edge's address and security flags to cfg.
-func (f *runFlags) override(cfg *platformfile.Config) error {
-	cfg.SetEdge(f.http, f.grpc)
-	if f.adminAPI {
-		cfg.Edge.AdminApi = new(true)
-	}
-	return f.security.override(cfg)
 }
 
 // dropReadyFile removes the ready file of an earlier run, whose addresses would be stale.
@@ -88,16 +67,16 @@ func newRun(app node.Application) *cobra.Command {
 	var f runFlags
 	cmd := &cobra.Command{
 		Use:   "run",
-		Short: "Run processors, storage workers and an edge",
+		Short: "Run the application, with all roles or some of them",
 		Long: `Run processors, storage workers, an edge and the web portal in one process.
 
 With --embedded, the command starts its own Kafka-compatible broker and PostgreSQL server,
 so you do not need to install either. Both keep their data in --data-dir. With the default
 directory, other commands in the same working directory find these servers automatically.
-If --postgres or $RKCY_POSTGRES_DSN names a database, the command migrates and uses that
+If $RKCY_POSTGRES_DSN or another override names a database, the command migrates and uses that
 one instead of starting PostgreSQL. The data directory records it for later runs. If the edge
 listens on loopback without authentication, it also serves the admin API and accepts
-development tokens; see "token".
+development tokens; see "platform token".
 
 Without --embedded, it connects to your own Kafka and PostgreSQL servers. Run "platform update"
 and "db migrate" first, or add --update.
@@ -105,29 +84,50 @@ and "db migrate" first, or add --update.
 You can start more such processes, without --embedded. Each serves requests, but by default only
 one runs transactions, and the others are standbys; see active_processors in the platform file.
 
-With --runner process, each role runs in its own child process, which is restarted if it
-fails. You can also start each role yourself, with the commands "process", "storage" and
-"edge serve".
+With --role, the process runs only some roles. Start any number of each, on any machines:
+
+  process   executes transactions, or waits as a standby
+  storage   writes committed changes to the databases, and runs change handlers
+  edge      serves requests over HTTP and gRPC; it needs no database
+  portal    serves the web portal and the admin API, with the edge's TLS and authentication
+  admin     does the maintenance, such as deleting old records, which otherwise falls to a
+            process with the role process or storage
+
+With --runner process, each role runs in its own child process, which is restarted if it fails.
 
 When everything is running, it prints a line that begins with "ready" and lists the
 addresses in use. On the first interrupt (Ctrl-C), it finishes the requests that it has
 accepted and then exits. On the second, it exits immediately.`,
-		Example: fmt.Sprintf("  %[1]s run --embedded\n  %[1]s run -f platform.yaml --http 127.0.0.1:0 --grpc 127.0.0.1:0 --ready-file ready.json", app.Name),
-		Args:    noArgs,
+		Example: fmt.Sprintf("  %[1]s run --embedded\n  %[1]s run --role process --role storage -f platform.yaml\n"+
+			"  %[1]s run --role edge --set edge.http=127.0.0.1:0 --set edge.grpc=127.0.0.1:0 --ready-file ready.json", app.Name),
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return run(cmd.Context(), app, f, cmd.OutOrStdout(), cmd.ErrOrStderr())
+			roles, err := f.selectRoles(cmd)
+			if err != nil {
+				return err
+			}
+			ctx, stop := context.WithCancel(cmd.Context())
+			defer stop()
+			if f.roles.untilStdinEnds {
+				go func() {
+					_, _ = io.Copy(io.Discard, cmd.InOrStdin())
+					stop()
+				}()
+			}
+			return run(ctx, app, f, roles, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
 	}
 	f.file.add(cmd, app)
 	f.logs.add(cmd, "warn")
 	f.telemetry.add(cmd, "a free loopback port if --embedded is given, otherwise "+metricsOff)
 	flags := cmd.Flags()
-	flags.BoolVar(&f.embedded, "embedded", false, "also start an embedded broker and, unless --postgres names a database, PostgreSQL")
+	flags.BoolVar(&f.embedded, "embedded", false, "also start an embedded broker and, unless an override names a database, PostgreSQL")
 	flags.StringVar(&f.dataDir, "data-dir", "."+app.Name, "with --embedded, the directory in which the broker and the database keep their data")
 	flags.StringVar(&f.kafkaAddr, "kafka-listen", "127.0.0.1:0", "with --embedded, the host:port on which the broker listens; port 0 picks a free port")
 	flags.BoolVar(&f.update, "update", false, "run \"platform update\" and \"db migrate\" before starting (--embedded implies this flag)")
-	f.addAddresses(cmd)
-	f.portal.add(cmd, "portal", true)
+	flags.StringVar(&f.devKey, "dev-key", "", "run the edge in development mode, with the key in this file, which is created if necessary: callers without\ncredentials have full access and can get a token for any user (see \"platform token\"). Never use it in production")
+	f.roles.add(cmd, app, &f.file)
+	f.portal.add(cmd)
 	f.addInsecure(cmd)
 	f.cluster.add(cmd)
 	flags.StringVar(&f.runner, "runner", runnerRoutine, "how to run the roles: \"routine\" runs them all in this process, and \"process\" starts a child process for each role")
@@ -157,7 +157,7 @@ type Addresses struct {
 	encrypted bool
 }
 
-func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.Writer) (err error) {
+func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles, out, errOut io.Writer) (err error) {
 	logger, err := f.logs.logger(errOut)
 	if err != nil {
 		return err
@@ -190,29 +190,33 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	if err != nil {
 		return err
 	}
-	if err := f.override(&cfg); err != nil {
-		return err
-	}
-	if err := cfg.Validate(); err != nil {
-		return err
-	}
 	if f.embedded || f.update {
 		if err := checkConcerns(app, cfg, nil); err != nil {
 			return err
 		}
+	} else if !f.roles.untilStdinEnds { // a child's parent has published or warned
+		warnUnpublished(cfg, logger)
 	}
-	listeners := []listener{{"HTTP", cfg.GetEdge().GetHttp()}, {"gRPC", cfg.GetEdge().GetGrpc()}, {"metrics", f.telemetry.metrics}}
-	listeners = append(listeners, f.portal.listeners()...)
+	var listeners []listener
+	if roles.Edge {
+		listeners = append(listeners, listener{fromHTTP, cfg.GetEdge().GetHttp()}, listener{fromGRPC, cfg.GetEdge().GetGrpc()})
+	}
+	listeners = append(append(listeners, listener{"metrics", f.telemetry.metrics}), f.portal.listeners()...)
 	if f.embedded {
 		listeners = append(listeners, listener{"the broker", f.kafkaAddr})
 	}
-	if err := f.checkExposed(listeners...); err != nil {
+	if err := f.checkExposed(cfg, listeners...); err != nil {
 		return err
+	}
+	if f.roles.parentServers {
+		useEmbeddedServers(&cfg, os.Getenv(platformfile.EnvKafkaBootstrap), os.Getenv(platformfile.EnvPostgresDSN))
+	} else if _, joins := f.file.localRun(app); joins && f.roles.has(roleEdge) {
+		f.develop(&cfg, "."+app.Name)
 	}
 	note := ""
 	if f.embedded {
-		if f.file.kafka != "" {
-			return usagef("--embedded starts its own broker; omit --kafka")
+		if slices.ContainsFunc(f.file.set, func(set string) bool { return strings.HasPrefix(set, "kafka.") }) {
+			return usagef("--embedded starts its own broker; do not set any key of the kafka section")
 		}
 		if os.Getenv(platformfile.EnvKafkaBootstrap) != "" {
 			_, _ = terminal.Fprintf(errOut, "ignoring %s, because --embedded starts its own broker\n", platformfile.EnvKafkaBootstrap)
@@ -235,8 +239,10 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 	if err != nil {
 		return err
 	}
-	if err := cfg.CheckServers(); err != nil {
-		return err
+	if len(f.roles.names) == 0 || f.update { // otherwise the node checks the servers that its roles need
+		if err := cfg.CheckServers(); err != nil {
+			return err
+		}
 	}
 	if f.embedded || f.update {
 		if err := prepare(ctx, app, cfg, logger); err != nil {
@@ -244,13 +250,27 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 		}
 	}
 	s := serveConfig{
-		app: app, cfg: cfg, flags: f, seeds: seeds, out: out, serversPath: note,
-		node: node.Config{Application: app, Platform: cfg, Roles: f.portal.roles(node.AllRoles()), Portal: f.portal.config(), DevTokens: tokens, Cluster: gossip, SessionTimeout: f.session, Logger: logger},
+		app: app, cfg: cfg, flags: f, seeds: seeds, out: out, serversPath: note, role: strings.Join(f.roles.names, ","),
+		node: node.Config{
+			Application: app, Platform: cfg, Roles: roles, Concerns: f.roles.concerns, Targets: f.roles.targets, Portal: f.portal.config(),
+			DevTokens: tokens, Cluster: gossip, SessionTimeout: f.session, Logger: logger,
+		},
 	}
 	if f.runner == runnerProcess {
 		return runChildren(ctx, s, errOut)
 	}
 	return serve(ctx, s)
+}
+
+// warnUnpublished logs the overrides that a process does not follow by itself. The name and the environment are
+// published too, but they select the platform.
+func warnUnpublished(cfg platformfile.Config, logger *slog.Logger) {
+	for _, o := range cfg.PublishedOverrides() {
+		if o.Key != "name" && o.Key != "environment" {
+			logger.Warn(`all processes follow the published value of this key, so the override has no effect unless "platform update" or "run --update" has published it`,
+				"key", o.Key, "from", o.Origin)
+		}
+	}
 }
 
 // embeddedError marks an error of a command that runs its own broker.
@@ -311,7 +331,7 @@ type serveConfig struct {
 	out   io.Writer
 	// serversPath is the path of an embedded run's serversFile, or "" without --embedded.
 	serversPath string
-	// role is the process's only role, or "" if it runs all of them.
+	// role lists the values of --role, separated by commas. It is "" if the process runs all roles.
 	role string
 }
 
@@ -367,7 +387,7 @@ func (s *serveConfig) announce(ctx context.Context, at Addresses) error {
 		return err
 	}
 	at.Kafka, at.PID, at.encrypted = s.cfg.GetKafka().GetBootstrap(), os.Getpid(), s.cfg.Encrypts()
-	if s.role != roleEdge && s.role != roleAdmin {
+	if r := s.node.Roles; r.Processor || r.Storage || r.Portal {
 		at.Postgres = s.cfg.Primary().GetDsn()
 	}
 	for _, file := range []string{s.serversPath, s.flags.readyFile} {
@@ -393,7 +413,7 @@ func readyLine(role string, at Addresses) string {
 			line += " " + part[0] + "=" + part[1]
 		}
 	}
-	if role == rolePortal {
+	if strings.Contains(role, rolePortal) {
 		line += " portal_grpc=" + at.PortalGRPC
 	}
 	return line

@@ -117,14 +117,10 @@ func runChildren(ctx context.Context, s serveConfig, errOut io.Writer) error {
 	}
 }
 
-// childArgs returns the command line of a role's process. It must not contain secrets, because
-// other users can read it.
+// childArgs returns the command line of a role's process. Other users can read it, so it must not reveal
+// anything that is not on this process's command line.
 func childArgs(role string, s serveConfig) []string {
-	args := []string{role}
-	if role == roleEdge {
-		args = []string{roleEdge, edgeServeName(newEdge(s.app))}
-	}
-	args = append(args, "--until-stdin-ends", "--log-level", s.flags.logs.level, "--log-format", s.flags.logs.format)
+	args := []string{"run", "--role", role, "--until-stdin-ends", "--log-level", s.flags.logs.level, "--log-format", s.flags.logs.format}
 	args = append(args, s.flags.telemetry.args(role)...)
 	args = append(args, s.flags.cluster.args(role)...)
 	if s.flags.file.file != "" {
@@ -136,17 +132,20 @@ func childArgs(role string, s serveConfig) []string {
 	if s.flags.insecure {
 		args = append(args, "--"+insecureFlag)
 	}
+	for _, set := range s.flags.file.set {
+		args = append(args, "--set", set)
+	}
 	switch role {
 	case rolePortal:
-		return append(append(args, s.flags.security.args()...), s.flags.portal.args()...)
+		return append(args, s.flags.portal.args()...)
 	case roleEdge:
 		if s.cfg.GetEdge().GetAdminApi() {
-			args = append(args, "--admin-api")
+			args = append(args, "--set", "edge.admin_api=true")
 		}
 		if s.flags.devKey != "" {
 			args = append(args, "--dev-key", s.flags.devKey)
 		}
-		return append(append(args, s.flags.security.args()...), "--http", s.cfg.GetEdge().GetHttp(), "--grpc", s.cfg.GetEdge().GetGrpc())
+		return args
 	}
 	return append(args, "--session-timeout", s.flags.session.String())
 }
@@ -279,13 +278,15 @@ func (c *child) watchForReady(line string) {
 			name, value, _ := strings.Cut(w, "=")
 			c.readyFields[name] = value
 		}
-		for i, a := range c.args {
-			if (a == "--http" || a == "--grpc" || a == "--metrics-listen") && i+1 < len(c.args) && c.role != rolePortal {
-				c.args[i+1] = c.readyFields[strings.TrimSuffix(strings.TrimPrefix(a, "--"), "-listen")]
-			}
+		// Later flags override earlier ones.
+		switch c.role {
+		case rolePortal:
+			c.args = append(c.args, "--portal", portalAddr(c.readyFields), "--portal-grpc", c.readyFields["portal_grpc"])
+		case roleEdge:
+			c.args = append(c.args, "--set", "edge.http="+c.readyFields["http"], "--set", "edge.grpc="+c.readyFields["grpc"])
 		}
-		if c.role == rolePortal { // later flags override earlier ones
-			c.args = append(c.args, "--http", portalAddr(c.readyFields), "--grpc", c.readyFields["portal_grpc"])
+		if addr := c.readyFields["metrics"]; addr != "" {
+			c.args = append(c.args, "--metrics-listen", addr)
 		}
 		close(c.ready)
 	})

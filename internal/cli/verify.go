@@ -104,7 +104,7 @@ repaired with "instance repair", or a later run finds no difference.`, edgecmd.E
 		},
 	}
 	f.add(cmd, app, 0)
-	f.addDatabases(cmd)
+	f.databases = true
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false, revealUsage)
 	cmd.Flags().StringSliceVar(&targets, "target", nil, "check only this storage target; may be repeated (default: all). The caches are checked only if the primary is included")
 	cmd.Flags().StringVar(&acknowledge, "acknowledge", "", "clear the differences that an earlier run has counted but not named, and record this reason in the audit log")
@@ -259,7 +259,7 @@ func (f *opsFlags) withVerifier(cmd *cobra.Command, app node.Application, wanted
 		}
 		for _, name := range names {
 			if c.Targets[name] == nil {
-				return usagef("storage target %s has no address; set its dsn in the platform file, or use --postgres for the primary", name)
+				return usagef("storage target %s has no address; set its dsn in the platform file, or override it with --set", name)
 			}
 		}
 		return l.withClient(ctx, func(client *txnclient.Client) error {

@@ -24,7 +24,8 @@ type File struct {
 	name    string
 	root    ast.Node
 	anchors map[string]ast.Node
-	lines   map[string]int // line numbers by field path
+	lines   map[string]int    // line numbers by field path
+	origins map[string]string // where the replaced fields have got their values, by field path
 	depth   int
 	looks   int // number of nodes resolved so far
 }
@@ -32,7 +33,7 @@ type File struct {
 // Parse parses data as YAML, or as JSON if name ends in .json. name is also used in error messages.
 // Syntax errors are recorded in Faults.
 func Parse(data []byte, name string) *File {
-	f := &File{name: name, anchors: map[string]ast.Node{}, lines: map[string]int{}}
+	f := &File{name: name, anchors: map[string]ast.Node{}, lines: map[string]int{}, origins: map[string]string{}}
 	if !utf8.Valid(data) {
 		f.add(0, "", "the file is not valid UTF-8")
 		return f
@@ -114,22 +115,15 @@ func (f *File) At(path string) Fault {
 	if f == nil {
 		return Fault{Path: path}
 	}
-	for p := path; p != ""; p = p[:max(0, strings.LastIndexAny(p, ".["))] {
-		if line, ok := f.lines[p]; ok && line == 0 {
-			return Fault{Path: path}
-		} else if ok {
+	if origin := f.Origin(path); origin != "" {
+		return Fault{File: origin, Path: path}
+	}
+	for p := path; p != ""; p = parent(p) {
+		if line, ok := f.lines[p]; ok {
 			return Fault{File: f.name, Line: line, Path: path}
 		}
 	}
 	return Fault{File: f.name, Line: lineOf(f.root), Path: path}
-}
-
-// Replaced records that the field at path has been overridden since the file was read, so that File.At no
-// longer reports a line of the file as its position.
-func (f *File) Replaced(path string) {
-	if f != nil {
-		f.lines[path] = 0
-	}
 }
 
 func (f *File) add(line int, path, format string, args ...any) {
@@ -163,7 +157,7 @@ func (d *duplicates) Visit(n ast.Node) ast.Visitor {
 
 // Fault is one error in a file, or in a message that could have been read from a file.
 type Fault struct {
-	// File is the file name, or "" if the value did not come from a file.
+	// File is the file name, the origin of a replaced value, or "" if neither is known.
 	File string
 	// Line is the 1-based line number, or 0 if it is unknown.
 	Line int

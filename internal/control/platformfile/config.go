@@ -1,9 +1,8 @@
-// Package platformfile parses and validates the platform file, and applies environment variables to
+// Package platformfile parses and validates the platform file, and applies overrides to
 // it. It reports all errors at once, and never contacts a server.
 package platformfile
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -27,46 +26,24 @@ import (
 type Config struct {
 	*platformv1.File
 
-	source   *protofile.File // nil if the configuration was not parsed from a file
-	password string          // SASL password from the environment
+	source    *protofile.File // nil if the configuration was not parsed from a file
+	password  string          // SASL password from the environment
+	published []Override      // see PublishedOverrides
 }
 
-// Environment variables that override the platform file.
-const (
-	// EnvKafkaBootstrap overrides kafka.bootstrap.
-	EnvKafkaBootstrap = "RKCY_KAFKA_BOOTSTRAP"
-	// EnvPostgresDSN overrides the dsn of the primary storage target. If the file has no target, it
-	// adds one.
-	EnvPostgresDSN = "RKCY_POSTGRES_DSN"
-	// The remaining variables override kafka.security.
-	EnvKafkaCA           = "RKCY_KAFKA_CA"
-	EnvKafkaCert         = "RKCY_KAFKA_CERT"
-	EnvKafkaKey          = "RKCY_KAFKA_KEY"
-	EnvKafkaUsername     = "RKCY_KAFKA_USERNAME"
-	EnvKafkaPassword     = "RKCY_KAFKA_PASSWORD"      //nolint:gosec // a variable name, not a credential
-	EnvKafkaPasswordFile = "RKCY_KAFKA_PASSWORD_FILE" //nolint:gosec // a variable name, not a credential
-	EnvKafkaMechanism    = "RKCY_KAFKA_MECHANISM"
-)
-
-// Load reads a platform file, applies the environment and validates the result. getenv is usually
-// os.Getenv.
-func Load(file string, getenv func(string) string) (Config, error) {
+// Load reads a platform file and passes it to Parse.
+func Load(file string, overrides ...Override) (Config, error) {
 	data, err := os.ReadFile(file) //nolint:gosec // the user chose the file
 	if err != nil {
 		return Config{}, fmt.Errorf("platform file: %w", err)
 	}
-	c, err := Parse(data, file)
-	if err != nil {
-		return c, err
-	}
-	c.ApplyEnv(getenv)
-	return c, c.Validate()
+	return Parse(data, file, overrides...)
 }
 
-// Parse parses and validates a platform file. file is its name, for error messages; the syntax is
-// JSON if the name ends in .json, and YAML otherwise. The error lists every problem that was found.
-// If the file is syntactically valid, the Config is returned along with the error.
-func Parse(data []byte, file string) (Config, error) {
+// Parse parses a platform file, applies the overrides in order, and validates the result. file is its name, for
+// error messages; the syntax is JSON if the name ends in .json, and YAML otherwise. The error lists every problem
+// that was found. If the file is syntactically valid, the Config is returned along with the error.
+func Parse(data []byte, file string, overrides ...Override) (Config, error) {
 	source := protofile.Parse(data, file)
 	if !source.Readable() {
 		return Config{}, source.Faults.Err()
@@ -76,6 +53,9 @@ func Parse(data []byte, file string) (Config, error) {
 		Edge: &platformv1.Edge{Keepalive: &platformv1.Keepalive{}, Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{}},
 	}}
 	source.Message(c.File)
+	for _, o := range overrides {
+		c.apply(o)
+	}
 	faults := slices.Clone(source.Faults)
 	for _, f := range c.check() {
 		if !slices.ContainsFunc(source.Faults, func(read protofile.Fault) bool { return read.Path == f.Path }) {
@@ -89,58 +69,6 @@ func Parse(data []byte, file string) (Config, error) {
 func (c Config) Clone() Config {
 	c.File = proto.CloneOf(c.File)
 	return c
-}
-
-// ApplyEnv overrides server addresses and Kafka credentials with environment variables.
-func (c *Config) ApplyEnv(getenv func(string) string) {
-	if v := getenv(EnvKafkaBootstrap); v != "" {
-		c.SetBootstrap(v)
-	}
-	s := c.Kafka.Security
-	for name, field := range map[string]**string{
-		EnvKafkaCA: &s.Ca, EnvKafkaCert: &s.Cert, EnvKafkaKey: &s.Key, EnvKafkaUsername: &s.Username,
-		EnvKafkaPasswordFile: &s.PasswordFile, EnvKafkaMechanism: &s.Mechanism,
-	} {
-		if v := getenv(name); v != "" {
-			*field = &v
-		}
-	}
-	c.password = cmp.Or(getenv(EnvKafkaPassword), c.password)
-	if v := getenv(EnvPostgresDSN); v != "" {
-		c.SetPrimaryDSN(v)
-	}
-}
-
-// SetBootstrap sets the addresses of the brokers.
-func (c *Config) SetBootstrap(addresses string) {
-	c.Kafka.Bootstrap = &addresses
-	c.source.Replaced("kafka.bootstrap")
-}
-
-// SetEdge sets the edge's listen addresses. An empty argument leaves that address unchanged.
-func (c *Config) SetEdge(http, grpc string) {
-	if http != "" {
-		c.Edge.Http = &http
-		c.source.Replaced("edge.http")
-	}
-	if grpc != "" {
-		c.Edge.Grpc = &grpc
-		c.source.Replaced("edge.grpc")
-	}
-}
-
-// SetPrimaryDSN sets the connection string of the primary storage target. If there is no target, it
-// adds one named "main".
-func (c *Config) SetPrimaryDSN(dsn string) {
-	if len(c.Storage.GetTargets()) == 0 {
-		c.Storage.Targets = []*platformv1.Target{{Name: new("main")}}
-	}
-	for i, t := range c.Storage.GetTargets() {
-		if t.GetRole() == RolePrimary {
-			t.Dsn = &dsn
-			c.source.Replaced(fmt.Sprintf("storage.targets[%d].dsn", i))
-		}
-	}
 }
 
 // WithConcernLike returns c with a new Concern of the given name, which copies its partition count

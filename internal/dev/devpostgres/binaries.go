@@ -58,7 +58,7 @@ func findBinaries(ctx context.Context, version string, o *owner, progress func(s
 	}
 	b, err := fetchBinaries(ctx, fetched, o, progress)
 	if err != nil {
-		return b, fmt.Errorf("PostgreSQL is not installed: %w; install version %d or newer, or name one with --postgres", err, oldest)
+		return b, fmt.Errorf("PostgreSQL is not installed: %w; install version %d or newer, or name a database in RKCY_POSTGRES_DSN", err, oldest)
 	}
 	return b, nil
 }

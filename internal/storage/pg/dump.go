@@ -227,7 +227,7 @@ func checkOwnSessions(ctx context.Context, t *Target) error {
 		}
 		if pid == backends[1-i] || backends[i] != "" && pid != backends[i] {
 			return txn.Errorf(errcode.FailedPrecondition, "%s leads to a connection pooler in transaction mode, where pg_dump and pg_restore would change the sessions of other clients; "+
-				"use the address of the server itself for this command: set it as the target's dsn in a copy of the platform file or, for the primary, pass it with --postgres", Redact(t.cfg.DSN))
+				"use the address of the server itself for this command: set it as the target's dsn in a copy of the platform file or, for the primary, in RKCY_POSTGRES_DSN", Redact(t.cfg.DSN))
 		}
 		backends[i] = pid
 	}
