@@ -35,7 +35,7 @@ PYTHONPATH=$python python3 deploy/check/manifests.py deploy/systemd "$out"/*.yam
 # An invalid file exits with 2. A valid one exits with 4, because no broker is running.
 for file in deploy/kubernetes/base/platform.yaml deploy/kubernetes/overlays/*/platform.yaml docker/compose/*/platform.yaml; do
 	code=0
-	build/bin/rpg platform show --file "$file" --kafka 127.0.0.1:1 --timeout 1s 2>"$out/said" || code=$?
+	build/bin/rpg platform show --file "$file" --set kafka.bootstrap=127.0.0.1:1 --timeout 1s 2>"$out/said" || code=$?
 	if [ "$code" != 4 ]; then
 		cat "$out/said" >&2
 		echo "$file: exit code $code" >&2

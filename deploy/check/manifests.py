@@ -57,7 +57,7 @@ def check_pod(where, kind, spec):
         if ours and "command" not in c:
             listed = {str(p["containerPort"]) for p in c.get("ports", [])}
             heard = {a.rsplit(":", 1)[1] for a in c["args"] if a.startswith("0.0.0.0:")}
-            configured = {"11370", "11371"} if "serve" in c["args"] else set()
+            configured = {"11370", "11371"} if "edge" in c["args"] else set()
             if listed != heard | configured:
                 fault(where, f"declares the ports {sorted(listed)}, but listens on {sorted(heard | configured)}")
             print(json.dumps(c["args"]))

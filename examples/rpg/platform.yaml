@@ -4,7 +4,7 @@ name: rpg
 environment: dev
 
 kafka:
-  bootstrap: 127.0.0.1:9092          # or RKCY_KAFKA_BOOTSTRAP, or --kafka
+  bootstrap: 127.0.0.1:9092          # or RKCY_KAFKA_BOOTSTRAP
 
 # Changes stay in the log for 7 days, so a backup must be younger than that to
 # catch up. To change this for a Concern, add `retention: {storage: 30d}`.
@@ -20,7 +20,7 @@ storage:
   targets:
     - name: main
       role: primary
-      dsn: postgres://rpg:rpg@127.0.0.1:5432/rpg   # or RKCY_POSTGRES_DSN, or --postgres
+      dsn: postgres://rpg:rpg@127.0.0.1:5432/rpg   # or RKCY_POSTGRES_DSN
 
 edge:
   http: 127.0.0.1:11370

@@ -3,7 +3,7 @@ name: shop
 environment: dev
 
 kafka:
-  bootstrap: 127.0.0.1:9092          # or RKCY_KAFKA_BOOTSTRAP, or --kafka
+  bootstrap: 127.0.0.1:9092          # or RKCY_KAFKA_BOOTSTRAP
 
 concerns:
   - name: product
@@ -19,7 +19,7 @@ storage:
   targets:
     - name: main
       role: primary
-      dsn: postgres://shop:shop@127.0.0.1:5432/shop   # or RKCY_POSTGRES_DSN, or --postgres
+      dsn: postgres://shop:shop@127.0.0.1:5432/shop   # or RKCY_POSTGRES_DSN
 
 schedules:
   - name: nightly-report

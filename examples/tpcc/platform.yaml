@@ -3,7 +3,7 @@ name: tpcc
 environment: dev
 
 kafka:
-  bootstrap: 127.0.0.1:9092          # or RKCY_KAFKA_BOOTSTRAP, or --kafka
+  bootstrap: 127.0.0.1:9092          # or RKCY_KAFKA_BOOTSTRAP
 
 # The warehouse is the partition key of every Concern except item, so they need the same number of partitions.
 concerns:
@@ -21,7 +21,7 @@ storage:
   targets:
     - name: main
       role: primary
-      dsn: postgres://tpcc:tpcc@127.0.0.1:5432/tpcc   # or RKCY_POSTGRES_DSN, or --postgres
+      dsn: postgres://tpcc:tpcc@127.0.0.1:5432/tpcc   # or RKCY_POSTGRES_DSN
 
 edge:
   http: 127.0.0.1:11370

@@ -104,7 +104,7 @@ func (l *statusCollector) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall,
 // maxMismatchKeys limits the number of keys that a problem names.
 const maxMismatchKeys = 3
 
-// mismatchProblems returns a problem for each Concern and storage target in which the "verify" command has
+// mismatchProblems returns a problem for each Concern and storage target in which the "db verify" command has
 // found instances that differ from the log. It skips storage targets that are no longer in the published
 // configuration.
 func (l *statusCollector) mismatchProblems() (problems []string) {
@@ -117,7 +117,7 @@ func (l *statusCollector) mismatchProblems() (problems []string) {
 			cause += fmt.Sprintf(", including %q", keys[:min(len(keys), maxMismatchKeys)])
 		}
 		problems = append(problems, Problem(cause, fmt.Sprintf("list them with %s, run %s for each, and verify again",
-			l.service.command("verify "+m.GetConcern()), l.service.command("instance repair "+m.GetConcern()+" KEY --from SOURCE"))))
+			l.service.command("db verify "+m.GetConcern()), l.service.command("instance repair "+m.GetConcern()+" KEY --from SOURCE"))))
 	}
 	return problems
 }
@@ -125,7 +125,7 @@ func (l *statusCollector) mismatchProblems() (problems []string) {
 // obligationProblems returns a problem for each obligation that has not been settled.
 func (l *statusCollector) obligationProblems() (problems []string) {
 	for _, o := range l.state.Obligations {
-		settle := l.service.command("recover --settle " + o.GetId() + " --reason TEXT")
+		settle := l.service.command("log recover --settle " + o.GetId() + " --reason TEXT")
 		problems = append(problems, Problem(o.GetCause(), o.GetRemedy()+"; then run "+settle))
 	}
 	return problems

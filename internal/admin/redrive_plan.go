@@ -113,7 +113,7 @@ func (p redrivePlanner) prepare(r *deadLetter) (*delivery, *txn.Error) {
 		window, attempt := topology.IdempotencyWindow(p.router.Config()), p.nextAttempt(r)
 		if since := time.UnixMilli(attempt.GetSinceMs()); attempt != nil && p.now.Sub(since) > window-window/12 {
 			return reject("a retry of the request may have taken effect since %s, and its idempotency key may have expired; "+
-				"check that none has, for example with \"txn search\", then redrive with --checked", since.UTC().Format(time.RFC3339))
+				"check that none has, for example with \"txn list --ended\", then redrive with --checked", since.UTC().Format(time.RFC3339))
 		}
 		send = p.restart
 		if r.message.GetSource() != "" {

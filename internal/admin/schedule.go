@@ -85,7 +85,7 @@ func (s *Service) scheduleProblems(state *registry.State) (problems []string) {
 	for _, x := range s.schedules(state) {
 		switch x.GetState() {
 		case "late":
-			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has started its run", x.GetName()), s.startRemedy("edge serve")))
+			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has started its run", x.GetName()), s.startRemedy("edge")))
 		case "failed":
 			problems = append(problems, Problem(fmt.Sprintf("schedule %s failed at %s: %s", x.GetName(), time.UnixMilli(x.GetLastMs()).UTC().Format(time.RFC3339), x.GetError()),
 				"fix the error, then either redrive the run's dead letter, if it has one, or repeat it with "+s.command("schedule run "+x.GetName())))

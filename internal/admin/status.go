@@ -435,7 +435,7 @@ func (l *statusCollector) concern(s *adminv1.PlatformStatus, name string, owners
 	}
 	if len(orphans) > 0 {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no processor owns partitions %v of %s", orphans, name),
-			"unless the group is rebalancing, start "+l.service.command("process")+" for this Concern, and stop the processors whose program is too old to have it"))
+			"unless the group is rebalancing, start "+l.service.command("run --role process")+" for this Concern, and stop the processors whose program is too old to have it"))
 	}
 }
 
@@ -456,7 +456,7 @@ func (l *statusCollector) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernCo
 	}
 	for _, fault := range l.positions.handlerErrors[group] {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("change handler %s of %s: %s", target, concern, fault),
-			"fix the error; "+l.service.command("skip "+target+" ID")+" skips a change that can never succeed"))
+			"fix the error; "+l.service.command("platform skip "+target+" ID")+" skips a change that can never succeed"))
 	}
 	if l.usable(topic, n) {
 		for _, tp := range record.Partitions(topic, n) {
@@ -481,7 +481,7 @@ func (l *statusCollector) source(ctx context.Context, s *adminv1.PlatformStatus,
 	out := &adminv1.SourceStatus{Name: c.GetName(), Topic: c.GetTopic(), Members: l.members(group), Exact: true, Paused: l.state.SourcePaused(c.GetName()) != nil}
 	s.Sources = append(s.Sources, out)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
-		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge is consuming source %s", c.GetName()), l.service.startRemedy("edge serve")))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge is consuming source %s", c.GetName()), l.service.startRemedy("edge")))
 	}
 	if l.topics[c.GetTopic()] == 0 {
 		s.Problems = append(s.Problems, Problem(fmt.Sprintf("topic %s of source %s does not exist, or has no leader", c.GetTopic(), c.GetName()),

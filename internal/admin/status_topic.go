@@ -20,7 +20,7 @@ import (
 // checkPartitions returns a problem for each published topic that is missing, lacks a leader, or has
 // too few partitions, and a warning for each that has too many.
 func (l *statusCollector) checkPartitions() (problems, warnings []string) {
-	update, recovery := l.service.command("platform update"), "stop all processes and run "+l.service.command("recover")
+	update, recovery := l.service.command("platform update"), "stop all processes and run "+l.service.command("log recover")
 	for _, spec := range topology.Topics(l.service.Router.Config()) {
 		n, exists := l.topics[spec.Name]
 		missing, count := fmt.Sprintf("topic %s does not exist", spec.Name), fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions)

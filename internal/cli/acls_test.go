@@ -101,8 +101,8 @@ func (g *guardedKafka) as(user string) {
 	if user == "root" {
 		name = user
 	}
-	g.t.Setenv(platformfile.EnvKafkaUsername, name)
-	g.t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret[user])
+	g.t.Setenv("RKCY_KAFKA_SECURITY_USERNAME", name)
+	g.t.Setenv("RKCY_KAFKA_SECURITY_PASSWORD_FILE", g.secret[user])
 }
 
 // node returns a node that runs the given roles as the given Kafka user, and the buffer that
@@ -110,12 +110,12 @@ func (g *guardedKafka) as(user string) {
 func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedBuffer) {
 	g.t.Helper()
 	g.as(user)
-	cfg, err := platformfile.Load(g.file, os.Getenv)
+	cfg, err := platformfile.Load(g.file, platformfile.FromEnvironment(os.Environ())...)
 	if err != nil {
 		g.t.Fatal(err)
 	}
 	cfg = clumsyApp().Complete(cfg)
-	cfg.SetEdge("127.0.0.1:0", "127.0.0.1:0")
+	cfg.Edge.Http, cfg.Edge.Grpc = new("127.0.0.1:0"), new("127.0.0.1:0")
 	cfg.Edge.AdminApi = new(true)
 	log := &lockedBuffer{}
 	n, err := node.New(node.Config{
@@ -210,7 +210,7 @@ func TestACLs(t *testing.T) {
 	g.want(t, 3, []string{"platform update", "platform acls"}, "status")
 	g.as("nobody")
 	g.want(t, 3, []string{"not authorized", "platform acls"}, "platform", "acls", "--apply") // creating ACLs is denied as well
-	t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret["root"])
+	t.Setenv("RKCY_KAFKA_SECURITY_PASSWORD_FILE", g.secret["root"])
 	g.want(t, 3, []string{"authentication or TLS verification failed", "kafka.security"}, "status") // a wrong password
 	g.as("root")
 	g.want(t, 0, []string{"ACLs are set"}, "platform", "acls", "--apply")
@@ -299,7 +299,7 @@ func TestACLs(t *testing.T) {
 	g.as("admin")
 	g.shows(t, "", "status")
 	g.want(t, 0, nil, "dead-letters", "list")
-	g.want(t, 0, nil, "audit")
+	g.want(t, 0, nil, "platform", "audit")
 	refused, log := g.denied(log)
 	for _, line := range refused {
 		t.Errorf("refused: %s", line)
@@ -320,7 +320,7 @@ func TestACLs(t *testing.T) {
 		t.Errorf("purge through an edge: %v", err)
 	}
 	g.as("admin")
-	g.want(t, 0, nil, "purge", "--concern", "character", "--kind", "dead-letter", "--older-than", "1ms", "--reason", "tidy")
+	g.want(t, 0, nil, "log", "purge", "--concern", "character", "--kind", "dead-letter", "--older-than", "1ms", "--reason", "tidy")
 
 	// A client certificate also identifies a principal.
 	g.mutualTLS()
@@ -342,7 +342,7 @@ func awaitACLs(t *testing.T, g *guardedKafka) {
 // the topic's start offset.
 func (g *guardedKafka) lengthenPlatform(n int) (beginsAt func() (int64, error)) {
 	g.t.Helper()
-	cfg, err := platformfile.Load(g.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(g.file)
 	if err != nil {
 		g.t.Fatal(err)
 	}

@@ -19,43 +19,43 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 		words []string
 		args  []string
 	}{
-		{[]string{"--reason"}, []string{"pause", "character"}},
-		{[]string{"exactly one Concern (optionally with a partition)"}, []string{"pause", "--reason", "x"}},
-		{[]string{"exactly one Concern (optionally with a partition)"}, []string{"pause", "character", "--target", "main", "--reason", "x"}},
-		{[]string{"-1 is negative"}, []string{"pause", "--reason", "x", "character", "--", "-1"}},
-		{[]string{`did you mean "character"`}, []string{"pause", "charakter", "--reason", "x"}},
-		{[]string{"its partitions are 0 to 1"}, []string{"pause", "character", "7", "--reason", "x"}},
-		{[]string{`no storage target or change handler "mein"`}, []string{"pause", "--target", "mein", "--reason", "x"}},
+		{[]string{"--reason"}, []string{"platform", "pause", "character"}},
+		{[]string{"exactly one Concern (optionally with a partition)"}, []string{"platform", "pause", "--reason", "x"}},
+		{[]string{"exactly one Concern (optionally with a partition)"}, []string{"platform", "pause", "character", "--target", "main", "--reason", "x"}},
+		{[]string{"-1 is negative"}, []string{"platform", "pause", "--reason", "x", "character", "--", "-1"}},
+		{[]string{`did you mean "character"`}, []string{"platform", "pause", "charakter", "--reason", "x"}},
+		{[]string{"its partitions are 0 to 1"}, []string{"platform", "pause", "character", "7", "--reason", "x"}},
+		{[]string{`no storage target or change handler "mein"`}, []string{"platform", "pause", "--target", "mein", "--reason", "x"}},
 		{[]string{"--all: specify a filter"}, []string{"txn", "cancel-all", "--reason", "x"}},
 		{[]string{"--reason"}, []string{"txn", "cancel-all", "--all"}},
 		{[]string{`did you mean "player"`}, []string{"txn", "retry-all", "--concern", "plaier", "--dry-run"}},
 		{[]string{"use 1 to 10000"}, []string{"txn", "cancel-all", "--all", "--dry-run", "--limit", "-2"}},
-		{[]string{`"storage" is not allowed`}, []string{"purge", "--kind", "storage", "--dry-run"}},
+		{[]string{`"storage" is not allowed`}, []string{"log", "purge", "--kind", "storage", "--dry-run"}},
 		{[]string{`VERSION: "zero" is not a whole number`}, []string{"platform", "rollback", "zero"}},
 		{[]string{"whole number between 0"}, []string{"platform", "update", "--expected-version", "-7"}},
 		{[]string{"is negative"}, []string{"platform", "update", "--ack-timeout", "-1s"}},
 		{[]string{"takes VERSION"}, []string{"platform", "rollback"}},
-		{[]string{"--since"}, []string{"audit", "--since", "yesterday"}},
+		{[]string{"--since"}, []string{"platform", "audit", "--since", "yesterday"}},
 		{[]string{"out of range; use 1 to"}, []string{"instance", "history", "character", "c1", "--limit", "-1"}},
 	} {
 		s.wantArgs(t, 2, c.words, c.args)
 	}
-	s.want(t, 3, []string{"is not paused; currently paused: nothing"}, "resume", "player", "--reason", "x")
-	s.want(t, 3, []string{"has a retention of"}, "purge", "--kind", "process", "--older-than", "1m", "--dry-run")
+	s.want(t, 3, []string{"is not paused; currently paused: nothing"}, "platform", "resume", "player", "--reason", "x")
+	s.want(t, 3, []string{"has a retention of"}, "log", "purge", "--kind", "process", "--older-than", "1m", "--dry-run")
 	s.want(t, 3, []string{"version 1 is already the published version"}, "platform", "rollback", "1")
 	s.want(t, 3, []string{"version 7 is expected, but version 1 is published"}, "platform", "update", "--expected-version", "7")
-	s.want(t, 0, []string{"update"}, "audit") // the rejected requests are not in the audit log
-	if out := s.want(t, 0, nil, "audit", "--json").out; strings.Count(out, `"id"`) != 1 {
+	s.want(t, 0, []string{"update"}, "platform", "audit") // the rejected requests are not in the audit log
+	if out := s.want(t, 0, nil, "platform", "audit", "--json").out; strings.Count(out, `"id"`) != 1 {
 		t.Errorf("audit: %s", out)
 	}
 
-	s.want(t, 0, []string{"Concern character", "bad release"}, "pause", "character", "--reason", "bad release")
-	s.want(t, 0, []string{"partition 1 of Concern player"}, "pause", "player", "1", "--reason", "hot")
+	s.want(t, 0, []string{"Concern character", "bad release"}, "platform", "pause", "character", "--reason", "bad release")
+	s.want(t, 0, []string{"partition 1 of Concern player"}, "platform", "pause", "player", "1", "--reason", "hot")
 	s.shows(t, "bad release", "status") // poll, because storage workers join only after the node is ready
 	s.want(t, 0, []string{"Concern character", "bad release"}, "status")
 	s.want(t, 0, []string{"warning", "paused: Concern character"}, "doctor", "--data-dir", t.TempDir())
-	s.want(t, 0, []string{"partition 1 of Concern player"}, "resume", "character", "--reason", "fixed")
-	s.want(t, 0, []string{"nothing is paused"}, "resume", "player", "1", "--reason", "cold")
+	s.want(t, 0, []string{"partition 1 of Concern player"}, "platform", "resume", "character", "--reason", "fixed")
+	s.want(t, 0, []string{"nothing is paused"}, "platform", "resume", "player", "1", "--reason", "cold")
 
 	// A published Concern can never be removed, so an update that adds a Concern unknown to the
 	// program is rejected.
@@ -87,14 +87,14 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1", "--reason", "too long", "--ack-timeout", "1m")
 	s.want(t, 3, []string{"version 9 not found; the available versions are 1 to 3"}, "platform", "diff", "9")
 	s.want(t, 0, []string{"ROLLBACK TO", "too long", "more time"}, "platform", "history")
-	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"}, "audit", "--since", "1h")
+	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"}, "platform", "audit", "--since", "1h")
 	s.want(t, 0, []string{"no transaction matches"}, "txn", "cancel-all", "--all", "--reason", "none")
 	s.want(t, 0, []string{"dry run"}, "txn", "retry-all", "--all", "--dry-run")
-	s.want(t, 0, []string{"dry run"}, "purge", "--dry-run")
+	s.want(t, 0, []string{"dry run"}, "log", "purge", "--dry-run")
 	s.want(t, 0, []string{"the change feed has no changes"}, "instance", "history", "character", "c1")
 	audit := decodeJSON[struct {
 		Entries []struct{ Action, Author, Reason string }
-	}](t, s.want(t, 0, nil, "audit", "--json").out)
+	}](t, s.want(t, 0, nil, "platform", "audit", "--json").out)
 	var actions []string
 	for _, e := range audit.Entries {
 		if e.Author == "" {
@@ -117,7 +117,7 @@ concerns:`)
 	paid.want(t, 0, []string{"paused"}, "schedule", "list")
 	paid.want(t, 0, []string{"salary"}, "schedule", "run", "salary", "--reason", "money")
 	paid.want(t, 0, []string{"nothing is paused"}, "schedule", "resume", "salary", "--reason", "money")
-	paid.want(t, 0, []string{"run", "schedule salary"}, "audit")
+	paid.want(t, 0, []string{"run", "schedule salary"}, "platform", "audit")
 }
 
 // wantArgs is like want, but puts the common flags before a "--" in args.

@@ -146,8 +146,8 @@ lagging or the brokers are down, the command fails; use --wait 0 to back up the 
 without waiting for it to catch up.
 
 The command runs pg_dump, whose major version must be at least the server's. To use a backup,
-see "db restore" and "recover".`,
-		Example: fmt.Sprintf("  %[1]s backup backups/monday\n  %[1]s backup backups/outage --wait 0", app.Name),
+see "db restore" and "log recover".`,
+		Example: fmt.Sprintf("  %[1]s db backup backups/monday\n  %[1]s db backup backups/outage --wait 0", app.Name),
 		Args:    oneDirectory,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if wait < 0 || wait > txn.MaxTimeout {
@@ -219,7 +219,7 @@ func newDatabaseRestore(app node.Application) *cobra.Command {
 Use this command to replace a lost database, or to fill a new storage target. A storage worker
 then applies the changes since the backup, so the platform loses nothing and can keep running.
 The command rejects a backup that is corrupt, or that cannot catch up with the log. If the log
-is lost too, use "recover --backup" instead.
+is lost too, use "log recover --backup" instead.
 
 Do not run "db migrate" before the restore. Connect as the role that should own the tables.
 Privileges are not restored; if you use several roles, run "db grants --apply" afterwards.`,
@@ -283,7 +283,7 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config, b *backup.Backup) (erasures []*rkcyv1.Operation, err error) {
 	at := b.Position()
 	if at.Log.Platform != cfg.GetName() || at.Log.Environment != cfg.GetEnvironment() {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; to start a copy of that platform, run \"recover --clone --backup %s\"",
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the backup belongs to %v, not to platform %s in %s; to start a copy of that platform, run \"log recover --clone --backup %s\"",
 			at.Log, cfg.GetName(), cfg.GetEnvironment(), b.Dir)
 	}
 	limited, cancel := context.WithTimeout(ctx, 15*time.Second)
@@ -302,10 +302,10 @@ func checkCatchUp(ctx context.Context, cfg platformfile.Config, log kafka.Config
 		}
 		reason = refusal.Message
 	}
-	return nil, txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To discard all later transactions instead, run \"recover --backup %s\"", reason, b.Dir)
+	return nil, txn.Errorf(errcode.FailedPrecondition, "the backup cannot catch up, so it was not restored: %s. To discard all later transactions instead, run \"log recover --backup %s\"", reason, b.Dir)
 }
 
-// backupResult is the output of "backup --json" and "db restore --json".
+// backupResult is the output of "db backup --json" and "db restore --json".
 type backupResult struct {
 	// Directory is the directory of the backup.
 	Directory string `json:"directory"`

@@ -74,7 +74,7 @@ func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
 	for _, command := range []string{"db eject", "db resume", "db status", "db migrate", "erase player p1 --dry-run"} {
-		args := append(strings.Fields(command), "--postgres", "postgres://x@127.0.0.1:1/y")
+		args := append(strings.Fields(command), "--set", "storage.targets.main.dsn=postgres://x@127.0.0.1:1/y")
 		if r := s.want(t, 4, []string{"127.0.0.1:1"}, args...); strings.Contains(r.err, "--force") {
 			t.Errorf("%s suggests --force, which skips only the checks of the log: %s", command, r.err)
 		}
@@ -85,7 +85,7 @@ func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	s.want(t, 4, nil, "db", "resume", "--timeout", "100ms", "--postgres", "postgres://x@"+silent.Addr().String()+"/y")
+	s.want(t, 4, nil, "db", "resume", "--timeout", "100ms", "--set", "storage.targets.main.dsn=postgres://x@"+silent.Addr().String()+"/y")
 }
 
 // A published Concern cannot be removed, so a run that fails to create the tables must publish nothing.
@@ -98,7 +98,7 @@ func TestRunPublishesNothingIfMigrationFails(t *testing.T) {
 		s, a := newServers(t), clumsyApp()
 		a.Migrations = migrations
 		root := cli.New(a)
-		root.SetArgs([]string{"run", "--update", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0"})
+		root.SetArgs([]string{"run", "--update", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0"})
 		root.SetOut(io.Discard)
 		root.SetErr(io.Discard)
 		if err := root.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), message) {
@@ -119,6 +119,6 @@ func TestRunMigratesNothingIfUpdateIsRejected(t *testing.T) {
 	if err := os.WriteFile(s.file, bytes.ReplaceAll(text, []byte("partitions: 2"), []byte("partitions: 3")), 0o600); err != nil { //nolint:gosec // a temporary file
 		t.Fatal(err)
 	}
-	s.want(t, 3, []string{"nothing was changed"}, "run", "--update", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0")
+	s.want(t, 3, []string{"nothing was changed"}, "run", "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")
 	s.want(t, 0, []string{"applied 00001_applied_offset.sql"}, "db", "migrate")
 }

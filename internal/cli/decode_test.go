@@ -17,7 +17,7 @@ func TestDecodeAggregatedRecord(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
-	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func TestDecodeAggregatedRecord(t *testing.T) {
 	if _, err := producer.Deliver(t.Context(), record.Aggregate(records)).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	s.want(t, 0, ids[:2], "decode", "response", "0", "0")
-	s.want(t, 0, ids[2:], "decode", "response", "0", "1")
-	s.want(t, 0, ids, "decode", "response", "0", "0", "--count", "2")
+	s.want(t, 0, ids[:2], "log", "decode", "response", "0", "0")
+	s.want(t, 0, ids[2:], "log", "decode", "response", "0", "1")
+	s.want(t, 0, ids, "log", "decode", "response", "0", "0", "--count", "2")
 }

@@ -60,7 +60,7 @@ func newToken(app node.Application) *cobra.Command {
 Only an edge in development mode accepts the token: the edge of "run --embedded" in this
 directory, or one that was started with the same --dev-key. In production, tokens come from
 your identity provider; see edge.auth.issuers in the platform file.`,
-		Example: fmt.Sprintf("  %[1]s token alice > alice.token\n  %[1]s edge … --token-file alice.token\n  curl -H \"Authorization: Bearer $(%[1]s token bob --tenant acme)\" …", app.Name),
+		Example: fmt.Sprintf("  %[1]s platform token alice > alice.token\n  %[1]s edge … --token-file alice.token\n  curl -H \"Authorization: Bearer $(%[1]s platform token bob --tenant acme)\" …", app.Name),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if len(args) != 1 {
 				return usagef("the name of the user is required: %s NAME", cmd.CommandPath())

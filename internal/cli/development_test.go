@@ -40,10 +40,10 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	t.Parallel()
 	s, dir := newServers(t), t.TempDir()
 	key := filepath.Join(dir, "dev.key")
-	free := []string{"-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0"}
+	free := []string{"-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0"}
 	public := start(t, append([]string{"run", "--update", "--portal", "off"}, free...)...).awaitReady()
-	portal := start(t, "portal", "-f", s.file, "--http", "127.0.0.1:0").awaitReady()
-	dev := start(t, append([]string{"edge", "serve", "--dev-key", key, "--admin-api"}, free...)...).awaitReady()
+	portal := start(t, "run", "--role", "portal", "-f", s.file, "--portal", "127.0.0.1:0").awaitReady()
+	dev := start(t, append([]string{"run", "--role", "edge", "--dev-key", key, "--set", "edge.admin_api=true"}, free...)...).awaitReady()
 	run := func(want string, args ...string) string {
 		t.Helper()
 		out, _ := command(t, args...).CombinedOutput()
@@ -73,7 +73,7 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	if !strings.Contains(document, `"/v1/txns/{id}"`) {
 		t.Error("the public OpenAPI document lacks the status of a transaction")
 	}
-	run("not found (it may have expired)", "txn", "status", id, "--edge", public.at.GRPC)
+	run("not found (it may have expired)", "txn", "show", "--status", id, "--edge", public.at.GRPC)
 	run("Give the portal's gRPC address", "txn", "cancel", id, "--edge", public.at.GRPC)
 	run("Give the portal's gRPC address", "edge", "nodes", "--edge", public.at.GRPC)
 	run("ROLES", "edge", "nodes", "--edge", portal.at.PortalGRPC)
@@ -96,10 +96,10 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 		}
 	}
 	token := filepath.Join(dir, "alice.token")
-	if err := os.WriteFile(token, []byte(run("ey", "token", "alice", "--dev-key", key)), 0o600); err != nil {
+	if err := os.WriteFile(token, []byte(run("ey", "platform", "token", "alice", "--dev-key", key)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	run("jwt:alice has no staff role", "edge", "nodes", "--edge", dev.at.GRPC, "--token-file", token)
-	run("run --embedded", "token", "alice", "--dev-key", key+".missing")
-	run("cannot be combined with authentication", append([]string{"edge", "serve", "--dev-key", key, "--auth-keys", token}, free...)...)
+	run("run --embedded", "platform", "token", "alice", "--dev-key", key+".missing")
+	run("cannot be combined with authentication", append([]string{"run", "--role", "edge", "--dev-key", key, "--set", "edge.auth.keys=" + token}, free...)...)
 }

@@ -199,7 +199,7 @@ func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin, version
 	for _, spec := range topology.Topics(d.published) {
 		if _, exists := topics[spec.Name]; !exists && topology.IsIrreplaceable(spec.Name) {
 			complete = false
-			d.add(check, checkFailed, fmt.Sprintf("stop all processes and run \"%s recover\"", d.app.Name), "topic %s does not exist, and an empty one cannot replace it", spec.Name)
+			d.add(check, checkFailed, fmt.Sprintf("stop all processes and run \"%s log recover\"", d.app.Name), "topic %s does not exist, and an empty one cannot replace it", spec.Name)
 		}
 	}
 	return complete
@@ -457,7 +457,7 @@ func (d *doctor) checkGuards(ctx context.Context, check string, db *pg.Target) {
 	case err != nil:
 		d.add(check, checkFailed, "", "%v", err)
 	case len(tables) > 0:
-		d.add(check, checkWarning, fmt.Sprintf("run \"%[1]s db migrate\", and then \"%[1]s verify\"", d.app.Name),
+		d.add(check, checkWarning, fmt.Sprintf("run \"%[1]s db migrate\", and then \"%[1]s db verify\"", d.app.Name),
 			"other programs can write to %s, because the write guard is missing or disabled", strings.Join(tables, ", "))
 	}
 }

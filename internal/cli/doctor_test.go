@@ -36,7 +36,7 @@ func (s servers) rewrite(t *testing.T, from, to string) servers {
 func TestDoctorReportsMisconfigurations(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 	expect(found, "replication", "warning", "one replica")
 	expect(found, "durability", "warning", "power loss", "log.flush.interval.messages=1")
 	expect(found, "storage target main", "failed", "table", "► game db migrate")
-	expect(found, "processes", `no processor is running ► start "game process"`, `storage target main ► start "game storage"`)
+	expect(found, "processes", `no processor is running ► start "game run --role process"`, `storage target main ► start "game run --role storage"`)
 	expect(found, "transactions", "ok")
 	expect(found, "embedded data", "ok", "none")
 
@@ -122,7 +122,7 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 	for _, c := range []struct{ platform, log, diverged, want string }{
 		{"other", "1", "", "failed: the database belongs to platform other"},
 		{published.GetName(), "1", "", "failed: the database was written from log 1,"},
-		{published.GetName(), published.GetLogId(), `a report is missing; run "recover"`, "failed: the database has diverged from the log: a report is missing ►"},
+		{published.GetName(), published.GetLogId(), `a report is missing; run "log recover"`, "failed: the database has diverged from the log: a report is missing ►"},
 	} {
 		_, err := conn.Exec(t.Context(), `INSERT INTO rkcy_position (platform, environment, log_id, read_epoch, diverged) VALUES ($1, $2, $3, 0, $4)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUDED.log_id, diverged = EXCLUDED.diverged`, c.platform, published.GetEnvironment(), c.log, c.diverged)
@@ -144,5 +144,5 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUD
 		}
 		return err
 	})
-	expect(doctor(s, empty), "topics", "failed: topic "+epochs+" does not exist", `► stop all processes and run "game recover"`)
+	expect(doctor(s, empty), "topics", "failed: topic "+epochs+" does not exist", `► stop all processes and run "game log recover"`)
 }

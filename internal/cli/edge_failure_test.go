@@ -87,9 +87,9 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	}
 	t.Parallel()
 	s := newServers(t)
-	all := start(t, "run", "-f", s.file, "--update", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()
+	all := start(t, "run", "-f", s.file, "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	edge := func(args ...string) *game {
-		return start(t, append([]string{"edge", "serve", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0"}, args...)...).awaitReady()
+		return start(t, append([]string{"run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0"}, args...)...).awaitReady()
 	}
 	one, two := edge(), edge()
 	if err := one.create("anna"); err != nil {
@@ -135,7 +135,7 @@ func TestOutcomesSurviveEdgeFailures(t *testing.T) {
 	alone.has(gold, session, ids...)
 
 	// Freeze an owner. Another processor takes over, and the edge finds it.
-	start(t, "process", "-f", s.file).awaitReady()
+	start(t, "run", "--role", "process", "-f", s.file).awaitReady()
 	all.signal(syscall.SIGSTOP)
 	ids = submit(one)
 	two.tells(ids)

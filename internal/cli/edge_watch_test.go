@@ -13,7 +13,7 @@ import (
 func TestEdgeListWatch(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	g := start(t, "run", "-f", s.file, "--update", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()
+	g := start(t, "run", "-f", s.file, "--update", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	addr, game := g.at.GRPC, g.client()
 	args := []string{"edge", "list", "player", "--watch", "--edge", addr}
 	for _, wrong := range []string{"--order-by=username", "--filter=active != true"} {

@@ -38,5 +38,5 @@ func TestEjectWaitsForAcknowledgedChanges(t *testing.T) {
 	}
 	s.want(t, 0, nil, "platform", "update")
 	s.want(t, 0, nil, "db", "migrate")
-	s.want(t, 3, []string{`ended by "eject"`}, "storage")
+	s.want(t, 3, []string{`ended by "eject"`}, "run", "--role", "storage")
 }

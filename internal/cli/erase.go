@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// eraseFlags holds the flags of "erase".
+// eraseFlags holds the flags of "instance erase".
 type eraseFlags struct {
 	ops     opsFlags
 	request erasure.Request
@@ -44,7 +44,7 @@ retention is unlimited, or a storage target or change handler is lagging.
 
 With --check, it shows which stores still have data from before an erasure, and fails if any
 does. Backups, logs and the consumers of events are not covered.`,
-		Example: fmt.Sprintf("  %[1]s erase %[2]s ID --dry-run\n  %[1]s erase %[2]s ID --reason \"ticket 4711\"\n  %[1]s erase --check %[3]s", app.Name, firstConcern(app), exampleID),
+		Example: fmt.Sprintf("  %[1]s instance erase %[2]s ID --dry-run\n  %[1]s instance erase %[2]s ID --reason \"ticket 4711\"\n  %[1]s instance erase --check %[3]s", app.Name, firstConcern(app), exampleID),
 		Args:    cobra.ArbitraryArgs,
 		ValidArgsFunction: func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
@@ -152,7 +152,7 @@ func (f *eraseFlags) print(out io.Writer, program string, r *erasure.Result) err
 	case f.request.DryRun:
 		line("dry run: nothing was changed; the erasure would be complete by %s", deadlineText(r.Deadline))
 	case f.check == "":
-		line("the erasure will be complete by %s; confirm that with \"%s erase --check %s\"", deadlineText(r.Deadline), program, r.ID)
+		line("the erasure will be complete by %s; confirm that with \"%s instance erase --check %s\"", deadlineText(r.Deadline), program, r.ID)
 	case r.Deadline.IsZero():
 		line("the erasure started at %s is complete", deadlineText(r.Time))
 	}
@@ -167,7 +167,7 @@ func deadlineText(t time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// eraseResult is the output of "erase --json".
+// eraseResult is the output of "instance erase --json".
 type eraseResult struct {
 	// ID identifies the erasure in the audit log, and for --check. It is empty after a dry run.
 	ID string `json:"id"`

@@ -109,8 +109,8 @@ func checkConcerns(app node.Application, cfg platformfile.Config, read error) er
 func (f *fileFlags) read(app node.Application) (platformfile.Config, error) {
 	overrides := platformfile.FromEnvironment(os.Environ())
 	for _, set := range f.set {
-		key, value, ok := strings.Cut(set, "=")
-		if !ok {
+		key, value, _ := strings.Cut(set, "=")
+		if value == "" { // an unset shell variable must not turn off TLS or authentication
 			return platformfile.Config{}, usagef("--set: %q has no value; write KEY=VALUE, as in edge.admin_api=true", key)
 		}
 		overrides = append(overrides, platformfile.Override{Origin: platformfile.SetFlag, Key: key, Value: value})

@@ -80,11 +80,13 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 		t.Errorf("the edge of a run: %q, %v", at, err)
 	}
 	want(own, fileFlags{})
-	want(named, fileFlags{kafka: named})
+	want(named, fileFlags{set: []string{"kafka.bootstrap=" + named}})
 	if cfg, err := (&fileFlags{}).loadExplicit(a); err != nil || cfg.GetKafka().GetBootstrap() != "127.0.0.1:3" {
 		t.Errorf("another embedded run: %s, %v", cfg.GetKafka().GetBootstrap(), err)
 	}
 	want("127.0.0.1:3", fileFlags{file: file})
+	want("127.0.0.1:3", fileFlags{set: []string{"storage.targets.main.dsn=postgres://x@127.0.0.1:7/y"}})
+	want(own, fileFlags{set: []string{"edge.admin_api=true"}})
 	t.Setenv(platformfile.EnvKafkaBootstrap, named)
 	want(named, fileFlags{})
 	if at, err := localEdge("game"); at != "" || err != nil {
@@ -118,7 +120,7 @@ func TestEmbeddedRunRecordsUsersDatabase(t *testing.T) {
 			t.Fatal(err)
 		}
 		if at, ok := LocalRun("game"); !ok || at.Postgres != dsn || strings.Contains(out.String(), "secret") {
-			t.Errorf("with --postgres %q, the run is %+v, and printed %q", named, at, out.String())
+			t.Errorf("with the database %q, the run is %+v, and printed %q", named, at, out.String())
 		}
 		if err := e.stop(); err != nil {
 			t.Fatal(err)

@@ -314,7 +314,7 @@ func printSummary(out io.Writer, in, response proto.Message) {
 	}
 }
 
-// shortTopics returns the abbreviated topic names that "decode" accepts.
+// shortTopics returns the abbreviated topic names that "log decode" accepts.
 func shortTopics(concerns []string) []string {
 	out := []string{"platform", "config", "response"}
 	for _, c := range concerns {

@@ -264,7 +264,7 @@ func unfinishedTransaction(out proto.Message) error {
 	switch t, _ := out.(*adminv1.TransactionStatus); t.GetState() {
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
 		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
-		return txn.Errorf(errcode.DeadlineExceeded, `transaction %s has not ended yet; run "txn wait" with a longer --timeout to get its outcome`, t.GetId())
+		return txn.Errorf(errcode.DeadlineExceeded, `transaction %s has not ended yet; run "txn show --wait" with a longer --timeout to get its outcome`, t.GetId())
 	default:
 		return unknownTransaction(out)
 	}
@@ -274,7 +274,7 @@ func unfinishedTransaction(out proto.Message) error {
 func stuckTransaction(out proto.Message) error {
 	if t, _ := out.(*adminv1.TransactionStatus); t.GetState() == adminv1.TransactionStatus_STATE_STUCK {
 		return txn.Errorf(errcode.FailedPrecondition, `saga %s is stuck: it keeps failing, has a step that cannot be undone, or no processor has handled the request yet; `+
-			`follow it with "txn status", and continue it with "txn retry" or abandon it with "txn cancel --force"`, t.GetId())
+			`follow it with "txn show --status", and continue it with "txn retry" or abandon it with "txn cancel --force"`, t.GetId())
 	}
 	return unknownTransaction(out)
 }
@@ -416,7 +416,7 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 	case s.GetSource() == "feed":
 		p("committed: version %d by %s, at offset %d of the change feed", s.GetVersion(), s.GetTxnId(), s.GetOffset())
 	default:
-		p("committed: version %d, from the primary database; the recent part of the change feed has no change for this instance; run \"verify\" to search the whole feed", s.GetVersion())
+		p("committed: version %d, from the primary database; the recent part of the change feed has no change for this instance; run \"db verify\" to search the whole feed", s.GetVersion())
 	}
 	value := func(v *structpb.Value) {
 		if v != nil {

@@ -12,7 +12,7 @@ import (
 
 func TestTransactionCommandsFailByState(t *testing.T) {
 	const late, stuck = errcode.DeadlineExceeded, errcode.FailedPrecondition
-	commands := [...]string{"txn wait ID", "txn cancel ID", "txn retry ID"}
+	commands := [...]string{"txn show ID wait", "txn cancel ID", "txn retry ID"}
 	all := operations()
 	for state, want := range map[adminv1.TransactionStatus_State][len(commands)]errcode.Code{
 		adminv1.TransactionStatus_STATE_COMMITTED: {0, 0, 0},
@@ -25,7 +25,7 @@ func TestTransactionCommandsFailByState(t *testing.T) {
 		adminv1.TransactionStatus_STATE_AWAITING:  {late, late, 0},
 	} {
 		for i, use := range commands {
-			op := all[slices.IndexFunc(all, func(o operation) bool { return o.use == use })]
+			op := all[slices.IndexFunc(all, func(o operation) bool { return strings.TrimSpace(o.use+" "+o.mode) == use })]
 			if err := op.failure(&adminv1.TransactionStatus{Id: exampleID, State: state}); txn.CodeOf(err) != want[i] {
 				t.Errorf("%s in %v: got %v, want %v", use, state, err, want[i])
 			}

@@ -95,12 +95,12 @@ func (s servers) want(t *testing.T, code int, words []string, args ...string) re
 // node runs roles until the test ends or stop is called.
 func (s servers) node(t *testing.T, roles node.Roles, concerns ...string) (n *node.Node, stop func()) {
 	t.Helper()
-	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	cfg = clumsyApp().Complete(cfg)
-	cfg.SetEdge("127.0.0.1:0", "127.0.0.1:0")
+	cfg.Edge.Http, cfg.Edge.Grpc = new("127.0.0.1:0"), new("127.0.0.1:0")
 	cfg.Edge.AdminApi = new(true)
 	n, err = node.New(node.Config{
 		Application: clumsyApp(), Platform: cfg, Roles: roles, Concerns: concerns, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
@@ -129,7 +129,7 @@ func (s servers) node(t *testing.T, roles node.Roles, concerns ...string) (n *no
 // submit writes a transaction to the log without waiting for its outcome.
 func (s servers) submit(t *testing.T, wait time.Duration, step txn.Step) string {
 	t.Helper()
-	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -241,13 +241,13 @@ func TestInspectionCommands(t *testing.T) {
 		}
 	}
 	s.want(t, 0, []string{"PARTITION", "player_username[0]", "main", "game@", "reachable"}, "status")
-	if r := s.want(t, 1, []string{"the database of storage target main is unreachable", "127.0.0.1:1/b"}, "status", "--postgres", "postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
+	if r := s.want(t, 1, []string{"the database of storage target main is unreachable", "127.0.0.1:1/b"}, "status", "--set", "storage.targets.main.dsn=postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
 		t.Errorf("a password is shown: %s %s", r.out, r.err)
 	}
 	s.want(t, 0, []string{"every partition has an owner (2 processors)", "version 1 matches the file", "schema up to date"}, "doctor", "--data-dir", t.TempDir())
 
 	// Ended transactions are shown in full.
-	ended := s.want(t, 0, []string{"committed", "CreatePlayer by 127.0.0.1 on player p1", "aborted", "FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked"}, "txn", "tail", "--since", "1h", "--count", "3")
+	ended := s.want(t, 0, []string{"committed", "CreatePlayer by 127.0.0.1 on player p1", "aborted", "FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked"}, "txn", "list", "--follow", "--since", "1h", "--count", "3")
 	three := strings.Split(strings.TrimSpace(ended.out), "\n")
 	fields := strings.Fields(three[len(three)-1])
 	if len(three) != 3 || len(fields) < 3 || fields[1] != "aborted" {
@@ -255,13 +255,13 @@ func TestInspectionCommands(t *testing.T) {
 	}
 	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, requested by 127.0.0.1, was aborted at step 1: the handler of Fund panicked", "character.Fund c1, write: failed", `"gold":"13"`, "character.process.0001[", "dead_letter", `error ""`}, "txn", "show", fields[2])
 	eventually(t, "the search finds ended transactions", func() error {
-		r := s.game(t.Context(), "txn", "search", "anna", "-f", s.file)
+		r := s.game(t.Context(), "txn", "list", "--ended", "--key", "anna", "-f", s.file)
 		if lines := strings.Split(r.out, "\n"); r.code != 0 || len(lines) < 2 || !strings.Contains(lines[0], fields[2]) {
 			return fmt.Errorf("%d: %s%s", r.code, r.out, r.err)
 		}
 		return nil
 	})
-	only := s.want(t, 0, []string{`"state":"aborted"`, fields[2]}, "txn", "tail", "--state", "aborted", "--since", "1h", "--count", "1", "--json")
+	only := s.want(t, 0, []string{`"state":"aborted"`, fields[2]}, "txn", "list", "--follow", "--state", "aborted", "--since", "1h", "--count", "1", "--json")
 	if strings.Count(only.out, "\n") != 1 {
 		t.Errorf("more than one line: %s", only.out)
 	}
@@ -301,12 +301,12 @@ func TestInspectionCommands(t *testing.T) {
 	if len(all) < 3 {
 		t.Errorf("%d records of the transaction", len(all))
 	}
-	s.want(t, 0, []string{`"gold": "100"`, "change"}, "decode", "character.storage", fmt.Sprint(change.Partition), fmt.Sprint(change.Offset))
-	s.want(t, 0, []string{`"what":"version"`, `"player_username"`}, "decode", "platform", "0", "0", "--json")
-	s.want(t, 3, []string{"no record at offset 12345"}, "decode", "character.storage", "0", "12345")
-	s.want(t, 3, []string{"partitions 0 to 1"}, "decode", "character.storage", "7", "0")
-	s.want(t, 2, []string{"did you mean"}, "decode", "charactr.storage", "0", "0")
-	s.want(t, 2, []string{`"nothing" is not a topic`}, "decode", "nothing", "0", "0")
+	s.want(t, 0, []string{`"gold": "100"`, "change"}, "log", "decode", "character.storage", fmt.Sprint(change.Partition), fmt.Sprint(change.Offset))
+	s.want(t, 0, []string{`"what":"version"`, `"player_username"`}, "log", "decode", "platform", "0", "0", "--json")
+	s.want(t, 3, []string{"no record at offset 12345"}, "log", "decode", "character.storage", "0", "12345")
+	s.want(t, 3, []string{"partitions 0 to 1"}, "log", "decode", "character.storage", "7", "0")
+	s.want(t, 2, []string{"did you mean"}, "log", "decode", "charactr.storage", "0", "0")
+	s.want(t, 2, []string{`"nothing" is not a topic`}, "log", "decode", "nothing", "0", "0")
 
 	// The dead-letter commands show the transaction whose handler panicked.
 	s.want(t, 0, []string{"thirteen", "c1", ".character.process."}, "dead-letters", "list")
@@ -326,7 +326,7 @@ func TestInspectionCommands(t *testing.T) {
 	}
 	s.want(t, 0, []string{"discarded", "done, audit entry"}, "dead-letters", "discard", "character", "--reason", "13 is no amount")
 	s.want(t, 0, []string{"redriven", "discarded", "thirteen"}, "dead-letters", "list")
-	s.want(t, 0, []string{"redrive", "fixed?", "1 redriven", "discard", "13 is no amount"}, "audit")
+	s.want(t, 0, []string{"redrive", "fixed?", "1 redriven", "discard", "13 is no amount"}, "platform", "audit")
 
 	// Without a processor for characters, a transaction keeps its lock on the player that it
 	// visited first, and a second one waits for that lock.

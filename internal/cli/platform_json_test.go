@@ -127,7 +127,7 @@ func TestUpdateFencesUnacknowledgedMember(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
-	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,5 +152,5 @@ func TestUpdateFencesUnacknowledgedMember(t *testing.T) {
 	}
 	join("numb", 8) // an already fenced process is not reported again
 	s.want(t, 4, []string{"done: version 3", "not acknowledged: numb", "fenced: transactions from numb", "1 member did not acknowledge it in time"}, "platform", "rollback", "1", "--ack-timeout", "100ms")
-	s.want(t, 0, []string{"fence", "deaf", "version 2 was not acknowledged"}, "audit")
+	s.want(t, 0, []string{"fence", "deaf", "version 2 was not acknowledged"}, "platform", "audit")
 }

@@ -20,7 +20,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// recoverFlags holds the flags of "recover".
+// recoverFlags holds the flags of "log recover".
 type recoverFlags struct {
 	servers                       serverFlags
 	clone, yes, dryRun, asJSON    bool
@@ -54,8 +54,8 @@ must be older than that time. "--until now" replays all that remains of the log.
 
 With --clone, the database or backup may come from another platform or environment. The pending
 commands in its inbox are cancelled, and schedules, sources and change handlers start paused.`,
-		Example: fmt.Sprintf("  %[1]s recover --dry-run\n  %[1]s recover --reason \"Kafka cluster lost\"\n"+
-			"  %[1]s recover --backup backups/monday --until 2026-03-03T14:05:00Z\n  %[1]s recover --clone --backup backups/monday -f staging.yaml", app.Name),
+		Example: fmt.Sprintf("  %[1]s log recover --dry-run\n  %[1]s log recover --reason \"Kafka cluster lost\"\n"+
+			"  %[1]s log recover --backup backups/monday --until 2026-03-03T14:05:00Z\n  %[1]s log recover --clone --backup backups/monday -f staging.yaml", app.Name),
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd, app) },
 	}
@@ -207,7 +207,7 @@ func printRecovery(w io.Writer, plan *recovery.Plan, address string) error {
 	}
 	for _, name := range plan.Stale {
 		lines = append(lines, "stale: storage target "+name+" is not at the position of the primary; after the recovery, "+
-			"run \"backup\", and restore that backup to an empty database with \"db restore --target "+name+"\"")
+			"run \"db backup\", and restore that backup to an empty database with \"db restore --target "+name+"\"")
 	}
 	for _, op := range plan.Carried.GetPauses() {
 		lines = append(lines, "paused until you resume it: "+registry.ScopeText(op.GetScope()))
@@ -227,7 +227,7 @@ func obligationText(o *rkcyv1.Obligation) string {
 	return fmt.Sprintf("%s: %s; %s", o.GetId(), o.GetCause(), o.GetRemedy())
 }
 
-// recoverResult is the output of "recover --json".
+// recoverResult is the output of "log recover --json".
 type recoverResult struct {
 	Platform    string `json:"platform"`
 	Environment string `json:"environment"`

@@ -43,7 +43,7 @@ func newRepair(app node.Application) *cobra.Command {
 		Short: "Give an instance the same state in the log, the cache and all databases",
 		Long: `Give an instance the same state in the log, the cache and all databases.
 
-Use this command for the instances that "verify" reports. --from log undoes an edit of the
+Use this command for the instances that "db verify" reports. --from log undoes an edit of the
 row, and --from database accepts the row of the primary database. If the last change is no
 longer in the log, --from cache restores the state that the processor has in memory.
 

@@ -197,11 +197,11 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	} else if !f.roles.untilStdinEnds { // a child's parent has published or warned
 		warnUnpublished(cfg, logger)
 	}
-	var listeners []listener
+	listeners := []listener{{"metrics", f.telemetry.metrics}}
 	if roles.Edge {
 		listeners = append(listeners, listener{fromHTTP, cfg.GetEdge().GetHttp()}, listener{fromGRPC, cfg.GetEdge().GetGrpc()})
 	}
-	listeners = append(append(listeners, listener{"metrics", f.telemetry.metrics}), f.portal.listeners()...)
+	listeners = append(listeners, f.portal.listeners()...)
 	if f.embedded {
 		listeners = append(listeners, listener{"the broker", f.kafkaAddr})
 	}

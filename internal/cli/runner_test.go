@@ -218,7 +218,7 @@ func eventually(t *testing.T, what string, check func() error) {
 func TestRunnerProcess(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--portal", "127.0.0.1:0",
+	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--portal", "127.0.0.1:0",
 		"--session-timeout", "1s").awaitReady()
 	if err := g.create("before"); err != nil {
 		t.Fatal(err)
@@ -291,7 +291,7 @@ func TestRunnerProcess(t *testing.T) {
 func TestChildrenExitWithKilledRunner(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()
+	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	children := g.children()
 	if len(children) != 5 {
 		t.Fatalf("the children are %v", children)
@@ -314,7 +314,7 @@ func TestChildrenExitWithKilledRunner(t *testing.T) {
 func TestRunnerFailsIfRoleCannotStart(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	g := start(t, "run", "--runner", "process", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0")
+	g := start(t, "run", "--runner", "process", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")
 	if code := g.exit(); code != 3 {
 		t.Errorf("exit code %d, want 3", code)
 	}
@@ -332,8 +332,8 @@ func TestRolesRunAsSeparateProcesses(t *testing.T) {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 	}
-	start(t, "storage", "-f", s.file, "--target", "main").awaitReady()
-	admin := start(t, "admin", "-f", s.file, "--metrics-listen", "127.0.0.1:0").awaitReady()
+	start(t, "run", "--role", "storage", "-f", s.file, "--target", "main").awaitReady()
+	admin := start(t, "run", "--role", "admin", "-f", s.file, "--metrics-listen", "127.0.0.1:0").awaitReady()
 	for path, want := range map[string]int{"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/metrics": http.StatusOK, "/": http.StatusNotFound} {
 		res, err := http.Get("http://" + admin.at.Metrics + path)
 		if err != nil {
@@ -344,10 +344,10 @@ func TestRolesRunAsSeparateProcesses(t *testing.T) {
 			t.Errorf("%s of the admin: %s", path, res.Status)
 		}
 	}
-	start(t, "process", "-f", s.file, "--concern", "player").awaitReady()
-	one := start(t, "process", "-f", s.file, "--session-timeout", "1s").awaitReady()
-	two := start(t, "process", "-f", s.file).awaitReady()
-	e := start(t, "edge", "serve", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0").awaitReady()
+	start(t, "run", "--role", "process", "-f", s.file, "--concern", "player").awaitReady()
+	one := start(t, "run", "--role", "process", "-f", s.file, "--session-timeout", "1s").awaitReady()
+	two := start(t, "run", "--role", "process", "-f", s.file).awaitReady()
+	e := start(t, "run", "--role", "edge", "-f", s.file, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0").awaitReady()
 	if e.at.HTTP == "" || e.at.Kafka != s.kafka || e.at.Postgres != "" || two.at.GRPC != "" || two.at.Postgres != s.postgres {
 		t.Errorf("the addresses are %+v and %+v", e.at, two.at)
 	}

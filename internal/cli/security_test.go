@@ -31,32 +31,32 @@ func TestUnprotectedAddressIsRejected(t *testing.T) {
 	if err := os.WriteFile(keys, []byte("# nobody yet\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	encrypted := []string{"--tls-cert", files.Cert, "--tls-key", files.Key}
-	known := []string{"--auth-keys", keys}
+	encrypted := []string{"--set", "edge.tls.cert=" + files.Cert, "--set", "edge.tls.key=" + files.Key}
+	known := []string{"--set", "edge.auth.keys=" + keys}
 	for _, c := range []struct {
 		code  int
 		words []string
 		args  []string
 	}{
-		{2, []string{"HTTP 0.0.0.0:0", "neither TLS nor authentication", "--insecure"}, []string{"edge", "serve", "--http", "0.0.0.0:0"}},
-		{2, []string{"gRPC :0", "neither"}, []string{"edge", "serve", "--grpc", ":0"}},
-		{2, []string{"callers are not authenticated"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, encrypted...)},
-		{2, []string{"not encrypted"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, known...)},
-		{2, []string{"the portal 0.0.0.0:0"}, append([]string{"portal", "--http", "0.0.0.0:0"}, known...)},
+		{2, []string{"HTTP 0.0.0.0:0", "neither TLS nor authentication", "--insecure"}, []string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}},
+		{2, []string{"gRPC :0", "neither"}, []string{"run", "--role", "edge", "--set", "edge.grpc=:0"}},
+		{2, []string{"callers are not authenticated"}, append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, encrypted...)},
+		{2, []string{"not encrypted"}, append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, known...)},
+		{2, []string{"the portal 0.0.0.0:0"}, append([]string{"run", "--role", "portal", "--portal", "0.0.0.0:0"}, known...)},
 		// These pass the address check, but fail because no caller could authenticate.
-		{2, []string{"every caller would be rejected"}, append(append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--grpc", ":0"}, encrypted...), known...)},
-		{2, []string{"every caller would be rejected"}, append(append([]string{"portal", "--no-gossip", "--http", "0.0.0.0:0"}, encrypted...), known...)},
-		{2, []string{"every caller would be rejected"}, append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--insecure"}, known...)},
+		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--set", "edge.grpc=:0"}, encrypted...), known...)},
+		{2, []string{"every caller would be rejected"}, append(append([]string{"run", "--role", "portal", "--no-gossip", "--portal", "0.0.0.0:0"}, encrypted...), known...)},
+		{2, []string{"every caller would be rejected"}, append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--insecure"}, known...)},
 		// The metrics endpoint supports neither TLS nor authentication.
-		{2, []string{"metrics 0.0.0.0:0"}, append(append([]string{"edge", "serve", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
+		{2, []string{"metrics 0.0.0.0:0"}, append(append([]string{"run", "--role", "edge", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
 		// An incomplete setting is an error; it does not silently weaken security.
-		{2, []string{"edge.tls.key", "is missing"}, []string{"edge", "serve", "--tls-cert", files.Cert}},
-		{2, []string{"--jwt-issuer is missing"}, []string{"edge", "serve", "--jwt-jwks", "https://id.example/jwks", "--jwt-audience", "a"}},
-		{2, []string{"--jwt-issuer is missing"}, []string{"edge", "serve", "--jwt-tenant-claim", "org"}},
-		{2, []string{"use https"}, []string{"edge", "serve", "--no-gossip", "--jwt-issuer", "http://id.example"}},
-		{2, []string{"no such file"}, []string{"edge", "serve", "--no-gossip", "--auth-keys", "/no/such"}},
-		{2, []string{"issuers[0].roles.ops", "\"boss\""}, []string{"edge", "serve", "--jwt-issuer", "https://id.example", "--jwt-role", "ops=boss"}},
-		{2, []string{"--token-file applies only to requests"}, []string{"edge", "serve", "--token-file", "x"}},
+		{2, []string{"edge.tls.key", "is missing"}, []string{"run", "--role", "edge", "--set", "edge.tls.cert=" + files.Cert}},
+		{2, []string{"--set: edge.auth.issuers[0].url: is missing"}, []string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.jwks=https://id.example/jwks", "--set", "edge.auth.issuers.0.audience=a"}},
+		{2, []string{"--set: edge.auth.issuers[0].url: is missing"}, []string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.tenant_claim=org"}},
+		{2, []string{"use https"}, []string{"run", "--role", "edge", "--no-gossip", "--set", "edge.auth.issuers.0.url=http://id.example"}},
+		{2, []string{"no such file"}, []string{"run", "--role", "edge", "--no-gossip", "--set", "edge.auth.keys=/no/such"}},
+		{2, []string{"issuers[0].roles.ops", "\"boss\""}, []string{"run", "--role", "edge", "--set", "edge.auth.issuers.0.url=https://id.example", "--set", "edge.auth.issuers.0.roles.ops=boss"}},
+		{2, []string{"unknown flag: --token-file"}, []string{"run", "--role", "edge", "--token-file", "x"}},
 	} {
 		s.want(t, c.code, c.words, c.args...)
 	}
@@ -216,13 +216,13 @@ func TestSecuredEdge(t *testing.T) {
 	// Through an edge, commands give the same results and exit codes as through the brokers.
 	s.shows(t, "no transaction holds", "txn", "list") // poll, because the list can lag by one checkpoint
 	ask(0, []string{"no transaction holds"}, "txn", "list")
-	for _, command := range [][]string{{"txn", "status"}, {"txn", "wait", "--timeout", "30s"}} {
+	for _, command := range [][]string{{"txn", "show", "--status"}, {"txn", "show", "--wait", "--timeout", "30s"}} {
 		ask(3, []string{"NOT_FOUND", "not found (it may have expired)"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)
 	}
 	ask(3, []string{"NOT_FOUND"}, "dead-letters", "show", "player", "7")
-	ask(3, []string{"role operator"}, "pause", "player", "--reason", "x")
+	ask(3, []string{"role operator"}, "platform", "pause", "player", "--reason", "x")
 	t.Setenv("GAME_API_KEY_FILE", key["operator"])
-	ask(2, []string{"its partitions are 0 to"}, "pause", "player", "77", "--reason", "x")
+	ask(2, []string{"its partitions are 0 to"}, "platform", "pause", "player", "77", "--reason", "x")
 	raw, err := os.ReadFile(key["submitter"])
 	if err != nil {
 		t.Fatal(err)

@@ -34,7 +34,7 @@ func healthyPlatform(t *testing.T) (servers, rpgv1.RpgServiceClient, topology.Na
 	n, _ := s.node(t, node.AllRoles())
 	c := anna(t, connect(t, n))
 	s.awaitStatus(t, 0)
-	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 	}
 	t.Parallel()
 	s, _, names := healthyPlatform(t)
-	s.want(t, 0, nil, "pause", "player", "1", "--reason", "force a restore")
+	s.want(t, 0, nil, "platform", "pause", "player", "1", "--reason", "force a restore")
 	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: s.kafka})
 	if err != nil {
 		t.Fatal(err)
@@ -118,6 +118,6 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.awaitStatus(t, 1, "storage target main of character is stalled (reader_stopped", "change number 1,", "runbook partition-stalled")
-	s.want(t, 0, nil, "resume", "player", "1", "--reason", "force a restore")
+	s.want(t, 0, nil, "platform", "resume", "player", "1", "--reason", "force a restore")
 	s.awaitStatus(t, 1, "player[1] is stalled (", names.StateTopic("player"))
 }

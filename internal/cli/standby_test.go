@@ -40,7 +40,7 @@ func TestUpdateChangesNumberOfActiveProcessors(t *testing.T) {
 	one := all.rewrite(t, "active_processors: all\n", "")
 	one.want(t, 0, nil, "platform", "update")
 	one.want(t, 0, nil, "db", "migrate")
-	one.want(t, 2, []string{"active_processors is 1", "remove --concern"}, "process", "--concern", "player")
+	one.want(t, 2, []string{"active_processors is 1", "remove --concern"}, "run", "--role", "process", "--concern", "player")
 	one.node(t, node.Roles{Processor: true, Storage: true})
 	standby, _ := one.node(t, node.Roles{Processor: true, Edge: true})
 	one.awaitShares(t, 0, 6)

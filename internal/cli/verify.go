@@ -30,7 +30,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// verifyResult is the output of "verify --json".
+// verifyResult is the output of "db verify --json".
 type verifyResult struct {
 	// Tables has an entry for each Concern and storage target whose comparison was completed.
 	Tables []verifiedTable `json:"tables"`
@@ -84,7 +84,7 @@ unchecked, and is compared only with the cache.
 
 If anything differs, the exit code is %d, and "status" fails until each instance has been
 repaired with "instance repair", or a later run finds no difference.`, edgecmd.ExitOther),
-		Example:   fmt.Sprintf("  %[1]s verify\n  %[1]s verify %[2]s --target main --json", app.Name, firstConcern(app)),
+		Example:   fmt.Sprintf("  %[1]s db verify\n  %[1]s db verify %[2]s --target main --json", app.Name, firstConcern(app)),
 		Args:      cobra.ArbitraryArgs,
 		ValidArgs: storedConcerns(app),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -135,7 +135,7 @@ func (f *opsFlags) verify(ctx context.Context, cmd *cobra.Command, app node.Appl
 		failure = errors.Join(&edgecmd.ExitError{
 			Code: edgecmd.ExitOther,
 			Err: fmt.Errorf("an earlier run found %s without recording the keys, and the log may have lost the changes since; "+
-				"once you have repaired all the instances, run \"%s verify %s --acknowledge REASON\"", plural(int(carried), "more difference"), app.Name, strings.Join(r.Concerns, " ")),
+				"once you have repaired all the instances, run \"%s db verify %s --acknowledge REASON\"", plural(int(carried), "more difference"), app.Name, strings.Join(r.Concerns, " ")),
 		}, failure)
 	}
 	if len(summaries)+found == 0 {

@@ -54,7 +54,7 @@ func TestFollowAcrossRepartition(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	watched, tailed := s.live(t, "watch"), s.live(t, "txn", "tail")
+	watched, tailed := s.live(t, "watch"), s.live(t, "txn", "list", "--follow")
 	shows := func(out *lockedBuffer, words ...string) {
 		t.Helper()
 		eventually(t, fmt.Sprint(words), func() error {

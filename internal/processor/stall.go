@@ -46,7 +46,7 @@ func restoreCondition(tp record.TopicPartition, err error) engine.Condition {
 	if txn.CodeOf(err) == errcode.DataLoss {
 		return engine.Condition{
 			Partition: tp, Reason: stallDataLoss, Cause: "the partition is not served because data is missing: " + err.Error(),
-			Remedy: "do not reset offsets or delete topics; bring back the brokers that have the data, or stop all processes and run \"recover\" (see the runbook partition-stalled)",
+			Remedy: "do not reset offsets or delete topics; bring back the brokers that have the data, or stop all processes and run \"log recover\" (see the runbook partition-stalled)",
 		}
 	}
 	return engine.Condition{

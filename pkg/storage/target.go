@@ -68,7 +68,7 @@ type Position struct {
 }
 
 // RecoverRemedy tells an operator how to continue when a database is ahead of its log.
-const RecoverRemedy = `stop all processes and run "recover" to start a new log from the database`
+const RecoverRemedy = `stop all processes and run "log recover" to start a new log from the database`
 
 // Check returns an error with errcode.FailedPrecondition if the target is bound to another log, or
 // has diverged from this one. The error names the remedy.
@@ -79,7 +79,7 @@ func (p Position) Check(log Log) error {
 	case p.Log == log:
 		return txn.Errorf(errcode.FailedPrecondition, "the database has diverged from the log: %s", p.Diverged)
 	case p.Log.Platform != log.Platform || p.Log.Environment != log.Environment:
-		return txn.Errorf(errcode.FailedPrecondition, "the database belongs to %v, not to %v; correct its address or, if it is a copy for this platform, run \"recover --clone\"", p.Log, log)
+		return txn.Errorf(errcode.FailedPrecondition, "the database belongs to %v, not to %v; correct its address or, if it is a copy for this platform, run \"log recover --clone\"", p.Log, log)
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "the database was written from log %s, but the brokers have log %s: they were wiped, or are the wrong cluster; "+
 		"correct their address, or %s", p.Log.ID, log.ID, RecoverRemedy)

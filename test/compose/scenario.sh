@@ -134,7 +134,7 @@ eventually inside rpg status
 expect_monitoring 1
 
 step 'take a backup'
-quietly inside rpg backup /backups/first --wait 3m
+quietly inside rpg db backup /backups/first --wait 3m
 quietly compose cp rpg:/backups/first "$WORK/backup"
 test -s "$WORK/backup/manifest.json"
 trade 3

@@ -155,7 +155,7 @@ func openShop(t *testing.T) *shopper {
 	addrs, httpAddrs := []string{freeAddr(t), freeAddr(t)}, []string{freeAddr(t), freeAddr(t)}
 	c.webhook = "http://" + httpAddrs[0] + "/v1/payments:notify"
 	c.launch = func(i int) {
-		c.running[i] = start(t, fmt.Sprint("shop-", i), command("run", "--http", httpAddrs[i], "--grpc", addrs[i], "--session-timeout", session.String()), nil)
+		c.running[i] = start(t, fmt.Sprint("shop-", i), command("run", "--set", "edge.http="+httpAddrs[i], "--set", "edge.grpc="+addrs[i], "--session-timeout", session.String()), nil)
 	}
 	c.launch(0)
 	c.launch(1)

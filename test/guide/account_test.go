@@ -92,7 +92,7 @@ func TestReadmeOpensWithFunction(t *testing.T) {
 
 // The platform file shown in the guide is valid.
 func TestTargetsFile(t *testing.T) {
-	cfg, err := platformfile.Load(filepath.Join(root, "docs", "guide", "targets.yaml"), func(string) string { return "" })
+	cfg, err := platformfile.Load(filepath.Join(root, "docs", "guide", "targets.yaml"))
 	if err != nil || len(cfg.GetStorage().GetTargets()) != 2 || cfg.GetStorage().GetTargets()[1].GetRole() != "secondary" {
 		t.Errorf("%+v, %v", cfg.Storage, err)
 	}

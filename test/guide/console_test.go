@@ -57,7 +57,7 @@ func run(t *testing.T, example string, env ...string) *game {
 	}
 	ready := filepath.Join(dir, "ready.json")
 	cmd := exec.Command(program, "run", "--embedded", "--data-dir", filepath.Join(dir, "."+example), //nolint:gosec,noctx // the test builds the command, and interrupts it below
-		"--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--ready-file", ready)
+		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), env...), t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

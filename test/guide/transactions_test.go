@@ -174,7 +174,7 @@ func deadline(ctx context.Context, runner txn.Runner) error {
 	defer cancel()
 	_, err := txn.Do(ctx, runner, rpgv1.CharacterFund("brock", gold(10)))
 	if e := txn.AsError(err); e != nil && e.Details[errdetail.Outcome] == errdetail.OutcomeUnknown {
-		fmt.Println("outcome unknown; check later:", e.Details[errdetail.TxnID]) // rpg txn wait ID
+		fmt.Println("outcome unknown; check later:", e.Details[errdetail.TxnID]) // rpg txn show ID --wait
 	}
 	return err
 }

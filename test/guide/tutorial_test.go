@@ -129,7 +129,7 @@ func (a *apprentice) run() (string, int) {
 	_ = os.Remove(ready)
 	name := filepath.Base(a.dir)
 	cmd := exec.Command(filepath.Join(a.dir, "build", name), "run", "--embedded", //nolint:gosec,noctx // the test builds the command, and interrupts it below
-		"--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--ready-file", ready)
+		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = a.dir, a.env, a.t.Output(), a.t.Output()
 	if err := cmd.Start(); err != nil {
 		a.t.Fatal(err)

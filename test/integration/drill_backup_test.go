@@ -23,11 +23,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// backup runs "backup", requires success, and returns the directory.
+// backup runs "db backup", requires success, and returns the directory.
 func (s *system) backup(args ...string) string {
 	s.t.Helper()
 	dir := filepath.Join(s.t.TempDir(), "backup")
-	if r := s.command(append([]string{"backup", dir}, args...)...); r.code != 0 {
+	if r := s.command(append([]string{"db", "backup", dir}, args...)...); r.code != 0 {
 		s.t.Fatalf("backup has exit code %d:\n%s%s", r.code, r.stdout, r.stderr)
 	}
 	return dir
@@ -172,8 +172,8 @@ func TestDrillEverythingLost(t *testing.T) {
 	d.file = filepath.Join(dir, "platform.json")
 
 	d.command("db", "restore", dir).want(t, exitRefused, "recover --backup")
-	d.command("recover", "--yes").want(t, exitRefused, "--backup")
-	d.command("recover", "--backup", dir, "--until", "now", "--yes").want(t, exitRefused, "omit --until")
+	d.command("log", "recover", "--yes").want(t, exitRefused, "--backup")
+	d.command("log", "recover", "--backup", dir, "--until", "now", "--yes").want(t, exitRefused, "omit --until")
 	d.runRecover("--backup", dir, "--dry-run").want(t, 0, "restore: ", "config Concern limits", "nothing was changed")
 	d.wantEmpty()
 	if topics := d.topics(); len(topics) > 0 {
@@ -181,7 +181,7 @@ func TestDrillEverythingLost(t *testing.T) {
 	}
 	d.runRecover("--backup", dir, "--yes")
 	d.command("config", "show").want(t, 0, `"max_characters_per_player":77`)
-	d.command("recover", "--backup", dir, "--yes").want(t, exitRefused, "not empty")
+	d.command("log", "recover", "--backup", dir, "--yes").want(t, exitRefused, "not empty")
 	d.ledger.expectBefore(began)
 	d.checkRecovered(d.ledger)
 }
@@ -308,15 +308,15 @@ func TestDrillBadRelease(t *testing.T) {
 	d.ledger.trade(p)
 	late := d.backup()
 	d.awaitSame(secondary)
-	d.command("recover", "--until", until, "--yes").want(t, exitRefused, "still running")
+	d.command("log", "recover", "--until", until, "--yes").want(t, exitRefused, "still running")
 	p.stop()
 
 	d.tryRecover("--until", until, "--yes").want(t, exitRefused, "already past")
 	d.loseDatabase()
-	d.command("recover", "--backup", dir, "--until", "yesterday", "--yes").want(t, 2, "not a time")
-	d.command("recover", "--backup", late, "--until", until, "--yes").want(t, exitRefused, "already past")
-	d.command("recover", "--backup", dir, "--until", tooEarly, "--yes").want(t, exitRefused, "already past")
-	d.command("recover", "--backup", dir, "--until", time.Now().Add(time.Hour).Format(time.RFC3339), "--yes").want(t, exitRefused, "the log ends before")
+	d.command("log", "recover", "--backup", dir, "--until", "yesterday", "--yes").want(t, 2, "not a time")
+	d.command("log", "recover", "--backup", late, "--until", until, "--yes").want(t, exitRefused, "already past")
+	d.command("log", "recover", "--backup", dir, "--until", tooEarly, "--yes").want(t, exitRefused, "already past")
+	d.command("log", "recover", "--backup", dir, "--until", time.Now().Add(time.Hour).Format(time.RFC3339), "--yes").want(t, exitRefused, "the log ends before")
 	d.runRecover("--backup", dir, "--until", until, "--dry-run").want(t, 0, "replay: ", "lost: acknowledged changes", "stale: storage target copy", "config Concern limits")
 	d.wantEmpty()
 	var got struct {
@@ -413,7 +413,7 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 	// The payee returns one gold piece. The saga begins with the left-hand side, and then waits for the
 	// payer's partition.
 	request, paused := trade{lhs: own.payee, rhs: own.payer, gold: 1}.request(), fmt.Sprint(partitionOf(own.payer))
-	d.command("pause", "character", paused, "--reason", "drill").want(t, 0)
+	d.command("platform", "pause", "character", paused, "--reason", "drill").want(t, 0)
 	client, done := p.client(), make(chan error, 1)
 	go func() {
 		_, err := client.TradeSaga(t.Context(), request)
@@ -427,7 +427,7 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 		return err
 	})
 	during, until := d.backup(), time.Now().Format(time.RFC3339Nano)
-	d.command("resume", "character", paused, "--reason", "drill").want(t, 0)
+	d.command("platform", "resume", "character", paused, "--reason", "drill").want(t, 0)
 	<-done // the saga finishes even if its request has timed out
 	own.trades--
 	d.ledger.check(d.system, p)
@@ -550,7 +550,7 @@ func TestDrillCorruptBackup(t *testing.T) {
 	d, p := newDrill(t, "")
 	d.publishLimits(77)
 	dir := d.backup()
-	d.command("backup", dir).want(t, 2, "not empty")
+	d.command("db", "backup", dir).want(t, 2, "not empty")
 	d.ledger.trade(p)
 	p.stop()
 	d.loseDatabase()
@@ -581,7 +581,7 @@ func TestDrillCorruptBackup(t *testing.T) {
 			t.Fatal(err)
 		}
 		d.command("db", "restore", damaged).want(t, exitRefused, c.file, c.want, "another backup")
-		d.command("recover", "--backup", damaged, "--yes").want(t, exitRefused, c.file, c.want, "another backup")
+		d.command("log", "recover", "--backup", damaged, "--yes").want(t, exitRefused, c.file, c.want, "another backup")
 	}
 	d.wantEmpty()
 	d.restore(dir)
@@ -594,26 +594,26 @@ func TestDrillCorruptBackup(t *testing.T) {
 func TestDrillBackupOfDatabaseThatIsBehind(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
-	d.command("pause", "player", "--reason", "drill").want(t, 0)
+	d.command("platform", "pause", "player", "--reason", "drill").want(t, 0)
 	d.backup() // a paused partition without locks holds nothing back
-	d.command("pause", "--target", "main", "--reason", "drill").want(t, 0)
-	d.command("resume", "player", "--reason", "drill").want(t, 0)
+	d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("platform", "resume", "player", "--reason", "drill").want(t, 0)
 	d.ledger.trade(p)
 	dir := filepath.Join(t.TempDir(), "backup")
-	d.command("backup", dir, "--wait", "5s").want(t, 4, "--wait 0")
+	d.command("db", "backup", dir, "--wait", "5s").want(t, 4, "--wait 0")
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("the failed backup has left %v (%v)", left, err)
 	}
 	p.kill()
 	d.broker.Close()
-	d.command("backup", dir).want(t, 4, "--wait 0")
-	d.command("backup", dir, "--wait", "0").want(t, 0, "may lack transactions", "lacks the platform file")
+	d.command("db", "backup", dir).want(t, 4, "--wait 0")
+	d.command("db", "backup", dir, "--wait", "0").want(t, 0, "may lack transactions", "lacks the platform file")
 
 	d.startBroker("")
 	d.loseDatabase()
 	// The players were resumed while the target was paused, so its copy of the pauses usually still has theirs.
 	if r := d.runRecover("--backup", dir, "--yes"); strings.Contains(r.stdout+r.stderr, "paused until you resume it") {
-		d.command("resume", "player", "--reason", "drill").want(t, 0)
+		d.command("platform", "resume", "player", "--reason", "drill").want(t, 0)
 	}
 	d.checkRecovered(d.ledger)
 }
@@ -639,10 +639,10 @@ func TestDrillCloneFromBackup(t *testing.T) {
 	dir := d.backup()
 	staging := newSystem(t)
 	staging.kafka, staging.dsn = d.kafka, d.dsn
-	staging.command("recover", "--clone", "--backup", dir, "--yes").want(t, exitRefused)
+	staging.command("log", "recover", "--clone", "--backup", dir, "--yes").want(t, exitRefused)
 	staging.loseDatabase()
 	staging.command("db", "restore", dir).want(t, exitRefused, "recover --clone --backup")
-	staging.command("recover", "--backup", dir, "--yes").want(t, exitRefused, "recover --clone")
+	staging.command("log", "recover", "--backup", dir, "--yes").want(t, exitRefused, "recover --clone")
 	staging.runRecover("--clone", "--backup", dir, "--yes")
 	staging.command("config", "show").want(t, 0, `"max_characters_per_player":77`)
 	d.ledger.check(d.system, p)
@@ -655,12 +655,12 @@ func TestDrillEmbeddedServersRecovered(t *testing.T) {
 	longDrill(t)
 	s := newEmbedded(t)
 	embedded := func(args ...string) []string { return append(args, "--embedded", "--data-dir", s.dataDir) }
-	s.command(embedded("backup", filepath.Join(t.TempDir(), "none"))...).want(t, 2, "no data")
+	s.command(embedded("db", "backup", filepath.Join(t.TempDir(), "none"))...).want(t, 2, "no data")
 	p := s.start()
 	l := newLedger(t, p.client())
 	l.trade(p)
 	running := s.backup(embedded()...)
-	s.command(embedded("recover", "--yes")...).want(t, exitRefused, "still running")
+	s.command(embedded("log", "recover", "--yes")...).want(t, exitRefused, "still running")
 	l.trade(p)
 	check := func(p *process) {
 		t.Helper()

@@ -167,7 +167,7 @@ func TestDrillLogTopicDeleted(t *testing.T) {
 				d.wantRed(remedy)
 				p.kill()
 			})
-			d.command("platform", "update").want(t, exitRefused, topic, "recover")
+			d.command("platform", "update").want(t, exitRefused, topic, "log", "recover")
 			d.runRecover("--yes")
 			d.checkRecovered(d.ledger)
 		})
@@ -195,7 +195,7 @@ func TestDrillLogTopicRecreated(t *testing.T) {
 				t.Errorf("the process has exit code %d, want %d", code, exitRefused)
 			}
 			d.refusedStart(exitRefused, topic, "recover")
-			d.command("platform", "update").want(t, exitRefused, topic, "recover")
+			d.command("platform", "update").want(t, exitRefused, topic, "log", "recover")
 			d.runRecover("--yes")
 			d.checkRecovered(d.ledger)
 		})
@@ -214,7 +214,7 @@ func TestDrillRecordsDeleted(t *testing.T) {
 			topic, n := d.topicOf(kind)
 			d.require(admin.DeleteRecordsBefore(t.Context(), d.endOffsets(admin, topic, 0, n)))
 			p = d.launch()
-			d.awaitRed(`run "recover"`)
+			d.awaitRed(`run "log recover"`)
 			p.kill()
 			d.runRecover("--yes")
 			d.checkRecovered(d.ledger)
@@ -226,12 +226,12 @@ func TestDrillRecordsDeleted(t *testing.T) {
 func (d *drill) crashWithDatabaseBehind(p *process) {
 	d.t.Helper()
 	d.ledger.during(p, func() {
-		d.command("pause", "--target", "main", "--reason", "drill").want(d.t, 0)
+		d.command("platform", "pause", "--target", "main", "--reason", "drill").want(d.t, 0)
 		eventually(d.t, "the storage worker has left", func() error { return d.checkIdle(d.names().TargetGroup("main")) })
 		d.ledger.awaitTrades(200)
 		p.kill()
 	})
-	d.command("resume", "--target", "main", "--reason", "drill").want(d.t, 0)
+	d.command("platform", "resume", "--target", "main", "--reason", "drill").want(d.t, 0)
 }
 
 // checkIdle returns an error if one of the consumer groups has members.
@@ -418,7 +418,7 @@ func TestDrillPositionTruncatedAfterKafkaWiped(t *testing.T) {
 	d.truncate("rkcy_position")
 
 	p = d.launch()
-	d.awaitRed("data_loss").want(t, 1, `run "recover"`)
+	d.awaitRed("data_loss").want(t, 1, `run "log recover"`)
 	p.kill()
 	d.runRecover("--yes")
 	d.checkRecovered(d.ledger)

@@ -149,8 +149,8 @@ func (d *drill) runLater(ahead *atomic.Int64) (stop func()) {
 		},
 		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 	})
-	env := map[string]string{platformfile.EnvKafkaBootstrap: d.kafka, platformfile.EnvPostgresDSN: d.dsn}
-	file, err := platformfile.Load(d.file, func(name string) string { return env[name] })
+	env := []string{platformfile.EnvKafkaBootstrap + "=" + d.kafka, platformfile.EnvPostgresDSN + "=" + d.dsn}
+	file, err := platformfile.Load(d.file, platformfile.FromEnvironment(env)...)
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -179,7 +179,7 @@ func (d *drill) runLater(ahead *atomic.Int64) (stop func()) {
 	return stop
 }
 
-// erased is the output of "erase --json".
+// erased is the output of "instance erase --json".
 type erased struct {
 	ID           string    `json:"id"`
 	Deadline     time.Time `json:"deadline"`
@@ -190,7 +190,7 @@ type erased struct {
 
 func (d *drill) erase(args ...string) (out erased) {
 	d.t.Helper()
-	r := d.command(append([]string{"erase", "--reason", "ticket 4711", "--json"}, args...)...).want(d.t, 0)
+	r := d.command(append([]string{"instance", "erase", "--reason", "ticket 4711", "--json"}, args...)...).want(d.t, 0)
 	if err := json.Unmarshal([]byte(r.stdout), &out); err != nil {
 		d.t.Fatal(err)
 	}
@@ -241,7 +241,7 @@ func TestDrillErase(t *testing.T) {
 		return nil
 	})
 
-	d.command("erase", "player", player, "--reason", "ticket 4711").want(t, exitRefused, "still exists")
+	d.command("instance", "erase", "player", player, "--reason", "ticket 4711").want(t, exitRefused, "still exists")
 	for _, id := range []string{characters[0], characters[2]} {
 		must(audit.Call(t.Context(), c.DeleteCharacter, &rpgv1.DeleteCharacterRequest{Id: id}))
 	}
@@ -258,20 +258,20 @@ func TestDrillErase(t *testing.T) {
 	must(nil, err)
 	d.write(strings.Replace(string(file), "- name: character\n", "- name: character\n    retention: {storage: forever}\n", 1))
 	d.command("platform", "update").want(t, 0)
-	d.command("erase", "player", player, "--reason", "ticket 4711").want(t, exitRefused, "kept forever", "platform update")
+	d.command("instance", "erase", "player", player, "--reason", "ticket 4711").want(t, exitRefused, "kept forever", "platform update")
 	d.write(string(file))
 	d.command("platform", "update").want(t, 0)
-	d.command("pause", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
 	eventually(t, "the paused target holds records back", func() error {
 		d.ledger.trade(p)
-		if r := d.command("erase", "player", player, "--dry-run", "--wait", "1s"); r.code != exitRefused || !strings.Contains(r.stderr, "held back for storage target main") {
+		if r := d.command("instance", "erase", "player", player, "--dry-run", "--wait", "1s"); r.code != exitRefused || !strings.Contains(r.stderr, "held back for storage target main") {
 			return fmt.Errorf("exit code %d: %s", r.code, r.stderr)
 		}
 		return nil
 	})
-	d.command("resume", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("platform", "resume", "--target", "main", "--reason", "drill").want(t, 0)
 
-	d.command(append([]string{"erase", "--dry-run", "character"}, characters...)...).want(t, 0, "nothing was changed")
+	d.command(append([]string{"instance", "erase", "--dry-run", "character"}, characters...)...).want(t, 0, "nothing was changed")
 	if got := d.erase(append([]string{"character"}, characters...)...); got.Transactions == 0 || got.Responses < 3 || got.Commands != 1 {
 		t.Errorf("erased %+v, want transactions, at least 3 responses and 1 command", got)
 	}
@@ -282,8 +282,8 @@ func TestDrillErase(t *testing.T) {
 	if got := d.tablesWithPersonal(); len(got) > 0 {
 		t.Errorf("directly after the erasure, the text is in the tables %v", got)
 	}
-	d.command("erase", "--check", last.ID).want(t, exitRefused, "pending", "not complete yet")
-	d.command("txn", "search", "--request", "CreatePlayer").want(t, 0)
+	d.command("instance", "erase", "--check", last.ID).want(t, exitRefused, "pending", "not complete yet")
+	d.command("txn", "list", "--ended", "--request", "CreatePlayer").want(t, 0)
 
 	// A new process has no idempotency records in memory. The retries repeat the keys of the instances, so erase again.
 	p.stop()
@@ -355,7 +355,7 @@ func TestDrillErase(t *testing.T) {
 	if partner, err := audit.Call(t.Context(), p.client().ReadCharacter, &rpgv1.ReadCharacterRequest{Id: "partner"}); partner.GetCurrency().GetGold() != 2 {
 		t.Errorf("the partner is %v (%v), want 2 gold", partner, err)
 	}
-	if r := d.command("audit").want(t, 0, "ticket 4711"); strings.Contains(r.stdout, personal) {
+	if r := d.command("platform", "audit").want(t, 0, "ticket 4711"); strings.Contains(r.stdout, personal) {
 		t.Errorf("the audit log has the text:\n%s", r.stdout)
 	}
 	p.stop()
@@ -404,16 +404,16 @@ func TestDrillRecoverAfterErase(t *testing.T) {
 		t.Errorf("the recovery reports an erasure that the backup has been through:\n%s", r.stdout)
 	}
 	p = d.start()
-	d.command("audit", "--json").want(t, 0, kept, undone)
+	d.command("platform", "audit", "--json").want(t, 0, kept, undone)
 	d.wantRed("recover --settle erasure-" + undone)
-	d.command("erase", "--check", undone).want(t, exitRefused, "brings back erased data")
+	d.command("instance", "erase", "--check", undone).want(t, exitRefused, "brings back erased data")
 
 	again := erasePerson(p.client())
-	d.command("recover", "--settle", "erasure-"+undone, "--reason", "ticket 4711").want(t, 0)
+	d.command("log", "recover", "--settle", "erasure-"+undone, "--reason", "ticket 4711").want(t, 0)
 	if r := d.command("status"); strings.Contains(r.stdout+r.stderr, "erased data") {
 		t.Errorf("the status reports an obligation that is settled:\n%s%s", r.stdout, r.stderr)
 	}
-	d.command("erase", "--check", again).want(t, exitRefused, "not complete yet")
+	d.command("instance", "erase", "--check", again).want(t, exitRefused, "not complete yet")
 	if got := d.tablesWithPersonal(); len(got) > 0 {
 		t.Errorf("the text is in the tables %v", got)
 	}

@@ -23,7 +23,7 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 	request := trade{lhs: own.payee, rhs: own.payer, gold: 1}.request()
 	keyed := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "half a saga")
 	paused := strconv.Itoa(int(partitionOf(own.payer)))
-	d.command("pause", "character", paused, "--reason", "drill").want(t, 0)
+	d.command("platform", "pause", "character", paused, "--reason", "drill").want(t, 0)
 	d.backup() // copies the pause to the database
 	ctx, cancel := context.WithCancel(keyed)
 	client, done := p.client(), make(chan error, 1)
@@ -54,7 +54,7 @@ func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 	}
 
 	d.runRecover("--yes").want(t, 0, "running sagas: 1", "paused until you resume it: partition "+paused)
-	d.command("resume", "character", paused, "--reason", "drill").want(t, 0)
+	d.command("platform", "resume", "character", paused, "--reason", "drill").want(t, 0)
 	p = d.start()
 	if _, err := p.client().TradeSaga(keyed, request); err != nil {
 		t.Fatalf("the retry of the saga failed: %v", err)

@@ -56,7 +56,7 @@ func TestDrillPoolerServesEveryFeature(t *testing.T) {
 		d.command("db", "sql", "--write", `INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ('player', 'mailed', 'create', '{"id": "mailed", "username": "mailed"}')`).want(t, 0)
 		d.await("OK", "db", "sql", "SELECT code, error FROM rkcy_inbox")
 		d.await("mailed", "instance", "list", "player")
-		d.await("committed", "txn", "search", payer)
+		d.await("committed", "txn", "list", "--ended", "--key", payer)
 		d.await("through a connection pooler", "doctor", "--data-dir", t.TempDir())
 	})
 	d.ledger.trade(p)
@@ -93,7 +93,7 @@ func TestDrillPoolerAndKafkaWiped(t *testing.T) {
 	staging := newSystem(t)
 	staging.kafka, staging.pooledDSN = d.kafka, d.pooledDSN
 	staging.command("platform", "update").want(t, 0)
-	staging.command("recover", "--clone", "--yes").want(t, exitRefused, "may still be using it") // production is idle
+	staging.command("log", "recover", "--clone", "--yes").want(t, exitRefused, "may still be using it") // production is idle
 
 	d.ledger.during(p, p.kill)
 	d.broker.Close()

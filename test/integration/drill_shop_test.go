@@ -55,7 +55,7 @@ func TestDrillCheckoutsRunAgain(t *testing.T) {
 	s.broker.Close()
 	s.startBroker("")
 	s.dsn = beforeCheckouts
-	s.command("recover", "--yes").want(t, 0)
+	s.command("log", "recover", "--yes").want(t, 0)
 	s.partners.Decide(true) // its webhook is lost
 	if err := s.provider.Refund(t.Context(), keys["refunded"], orders["refunded"].GetId()); err != nil {
 		t.Fatal(err)
@@ -148,7 +148,7 @@ func (s *shopDrill) command(args ...string) result {
 func (s *shopDrill) start() {
 	s.t.Helper()
 	env := append(s.env(), "SHOP_PARTNERS="+s.provider.URL)
-	s.process = launchProgram(s.t, s.program, env, "-f", s.file, "--admin-api").awaitReady()
+	s.process = launchProgram(s.t, s.program, env, "-f", s.file, "--set", "edge.admin_api=true").awaitReady()
 	s.process.client() // connects
 	s.client = shopv1.NewShopServiceClient(s.process.conn)
 }

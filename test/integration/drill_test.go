@@ -131,10 +131,10 @@ func (s *system) offlineCommand(args ...string) (r result, took time.Duration) {
 	return r, took
 }
 
-// tryRecover runs "recover" as an offlineCommand, and adds the duration of a recovery to s.remedyTime.
+// tryRecover runs "log recover" as an offlineCommand, and adds the duration of a recovery to s.remedyTime.
 func (s *system) tryRecover(args ...string) result {
 	s.t.Helper()
-	r, took := s.offlineCommand(append([]string{"recover"}, args...)...)
+	r, took := s.offlineCommand(append([]string{"log", "recover"}, args...)...)
 	if r.code == 0 && !slices.Contains(args, "--dry-run") {
 		s.remedyTime += took
 	}
@@ -208,7 +208,7 @@ func TestDrillStaleRowsAreNotServed(t *testing.T) {
 	d.ledger.check(d.system, p)
 	p.stop()
 
-	d.command("pause", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
 	d.dsn = backup
 	p = d.start()
 	payer := d.ledger.pairs[0]
@@ -218,7 +218,7 @@ func TestDrillStaleRowsAreNotServed(t *testing.T) {
 	if _, err := p.client().Trade(t.Context(), trade{lhs: payer.payer, rhs: payer.payee, gold: 1}.request()); status.Code(err) != codes.Unavailable {
 		t.Errorf("a trade on the restored database returned %v, want UNAVAILABLE", err)
 	}
-	d.command("resume", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("platform", "resume", "--target", "main", "--reason", "drill").want(t, 0)
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 	p.stop()
@@ -233,7 +233,7 @@ func TestDrillRecoverListsLostTransactions(t *testing.T) {
 	p = d.start()
 	before := d.ledger.acknowledged.Load()
 	d.ledger.trade(p)
-	d.command("recover", "--yes").want(t, exitRefused, "still running")
+	d.command("log", "recover", "--yes").want(t, exitRefused, "still running")
 	p.stop()
 
 	d.dsn = backup
@@ -304,7 +304,7 @@ func TestDrillStorageTopicDeleted(t *testing.T) {
 	d.wantRed("recover")
 	p.kill()
 
-	d.command("platform", "update").want(t, exitRefused, topic, "recover")
+	d.command("platform", "update").want(t, exitRefused, topic, "log", "recover")
 	d.runRecover("--yes").want(t, 0, topic+" is missing")
 	d.checkRecovered(d.ledger)
 }
@@ -319,7 +319,7 @@ func TestDrillStagingPointedAtProduction(t *testing.T) {
 	d.ledger.during(p, func() {
 		staging.refusedStart(exitRefused, "recover --clone")
 		staging.wantRed("recover --clone")
-		staging.command("recover", "--clone", "--yes").want(t, exitRefused, "may still be using it")
+		staging.command("log", "recover", "--clone", "--yes").want(t, exitRefused, "may still be using it")
 	})
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
@@ -330,7 +330,7 @@ func TestDrillStagingPointedAtProduction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	staging.command("recover", "--yes").want(t, exitRefused, "recover --clone")
+	staging.command("log", "recover", "--yes").want(t, exitRefused, "recover --clone")
 	staging.runRecover("--clone", "--yes")
 	staging.checkRecovered(d.ledger)
 	if text, err := value[string](staging, "SELECT error FROM rkcy_inbox WHERE number = $1", number); err != nil || !strings.Contains(text, "cloned") {
@@ -345,7 +345,7 @@ func TestDrillRecoverInterrupted(t *testing.T) {
 	d.ledger.during(p, p.kill)
 	d.runRecover("--dry-run")
 	d.execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (read_epoch > 0)")
-	if r := d.command("recover", "--yes"); r.code == 0 || !strings.Contains(r.stderr, "run again") {
+	if r := d.command("log", "recover", "--yes"); r.code == 0 || !strings.Contains(r.stderr, "run again") {
 		t.Fatalf("recover has exit code %d, want a failure in its last step:\n%s%s", r.code, r.stdout, r.stderr)
 	}
 	d.execute("ALTER TABLE rkcy_position DROP CONSTRAINT interrupt")

@@ -39,7 +39,7 @@ func giveGold(id string) string {
 	return fmt.Sprintf(`UPDATE "character" SET currency = jsonb_set(currency, '{gold}', '"5000000"') WHERE id = '%s';`, id)
 }
 
-// verification is the output of "verify --json".
+// verification is the output of "db verify --json".
 type verification struct {
 	Tables []struct {
 		Concern                               string
@@ -48,10 +48,10 @@ type verification struct {
 	Differences []struct{ Key, Kind string }
 }
 
-// wantDifferences runs "verify", and requires exactly the given differences, each written as "KIND KEY".
+// wantDifferences runs "db verify", and requires exactly the given differences, each written as "KIND KEY".
 func (s *system) wantDifferences(want ...string) (v verification) {
 	s.t.Helper()
-	r := s.command("verify", "--json").want(s.t, min(len(want), exitDifferent))
+	r := s.command("db", "verify", "--json").want(s.t, min(len(want), exitDifferent))
 	if err := json.Unmarshal([]byte(r.stdout), &v); err != nil {
 		s.t.Fatal(err)
 	}
@@ -118,13 +118,13 @@ func TestDrillRowUpdatedByHand(t *testing.T) {
 
 		d.editByHand(giveGold(id))
 		d.command("instance", "show", "character", id).want(t, 0, "differs", "5000000")
-		d.command("verify").want(t, exitDifferent, "edited", id, "5000000", "instance repair")
+		d.command("db", "verify").want(t, exitDifferent, "edited", id, "5000000", "instance repair")
 		d.wantRed("instance repair character")
 		d.command("instance", "repair", "character", id, "--from", "log", "--dry-run").want(t, 0, "write:", "nothing was done")
 		d.wantRed("instance repair character")
 		d.repair("character", id, "log").want(t, 0, "done, transaction")
 		d.command("status").want(t, 0)
-		d.command("audit").want(t, 0, "repair", "edited by hand", "written by transaction")
+		d.command("platform", "audit").want(t, 0, "repair", "edited by hand", "written by transaction")
 		d.command("instance", "show", "character", id).want(t, 0, "up to date")
 	})
 	d.checkAcrossRestart(p)
@@ -196,10 +196,10 @@ func TestDrillVerifyUnderLoad(t *testing.T) {
 			}
 		}
 		d.repair("character", d.ledger.pairs[0].payer, "database").want(t, 0, "nothing to write")
-		d.command("pause", "--target", "main", "--reason", "drill").want(t, 0)
+		d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
 		d.ledger.awaitTrades(200)
 		d.wantDifferences()
-		d.command("resume", "--target", "main", "--reason", "drill").want(t, 0)
+		d.command("platform", "resume", "--target", "main", "--reason", "drill").want(t, 0)
 
 		file, err := os.ReadFile(d.file)
 		if err != nil {
@@ -291,10 +291,10 @@ func TestDrillVerifyAfterRetention(t *testing.T) {
 		t.Errorf("%v characters are checked, unchecked and cached, want 0, %d and %[2]d", got, n)
 	}
 	d.command("instance", "show", "character", a.payer).want(t, 0, "not checked against the log")
-	d.command("pause", "character", "--reason", "drill").want(t, 0)
-	d.command("verify").want(t, exitDifferent, "unresolved", fmt.Sprintf("unchecked: %d rows", n))
+	d.command("platform", "pause", "character", "--reason", "drill").want(t, 0)
+	d.command("db", "verify").want(t, exitDifferent, "unresolved", fmt.Sprintf("unchecked: %d rows", n))
 	d.wantRed("instance repair character")
-	d.command("resume", "character", "--reason", "drill").want(t, 0)
+	d.command("platform", "resume", "character", "--reason", "drill").want(t, 0)
 	d.repair("character", a.payer, "log").want(t, exitRefused, "does not have the last change")
 	d.editByHand(fmt.Sprintf(`UPDATE "character" SET currency = '{"gold": "%d"}' WHERE id = '%s'`, fortune-a.trades, a.payer))
 	d.repair("character", a.payer, "database").want(t, 0, "done, transaction")
@@ -328,7 +328,7 @@ func TestDrillManyEditsExpire(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d.command("erase", "player", personal, "--dry-run").want(t, 0) // waits for the database
+	d.command("instance", "erase", "player", personal, "--dry-run").want(t, 0) // waits for the database
 
 	// A verification does not copy the key of a deleted instance to the process topics.
 	admin, err := kafka.NewAdmin(d.stream())
@@ -356,12 +356,12 @@ func TestDrillManyEditsExpire(t *testing.T) {
 INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	d.wantDifferences("inserted ghost")
 	d.editByHand(`DELETE FROM player WHERE id = 'ghost'`)
-	d.command("erase", "player", "ghost", "--dry-run").want(t, exitRefused, "recorded as different", "verify player")
-	d.command("verify", "player").want(t, 0)
-	d.command("erase", "player", "ghost", "--dry-run").want(t, 0)
+	d.command("instance", "erase", "player", "ghost", "--dry-run").want(t, exitRefused, "recorded as different", "verify player")
+	d.command("db", "verify", "player").want(t, 0)
+	d.command("instance", "erase", "player", "ghost", "--dry-run").want(t, 0)
 
 	d.editByHand(`UPDATE player SET username = 'x' || username WHERE id LIKE 'many%'`)
-	d.command("verify", "player").want(t, exitDifferent, "23 differences")
+	d.command("db", "verify", "player").want(t, exitDifferent, "23 differences")
 	d.expireChanges("player")
 	p.stop()
 	p = d.start()
@@ -371,7 +371,7 @@ INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	for _, source := range []string{"database", "cache"} {
 		d.repair("player", "many0", source).want(t, exitRefused, "player_username", "undo the edit")
 	}
-	d.command("verify", "player").want(t, exitDifferent, "20 differences", "3 more differences", "--acknowledge")
+	d.command("db", "verify", "player").want(t, exitDifferent, "20 differences", "3 more differences", "--acknowledge")
 	d.editByHand(`UPDATE player SET username = id WHERE id LIKE 'many%'`)
 	for i := range 23 {
 		d.repair("player", fmt.Sprint("many", i), "database").want(t, 0, "done, transaction")
@@ -379,11 +379,11 @@ INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	if err := create("second", "many0"); status.Code(err) != codes.AlreadyExists {
 		t.Errorf("a new player with a repaired username: error %v, want ALREADY_EXISTS", err)
 	}
-	d.command("verify", "player").want(t, exitDifferent, "3 more differences")
+	d.command("db", "verify", "player").want(t, exitDifferent, "3 more differences")
 	d.wantRed("verify player")
-	d.command("verify", "player", "--acknowledge", "all are repaired").want(t, 0, "no differences")
+	d.command("db", "verify", "player", "--acknowledge", "all are repaired").want(t, 0, "no differences")
 	d.command("status").want(t, 0)
-	d.command("audit").want(t, 0, "all are repaired")
+	d.command("platform", "audit").want(t, 0, "all are repaired")
 	p.stop()
 }
 
@@ -450,7 +450,7 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 	evict()
-	d.command("pause", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("platform", "pause", "--target", "main", "--reason", "drill").want(t, 0)
 	eventually(t, "the storage worker has stopped", func() error {
 		var got struct{ Storage []struct{ Members []string } }
 		if err := json.Unmarshal([]byte(d.command("status", "--json").stdout), &got); err != nil || len(got.Storage[0].Members) > 0 {
@@ -464,7 +464,7 @@ func TestDrillDatabaseRestoredBeneathProcessor(t *testing.T) {
 			t.Fatalf("a trade on the restored database returned %v, want UNAVAILABLE", err)
 		}
 	}
-	d.command("resume", "--target", "main", "--reason", "drill").want(t, 0)
+	d.command("platform", "resume", "--target", "main", "--reason", "drill").want(t, 0)
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 

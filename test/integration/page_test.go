@@ -151,7 +151,7 @@ func newFleet(t *testing.T, edges int) *fleet {
 	key := filepath.Join(t.TempDir(), "dev.key")
 	f.core = f.system.start("--dev-key", key)
 	for _, relay := range relays {
-		edge := launchCommand(t, program(t), f.system.env(), "edge serve", "-f", f.system.file, "--dev-key", key)
+		edge := launchCommand(t, program(t), f.system.env(), "run --role edge", "-f", f.system.file, "--dev-key", key)
 		relay.Config.Handler = f.relay(edge.awaitReady())
 		relay.Start()
 	}

@@ -132,7 +132,7 @@ func newSite(t *testing.T) *site {
 		t.Fatal(err)
 	}
 	s.staffKey, s.system = key, newServers(t)
-	s.edge = s.system.start("--jwt-issuer", s.origin+"/id", "--auth-keys", s.write("keys", line))
+	s.edge = s.system.start("--set", "edge.auth.issuers.0.url="+s.origin+"/id", "--set", "edge.auth.keys="+s.write("keys", line))
 	return s
 }
 

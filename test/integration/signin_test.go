@@ -51,7 +51,7 @@ func TestSignInWithTwoIssuers(t *testing.T) {
 `, a, b))
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
 	s.prepare()
-	rpg(t, s.env(), "edge", "serve", "-f", s.file, "--jwt-issuer", a).want(t, 2, "the platform file has 2")
+	rpg(t, s.env(), "run", "--role", "edge", "-f", s.file, "--set", "edge.auth.issuers.url="+a).want(t, 2, `has no element "url"`)
 	p := s.start()
 	c := p.client()
 	as := func(issuer, subject, role string) context.Context {

@@ -61,7 +61,7 @@ func TestServersTablesMissing(t *testing.T) {
 	// The example's script creates the tables, and is idempotent.
 	script := filepath.Join("..", "..", "examples", "rpg", "db", "init.sh")
 	for range 2 {
-		cmd := exec.CommandContext(t.Context(), script, "-f", s.file, "--postgres", s.dsn)
+		cmd := exec.CommandContext(t.Context(), script, "-f", s.file, "--set", "storage.targets.main.dsn="+s.dsn)
 		cmd.Env = append(cmd.Environ(), "RPG="+program(t))
 		if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "main: up to date") {
 			t.Fatalf("%v: %s", err, out)
@@ -116,7 +116,7 @@ func TestServersOtherApplication(t *testing.T) {
 	rpg(t, s.env(), "platform", "update", "-f", s.file).want(t, 2, `has no Concern "monster"`, "character is missing")
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 3, "no configuration")
 	// Publish it as another program would.
-	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +147,7 @@ func TestServersPlatformUpdate(t *testing.T) {
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 0, s.name+" in dev, version 1", "player", "character", "4 partitions", "generation 0001")
 	rpg(t, s.env(), "platform", "show", "-f", s.file, "--json").want(t, 0, `"version"`, s.name)
 	// The flag overrides the environment variable, which overrides the file.
-	rpg(t, []string{"RKCY_KAFKA_BOOTSTRAP=" + silent}, "platform", "show", "-f", s.file, "--kafka", s.kafka).want(t, 0, s.name)
+	rpg(t, []string{"RKCY_KAFKA_BOOTSTRAP=" + silent}, "platform", "show", "-f", s.file, "--set", "kafka.bootstrap="+s.kafka).want(t, 0, s.name)
 	rpg(t, nil, "platform", "show", "-f", s.file).want(t, 2, "kafka.bootstrap", "RKCY_KAFKA_BOOTSTRAP")
 	// An invalid update is reported and changes nothing.
 	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\n", s.name))

@@ -42,7 +42,7 @@ func TestServersTPCCSurvivesKills(t *testing.T) {
 	tpcc("platform", "update", "-f", s.file).want(t, 0)
 	tpcc("db", "migrate", "-f", s.file).want(t, 0)
 	start := func(addr string) *process {
-		return launchProgram(t, path, s.env(), "-f", s.file, "--grpc", addr, "--session-timeout", "6s")
+		return launchProgram(t, path, s.env(), "-f", s.file, "--set", "edge.grpc="+addr, "--session-timeout", "6s")
 	}
 	running := []*process{start("127.0.0.1:0"), start("127.0.0.1:0")}
 	addrs := []string{running[0].awaitReady().at.GRPC, running[1].awaitReady().at.GRPC}

@@ -204,14 +204,14 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 	}
 	checkRetries()
 	transfer("2", "2", "1")
-	w.command(app, "backup", t.TempDir()) // waits until the database has every transaction
-	w.command(app, "verify")
+	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
+	w.command(app, "db", "verify")
 	other.stop()
 	p.stop()
 
 	// A new log may have other partition keys.
 	app.Concerns[0].PartitionKey = 0
-	w.command(app, "recover", "--yes")
+	w.command(app, "log", "recover", "--yes")
 	p = w.start(app, node.AllRoles())
 	checkRetries()
 	_, err := txn.Do(t.Context(), p, txn.Invoke[*realm.Purse](openPurse(), &realm.Purse{Id: "2", Owner: "ann"}))

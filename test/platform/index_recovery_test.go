@@ -52,7 +52,7 @@ func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
 	}
 	create(3, "ann")
 	dir := filepath.Join(t.TempDir(), "backup")
-	w.command(app, "backup", dir)
+	w.command(app, "db", "backup", dir)
 	create(4, "ann")
 	p.stop()
 
@@ -62,10 +62,10 @@ func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
 	wantList(t, p, "ann", 1, 3, 4)
 	wantList(t, p, "bob", 2)
 	create(5, "bob")
-	w.command(app, "backup", t.TempDir()) // waits until the database has every transaction
+	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
 	p.stop()
 
-	w.command(app, "recover", "--yes")
+	w.command(app, "log", "recover", "--yes")
 	p = w.start(app, node.AllRoles())
 	wantList(t, p, "bob", 2, 5)
 	create(6, "ann")

@@ -249,7 +249,7 @@ func TestCommandLine(t *testing.T) {
 			t.Errorf("%s: %v\n%s", c.command, err, out)
 		}
 	}
-	for _, args := range [][]string{{"txn", "retry", id}, {"txn", "status", "x"}} {
+	for _, args := range [][]string{{"txn", "retry", id}, {"txn", "show", "--status", "x"}} {
 		if out, err := run(args...); err == nil {
 			t.Errorf("%v: no error\n%s", args, out)
 		}

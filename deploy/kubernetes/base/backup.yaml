@@ -49,7 +49,7 @@ spec:
           initContainers:
             - name: backup
               image: rocketcycle/rpg
-              args: [backup, /backups/$(POD_NAME), --file, /etc/rpg/platform.yaml]
+              args: [db, backup, /backups/$(POD_NAME), --file, /etc/rpg/platform.yaml]
               envFrom:
                 - secretRef:
                     name: rpg-servers

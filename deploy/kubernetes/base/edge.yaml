@@ -45,7 +45,7 @@ spec:
       containers:
         - name: edge
           image: rocketcycle/rpg
-          args: [edge, serve, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
+          args: [run, --role, edge, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
           envFrom:
             - secretRef:
                 name: rpg-servers

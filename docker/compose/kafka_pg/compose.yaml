@@ -114,7 +114,7 @@ services:
       context: ../../..
       dockerfile: docker/images/rpg/Dockerfile
     profiles: [rpg]
-    command: [run, --update, --file, /etc/rpg/platform.yaml, --http, "0.0.0.0:11370", --grpc, "0.0.0.0:11371",
+    command: [run, --update, --file, /etc/rpg/platform.yaml, --set, "edge.http=0.0.0.0:11370", --set, "edge.grpc=0.0.0.0:11371",
               --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317",
               --portal, "0.0.0.0:11373", --portal-grpc, "0.0.0.0:11374", --trace-url, "http://127.0.0.1:16686/trace/{trace_id}"]
     depends_on: &servers
@@ -153,19 +153,19 @@ services:
     <<: *role
     deploy:
       replicas: 2
-    command: [process, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
+    command: [run, --role, process, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
 
   rpg-admin:
     <<: *role
-    command: [admin, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
+    command: [run, --role, admin, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372"]
 
   rpg-storage:
     <<: *role
-    command: [storage, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
+    command: [run, --role, storage, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
 
   rpg-edge:
     <<: *role
-    command: [edge, serve, --file, /etc/rpg/platform.yaml, --http, "0.0.0.0:11370", --grpc, "0.0.0.0:11371",
+    command: [run, --role, edge, --file, /etc/rpg/platform.yaml, --set, "edge.http=0.0.0.0:11370", --set, "edge.grpc=0.0.0.0:11371",
               --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
     healthcheck:
       test: ["CMD", "healthy", "127.0.0.1", "11370"]
@@ -175,7 +175,7 @@ services:
 
   rpg-portal:
     <<: *role
-    command: [portal, --file, /etc/rpg/platform.yaml, --insecure, --http, "0.0.0.0:11373", --grpc, "0.0.0.0:11374",
+    command: [run, --role, portal, --file, /etc/rpg/platform.yaml, --insecure, --portal, "0.0.0.0:11373", --portal-grpc, "0.0.0.0:11374",
               --trace-url, "http://127.0.0.1:16686/trace/{trace_id}"]
     healthcheck:
       test: ["CMD", "healthy", "127.0.0.1", "11373"]

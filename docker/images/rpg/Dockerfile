@@ -16,7 +16,7 @@ COPY . .
 RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/root/.cache/go-build \
     CGO_ENABLED=1 go build -ldflags='-s -w' -o /out/rpg ./examples/rpg
 
-# "rpg backup" and "rpg db restore" run these programs. Debian's own are older than the servers.
+# "rpg db backup" and "rpg db restore" run these programs. Debian's own are older than the servers.
 FROM ${POSTGRES_IMAGE} AS postgres
 WORKDIR /out
 RUN mkdir bin lib && \
@@ -41,4 +41,4 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=6 CMD ["heal
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["rpg"]
 # There is no TLS or authentication, so publish these ports only on loopback.
-CMD ["run", "--insecure", "--http", "0.0.0.0:11370", "--grpc", "0.0.0.0:11371"]
+CMD ["run", "--insecure", "--set", "edge.http=0.0.0.0:11370", "--set", "edge.grpc=0.0.0.0:11371"]

@@ -8,25 +8,23 @@ import (
 )
 
 // Override replaces the field fd of m, which is at path, with a value that comes from origin, such as a flag. Text is
-// taken verbatim, any other value is written in YAML, and "" unsets the field. Errors are recorded in Faults.
+// taken verbatim, and any other value is written in YAML. Errors are recorded in Faults.
 func (f *File) Override(m protoreflect.Message, fd protoreflect.FieldDescriptor, path, value, origin string) {
 	f.Replaced(path, origin)
 	m.Clear(fd)
-	switch {
-	case value == "":
-	case fd.Kind() == protoreflect.StringKind && !fd.IsList():
+	if fd.Kind() == protoreflect.StringKind && !fd.IsList() {
 		m.Set(fd, protoreflect.ValueOfString(value))
-	default:
-		own := Parse([]byte(value), "")
-		if own.Readable() {
-			own.field(own.root, m, fd, path)
+		return
+	}
+	own := Parse([]byte(value), "")
+	if own.Readable() {
+		own.field(own.root, m, fd, path)
+	}
+	for _, fault := range own.Faults {
+		if !strings.HasPrefix(fault.Path, path) { // a syntax error
+			fault.Path = path
 		}
-		for _, fault := range own.Faults {
-			if !strings.HasPrefix(fault.Path, path) { // a syntax error
-				fault.Path = path
-			}
-			f.Faults = append(f.Faults, Fault{File: origin, Path: fault.Path, Message: fault.Message})
-		}
+		f.Faults = append(f.Faults, Fault{File: origin, Path: fault.Path, Message: fault.Message})
 	}
 }
 

@@ -82,7 +82,7 @@ func (w *requestOptions) report(out, errs io.Writer, header metadata.MD, opts *o
 	if opts.json {
 		_, err = terminal.Fprintf(out, "{\"txn_id\":%q,\"location\":%q}\n", id[0], at[0])
 	} else {
-		_, err = terminal.Fprintf(out, "accepted: %s\nFor the result, run \"%s txn status %s\" or GET %s.\n", id[0], app, id[0], at[0])
+		_, err = terminal.Fprintf(out, "accepted: %s\nFor the result, run \"%s txn show %s --status\" or GET %s.\n", id[0], app, id[0], at[0])
 	}
 	return true, err
 }

@@ -254,7 +254,7 @@ func TestUnreadableFiles(t *testing.T) {
 			}
 		})
 	}
-	if _, err := platformfile.Load(filepath.Join(t.TempDir(), "none.yaml"), os.Getenv); !errors.Is(err, os.ErrNotExist) {
+	if _, err := platformfile.Load(filepath.Join(t.TempDir(), "none.yaml")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("missing file: %v", err)
 	}
 }
@@ -271,16 +271,16 @@ func TestEnvironmentOverrides(t *testing.T) {
 	if err := os.WriteFile(file, []byte("name: x\nconcerns: [{name: y}]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	env := map[string]string{platformfile.EnvKafkaBootstrap: "k:1", platformfile.EnvPostgresDSN: "postgres://p/db"}
-	c, err := platformfile.Load(file, func(name string) string { return env[name] })
+	env := []string{platformfile.EnvKafkaBootstrap + "=k:1", platformfile.EnvPostgresDSN + "=postgres://p/db"}
+	c, err := platformfile.Load(file, platformfile.FromEnvironment(env)...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if c.Primary().GetDsn() != "postgres://p/db" || c.GetKafka().GetBootstrap() != "k:1" {
 		t.Errorf("%+v", c)
 	}
-	env[platformfile.EnvKafkaBootstrap] = "bad"
-	if _, err = platformfile.Load(file, func(name string) string { return env[name] }); err == nil || !strings.HasPrefix(err.Error(), "kafka.bootstrap:") {
+	env[0] = platformfile.EnvKafkaBootstrap + "=bad"
+	if _, err = platformfile.Load(file, platformfile.FromEnvironment(env)...); err == nil || !strings.HasPrefix(err.Error(), "RKCY_KAFKA_BOOTSTRAP: kafka.bootstrap:") {
 		t.Errorf("bad value from the environment: %v", err)
 	}
 }

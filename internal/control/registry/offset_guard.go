@@ -74,7 +74,7 @@ func (g *OffsetGuard) Remedy() string {
 	if g.Reader.GetSource() != "" {
 		flag = "--source " + g.Reader.GetSource()
 	}
-	return fmt.Sprintf(`run "pause %s", set the correct offsets with kafka-consumer-groups --reset-offsets, and run "resume %[1]s"`, flag)
+	return fmt.Sprintf(`run "platform pause %s", set the correct offsets with kafka-consumer-groups --reset-offsets, and run "platform resume %[1]s"`, flag)
 }
 
 // RecordStart records that the reader has committed positions in some partitions of a topic.

@@ -92,7 +92,7 @@ func CheckPartitionKey(c *rkcyv1.ConcernConfig, part int32) error {
 		return nil
 	}
 	return fmt.Errorf("the partition key of %s cannot be changed from %v to %v, because its log is partitioned by it; "+
-		"keep the published definition, or start a new log with the command \"recover\"", c.GetName(), PartitionerOf(c), record.Partitioner(part))
+		"keep the published definition, or start a new log with the command \"log recover\"", c.GetName(), PartitionerOf(c), record.Partitioner(part))
 }
 
 // IdempotencyWindow returns how long the platform keeps idempotency records.

@@ -201,7 +201,7 @@ func (r Request) checkMismatches(mismatches []*rkcyv1.Mismatch) error {
 		for _, key := range m.GetKeys() {
 			if m.GetConcern() == r.Concern && slices.Contains(r.Keys, key) {
 				return txn.Errorf(errcode.FailedPrecondition, `%[1]s %[2]q is recorded as different in storage target %[3]s, which keeps its key in the platform topic; `+
-					`delete it and run "verify %[1]s", and if this error remains, run "instance repair %[1]s KEY --from database"`, r.Concern, key, m.GetTarget())
+					`delete it and run "db verify %[1]s", and if this error remains, run "instance repair %[1]s KEY --from database"`, r.Concern, key, m.GetTarget())
 			}
 		}
 	}

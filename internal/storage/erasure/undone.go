@@ -48,7 +48,7 @@ func Obligation(erasure *rkcyv1.Operation) *rkcyv1.Obligation {
 		Id: obligationPrefix + erasure.GetId(),
 		Cause: fmt.Sprintf("a database from before erasure %s (%s; reason: %s) brings back erased data",
 			erasure.GetId(), erasure.GetSubject(), erasure.GetReason()),
-		Remedy: `delete the instances if they exist, and run "erase" again`,
+		Remedy: `delete the instances if they exist, and run "instance erase" again`,
 	}
 }
 
@@ -68,7 +68,7 @@ func (p *platform) checkNotUndone(ctx context.Context) error {
 	}
 	for _, o := range open {
 		if strings.HasPrefix(o.GetId(), obligationPrefix) {
-			return txn.Errorf(errcode.FailedPrecondition, `%s; %s; then run "recover --settle %s"`, o.GetCause(), o.GetRemedy(), o.GetId())
+			return txn.Errorf(errcode.FailedPrecondition, `%s; %s; then run "log recover --settle %s"`, o.GetCause(), o.GetRemedy(), o.GetId())
 		}
 	}
 	return nil

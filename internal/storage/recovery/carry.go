@@ -27,7 +27,7 @@ func (p *Plan) planCarried(ctx context.Context, state *registry.State) error {
 	if p.cfg.Clone {
 		p.Carried = &rkcyv1.PlatformSnapshot{}
 		p.Warnings = append(p.Warnings,
-			`the clone has the data of instances that were erased after the copy was made; delete them, and run "erase" on the clone too`)
+			`the clone has the data of instances that were erased after the copy was made; delete them, and run "instance erase" on the clone too`)
 		return nil
 	}
 	target := p.cfg.Targets[p.primary()]
@@ -139,7 +139,7 @@ func (p *Plan) pause(scope *rkcyv1.PauseScope) {
 		return
 	}
 	op := p.operation(registry.ActionPause, registry.ScopeText(scope))
-	op.Scope, op.Reason, op.Outcome = scope, `paused by "recover"`, "done"
+	op.Scope, op.Reason, op.Outcome = scope, `paused by "log recover"`, "done"
 	p.Carried.Operations, p.Carried.Pauses = append(p.Carried.Operations, op), append(p.Carried.Pauses, op)
 }
 

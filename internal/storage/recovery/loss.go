@@ -101,7 +101,7 @@ func findLosses(
 	} else {
 		f.unknown("the brokers do not have the log of the database, %v. Transactions that were acknowledged after the database was last written, "+
 			"unhandled changes, unpublished events and dead letters are lost, and cannot be listed; compare the systems that depend on them with the tables", at.Log)
-		f.unknown(`if the database is a backup or was restored, later erasures may be undone, and cannot be listed; repeat them from your own records with "erase"`)
+		f.unknown(`if the database is a backup or was restored, later erasures may be undone, and cannot be listed; repeat them from your own records with "instance erase"`)
 		f.unknown("the instances of config Concerns are not in the database; check them with \"config show\"")
 	}
 	for _, c := range config.GetConcerns() {

@@ -38,7 +38,7 @@ import (
 )
 
 // unfinished is the value of storage.Position.Diverged during a recovery.
-const unfinished = `a recovery has not finished; run "recover" again`
+const unfinished = `a recovery has not finished; run "log recover" again`
 
 // Config describes a recovery.
 type Config struct {
@@ -290,7 +290,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 		return err
 	}
 	if err := p.preparePrimary(ctx); err != nil {
-		return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", p.primary(), err)
+		return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"log recover\" again", p.primary(), err)
 	}
 	if err := p.checkStopped(ctx); err != nil { // check again, because the restore and the replay may have taken hours
 		return err
@@ -302,7 +302,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 			err = pg.PlatformCopy{Target: p.cfg.Targets[name]}.Replace(ctx, p.Log.ID, p.Carried)
 		}
 		if err != nil {
-			return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"recover\" again", name, err)
+			return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"log recover\" again", name, err)
 		}
 	}
 	op := p.operation(registry.ActionRecover, fmt.Sprintf("new log from the database of %v at %s", p.From.Log, writer.Moment(p.From)))
@@ -314,7 +314,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 		err = p.rebind(ctx, detached)
 	}
 	if err != nil {
-		return fmt.Errorf("%w; the platform cannot start until \"recover\" has been run again", err)
+		return fmt.Errorf("%w; the platform cannot start until \"log recover\" has been run again", err)
 	}
 	op.Outcome = "log " + p.Log.ID
 	if _, err := registry.Announce(ctx, p.cfg.Log, p.cfg.Platform.Names(), op); err != nil {

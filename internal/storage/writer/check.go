@@ -121,7 +121,7 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 // checkBinding is the part of Check that needs no brokers.
 func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
 	if config.GetRecovered() && at.Log == (storage.Log{}) {
-		return txn.Errorf(errcode.FailedPrecondition, "the database has no position, and cannot be filled from a log that was started by \"recover\" or ended by \"eject\"; "+
+		return txn.Errorf(errcode.FailedPrecondition, "the database has no position, and cannot be filled from a log that was started by \"log recover\" or ended by \"eject\"; "+
 			"replace the database with one that has no tables, and fill it with \"db restore\" from a backup of this log; "+
 			"to use an ejected database again, delete the platform's topics and consumer groups, or the data directory of --embedded")
 	}

@@ -409,7 +409,7 @@ const obstacleGrace = 2 * time.Second
 // obstacle describes what keeps the session from completing the next cut, or returns "".
 func (s *session) obstacle() string {
 	if tear := s.collector.Tear(); tear != nil {
-		return fmt.Sprintf("the database takes only whole transactions: %v; run \"txn resolve %s\", or \"recover\" if a topic was deleted", tear, tear.Txn)
+		return fmt.Sprintf("the database takes only whole transactions: %v; run \"txn resolve %s\", or \"log recover\" if a topic was deleted", tear, tear.Txn)
 	}
 	missing := s.collector.Missing()
 	if s.update != nil || len(missing) == 0 && (s.unapplied() == 0 || s.frontier.ReadEpoch() > s.position.ReadEpoch) {

@@ -36,8 +36,8 @@ func jsonCommands() map[string]printed {
 	return map[string]printed{
 		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
 		"db status": {aList, "cli.tablesStatus"}, "doctor": {aList, "cli.finding"}, "platform acls": {aList, "kafka.ACL"}, "platform replace": {once, "cli.replaceResult"},
-		"recover": {once, "cli.recoverResult"}, "backup": {once, "cli.backupResult"}, "db restore": {once, "cli.backupResult"},
-		"verify": {once, "cli.verifyResult"}, "instance repair": {once, "cli.repairResult"}, "erase": {once, "cli.eraseResult"},
+		"log recover": {once, "cli.recoverResult"}, "db backup": {once, "cli.backupResult"}, "db restore": {once, "cli.backupResult"},
+		"db verify": {once, "cli.verifyResult"}, "instance repair": {once, "cli.repairResult"}, "instance erase": {once, "cli.eraseResult"},
 	}
 }
 

@@ -70,7 +70,7 @@ func upToDate(t *testing.T, name, want string, words ...string) {
 
 func TestOptions(t *testing.T) {
 	page := Options(rpg(t), cli.NewTool(scaffold.Commands()...))
-	upToDate(t, "options.md", page, "### rpg run\n", "`--embedded`", "### rkcy new\n", "`--replace PATH`", "### rpg edge create player\n", "### rpg sim\n", "`--idempotency-key")
+	upToDate(t, "options.md", page, "### rpg run\n", "### rpg txn show\n", "`--embedded`", "### rkcy new\n", "`--replace PATH`", "### rpg edge create player\n", "### rpg sim\n", "`--idempotency-key")
 }
 
 func TestJSON(t *testing.T) {

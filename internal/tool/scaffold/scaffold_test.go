@@ -345,7 +345,7 @@ func TestNew(t *testing.T) {
 func runProject(t *testing.T, dir string, env []string, name string) (at cli.Addresses) {
 	t.Helper()
 	ready := filepath.Join(dir, "ready.json")
-	cmd := exec.Command("build/"+name, "run", "--embedded", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--ready-file", ready)
+	cmd := exec.Command("build/"+name, "run", "--embedded", "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, append(os.Environ(), env...), t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

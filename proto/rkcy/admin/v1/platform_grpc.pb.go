@@ -215,7 +215,7 @@ type PlatformServiceClient interface {
 	//
 	// The committed state is the last change in the change feed, and each database's row is compared
 	// with it. If the recent part of the feed has no change of the instance, the state is read from the
-	// primary database, whose row is then not checked; "verify" reads the whole feed.
+	// primary database, whose row is then not checked; "db verify" reads the whole feed.
 	ShowInstance(ctx context.Context, in *ShowInstanceRequest, opts ...grpc.CallOption) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(ctx context.Context, in *InstanceHistoryRequest, opts ...grpc.CallOption) (*InstanceHistoryResponse, error)
@@ -709,7 +709,7 @@ type PlatformServiceServer interface {
 	//
 	// The committed state is the last change in the change feed, and each database's row is compared
 	// with it. If the recent part of the feed has no change of the instance, the state is read from the
-	// primary database, whose row is then not checked; "verify" reads the whole feed.
+	// primary database, whose row is then not checked; "db verify" reads the whole feed.
 	ShowInstance(context.Context, *ShowInstanceRequest) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error)
