@@ -134,7 +134,7 @@ func quotedCommands(program *cobra.Command, path string, text []byte, found func
 				}
 				quoted(quotation, line)
 				for _, m := range remedy.FindAllStringSubmatch(line, -1) {
-					if first := strings.Fields(m[1])[0]; !slices.Contains([]string{"go", "make", "rkcy", "npm", "eject"}, first) {
+					if first := strings.Fields(m[1])[0]; !slices.Contains([]string{"go", "make", "rkcy", "npm", "eject", "tpcc"}, first) {
 						found(m[1], false)
 					}
 				}
