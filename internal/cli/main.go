@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -144,7 +145,9 @@ func longHelp(name string) string {
 
   APP run --embedded         start it with its own broker and database
   APP run --update -f FILE   start it on your own servers
-  APP completion --help      set up shell completion`, "APP", name)
+  APP completion --help      set up shell completion
+
+Override any key of the platform file with --set, or with a variable such as `+platformfile.EnvKafkaBootstrap+`.`, "APP", name)
 }
 
 // ExitCode returns the exit code of the program for an error.

@@ -34,15 +34,15 @@ func mergeModes(modes []mode) *cobra.Command {
 		m.cmd.Flags().VisitAll(func(own *pflag.Flag) {
 			if shared := cmd.Flags().Lookup(own.Name); shared != nil {
 				shared.Value = sharedValue{shared.Value, own.Value}
-				if own.Name == "state" { // each mode has other states
+				if !strings.Contains(shared.Usage, own.Usage) {
 					shared.Usage += ";\n" + with + own.Usage
 				}
 				return
 			}
 			shared := *own
 			shared.Usage = with + own.Usage
-			if users := modesWith(modes, own.Name); len(users) > 1 && m.flag != "" {
-				shared.Usage = "with " + strings.Join(users, " or ") + ": " + own.Usage
+			if shared.DefValue == "[]" { // pflag recognizes an empty list by the type of the value
+				shared.DefValue = ""
 			}
 			cmd.Flags().AddFlag(&shared)
 			if complete, ok := m.cmd.GetFlagCompletionFunc(own.Name); ok {

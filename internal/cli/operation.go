@@ -91,6 +91,9 @@ func (o operation) command(app node.Application, comments edgecmd.Comments) *cob
 		Use: strings.Join(path[words-1:], " "), Short: strings.TrimSuffix(strings.Join(strings.Fields(summary), " "), "."),
 		Long: strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs, Annotations: map[string]string{responseAnnotation: "message `" + string(m.Output().FullName()) + "`"},
 	}
+	if o.edge && o.mode != "" {
+		cmd.Long += "\nThis asks an edge instead of the brokers; --edge then has the same default as for \"edge\"."
+	}
 	if m.IsStreamingServer() {
 		cmd.Annotations[responseAnnotation] += ", one per line"
 	}

@@ -46,7 +46,7 @@ edge:
 		"RKCY_CONCERNS_PLAYER_NAME_PARTITIONS=7", "RKCY_STORAGE_TARGETS_EU_WEST_DSN=postgres://a:b=c@d/e",
 		`RKCY_EDGE_ALLOWED_ORIGINS=["https://b.example"]`, "RKCY_EDGE_KEEPALIVE_PING_TIMEOUT=5s",
 		"RKCY_EDGE_AUTH_ISSUERS_0_ROLE_CLAIM=r", `RKCY_EDGE_AUTH_ISSUERS=[{url: "https://id.example", roles: {a.b: viewer}}]`,
-		"RKCY_EDGE_HTTP=", "RKCY_VERSION=1.2", "RKCY_GOSSIP_KEYS=x", "RKCY_POSTGRES_BIN=x", "RKCY_TEST_KAFKA=x", "RKCY_KAFKA_PASSWORD=x",
+		"RKCY_EDGE_HTTP=", "RKCY_VERSION=1.2", "RKCY_GOSSIP_KEYS=x", "RKCY_POSTGRES_BIN=x", "RKCY_TEST_KAFKA=x",
 	}} {
 		got, err := override(settings...)
 		if err != nil || !proto.Equal(got.File, want.File) {
@@ -55,6 +55,13 @@ edge:
 		if published := got.PublishedOverrides(); len(published) != 1 || published[0].Value != "7" {
 			t.Errorf("the published overrides are %v, want only the partitions", published)
 		}
+	}
+}
+
+func TestPasswordComesFromEnvironment(t *testing.T) {
+	c, err := override("RKCY_KAFKA_PASSWORD=secret", "RKCY_KAFKA_SECURITY_USERNAME=anna", "kafka.security.ca=system")
+	if s := c.Security(); err != nil || s.Password != "secret" || s.Username != "anna" {
+		t.Errorf("got %v, %v", s, err)
 	}
 }
 
