@@ -32,8 +32,8 @@ func (Player) ValidateCreate(_ concern.Context, in *rpgv1.Player) error {
 
 // ValidateUpdate rejects an empty username, and a new owner. A handler cannot see whether the player has
 // characters, so the owner changes only through SetOwner.
-func (Player) ValidateUpdate(_ concern.Context, before, after *rpgv1.Player) error {
-	if after.GetOwner() != before.GetOwner() {
+func (Player) ValidateUpdate(ctx concern.Context, before, after *rpgv1.Player) error {
+	if after.GetOwner() != before.GetOwner() && !ctx.Caller().EndUser { // the visibility rule stops end users
 		return txn.Errorf(errcode.FailedPrecondition, "the built-in update cannot change the owner of player %q; call UpdatePlayer",
 			before.GetId()).With(errdetail.Field, "owner")
 	}

@@ -112,7 +112,7 @@ func TestProto(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | Marks the key.", "| `copy` | string, repeated |", "of an rpc")
+	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | Marks the key.", "| `accept` | string, repeated |", "of an rpc")
 	if _, err := Proto(t.Context(), "nowhere/at/all"); err != nil {
 		t.Errorf("a linked-in .proto file must be found without its directory: %v", err)
 	}
