@@ -80,10 +80,12 @@ func (l *platformLog) broadcastCancel(ctx context.Context, id txn.ID, submitted 
 // catchUpTimeout bounds the wait in awaitProcessed.
 const catchUpTimeout = 30 * time.Second
 
-// awaitProcessed waits until the processors have committed an offset at or after the current end of each
-// process partition. An offset is committed only after all effects of the records before it have arrived, so
-// the state, storage and response topics then show those effects.
+// awaitProcessed waits until the processors have committed the offset of a probe in each process partition. The state,
+// storage and response topics then show the effects of everything that the partitions had received, by any route.
 func (l *platformLog) awaitProcessed(ctx context.Context, tps []record.TopicPartition) error {
+	if err := kafkalog.Probe(ctx, l.cfg.Log, tps); err != nil {
+		return err
+	}
 	left, err := l.topics.End(ctx, tps)
 	if err != nil {
 		return err

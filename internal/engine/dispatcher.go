@@ -46,8 +46,7 @@ func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission)
 	for i := range records {
 		r := &records[i]
 		p := d.env.partition(r.Topic, r.Partition)
-		// Skip duplicates without decoding them. Most are first visits that an edge sent directly, and that
-		// were also appended to the process topic. The last inner record of an aggregated record is always
+		// Skip duplicates without decoding them. The last inner record of an aggregated record is always
 		// queued, because it advances the offset.
 		if p == nil || r.Next() == r.Offset && p.inbound.isDuplicate(r) {
 			continue

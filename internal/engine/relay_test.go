@@ -57,9 +57,6 @@ func (r *relayRig) relay(confirmed, declined []uint64, records ...record.Record)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	if copies := b.Copies(); len(copies) > 0 {
-		r.t.Errorf("the receiver copies %d records to the log, which is up to their sender", len(copies))
-	}
 	if got := numbers(b.TakeRelayed()); !slices.Equal(got, confirmed) {
 		r.t.Errorf("confirmed %v, want %v", got, confirmed)
 	}

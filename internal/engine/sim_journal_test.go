@@ -101,7 +101,7 @@ func (cl *simCluster) land(w *simWorker, calm bool) (lost bool) {
 // dispatch adds the effects of a batch to the worker's outbox.
 func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 	last := map[record.TopicPartition]int64{}
-	for _, r := range slices.Concat(b.StateRecords, record.AggregateChanges(b.Changes), b.Copies()) {
+	for _, r := range slices.Concat(b.StateRecords, record.AggregateChanges(b.Changes)) {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, bulk: true})
 	}
 	for _, r := range b.Messages {
@@ -147,7 +147,6 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 			}
 		case item.response && o.broken:
 		case item.relay != nil && item.relay.confirmed:
-			cl.sim.relays.copies = append(cl.sim.relays.copies, item.Record)
 		case item.report != nil:
 			cl.lateReports = append(cl.lateReports, item.report)
 		case n > 0 && cl.sim.crashes(40):

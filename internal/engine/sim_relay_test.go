@@ -16,8 +16,6 @@ type simRelays struct {
 	on bool
 	// transit lists the records that are on their way, and sent all records that were ever relayed.
 	transit, sent []*simRelay
-	// copies lists the confirmed records that have yet to be appended to the log.
-	copies []record.Record
 }
 
 // simRelay is one relayed record.
@@ -79,15 +77,4 @@ func (rs *simRelays) confirm(committed []*Submission) {
 // isAwaited decides whether the sender of r, which may be nil, keeps waiting for a result.
 func (rs *simRelays) isAwaited(r *simRelay) bool {
 	return r != nil && !r.ended && rs.sim.rng.IntN(4) > 0
-}
-
-// landCopies appends the copies of confirmed records to the log: all of them, or a random few.
-func (rs *simRelays) landCopies(all bool) {
-	rs.copies = slices.DeleteFunc(rs.copies, func(r record.Record) bool {
-		if !all && rs.sim.rng.IntN(20) > 0 {
-			return false
-		}
-		rs.sim.brokers.append([]record.Record{r})
-		return true
-	})
 }

@@ -810,7 +810,6 @@ func (s *sim) run(events int) {
 		}
 		s.cluster.follow()
 		s.cluster.stray(false)
-		s.relays.landCopies(false)
 		s.cluster.landReports(s.rng.IntN(2))
 		if s.clock%50 == 49 {
 			s.edge.redriveAgain()
@@ -853,7 +852,6 @@ func (s *sim) rest() {
 		s.clock++
 		s.now = s.now.Add(time.Second)
 		s.skipIdleTime()
-		s.relays.landCopies(true)
 		s.cluster.landReports(-1)
 		for _, w := range s.cluster.workers {
 			busy = busy || len(w.restoring) > 0

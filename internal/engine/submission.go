@@ -15,22 +15,6 @@ type Submission struct {
 	Record record.Record
 	// Tag is for the caller. The engine ignores it.
 	Tag any
-
-	// transient is set if the record contains only position requests, which ask for the sequence number of the
-	// partition's last change. They modify nothing, so Batch.Copies does not copy the record to the log.
-	transient bool
-}
-
-// Copies returns the records that edges have submitted to the batch, which the caller appends to their process
-// partitions so that readers of the log see every request. Engines drop these copies as duplicates.
-func (b *Batch) Copies() []record.Record {
-	out := make([]record.Record, 0, len(b.Submissions))
-	for _, s := range b.Submissions {
-		if !s.transient && !isRelayed(&s.Record) {
-			out = append(out, s.Record)
-		}
-	}
-	return out
 }
 
 // directOffset is the offset of a record that did not come through the log.
@@ -52,11 +36,9 @@ func (d *dispatcher) enqueueSubmission(s *Submission) {
 // enqueueInner decodes and queues the messages of a submission.
 func (d *dispatcher) enqueueInner(s *Submission) {
 	d.bytes += len(s.Record.Value)
-	s.transient = true
 	d.inner = s.Record.SplitTo(d.inner[:0])
 	for _, r := range d.inner {
-		m := d.decoder.decode(r)
-		d.queue, s.transient = append(d.queue, m), s.transient && m.other.GetPositionRequest() != nil
+		d.queue = append(d.queue, d.decoder.decode(r))
 	}
 	d.queue[len(d.queue)-1].submission = s
 }

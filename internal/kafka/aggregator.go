@@ -16,8 +16,8 @@ import (
 )
 
 // Owner is a function that sends a record directly to the worker that owns its partition, bypassing
-// the log. If it returns nil, the record has taken effect, and the worker copies its visits to the
-// log. After any error other than ErrNotTaken, the outcome is unknown.
+// the log. If it returns nil, the record has taken effect. After any error other than ErrNotTaken, the
+// outcome is unknown.
 type Owner func(ctx context.Context, r record.Record) error
 
 // ErrNotTaken is returned by an Owner that has not accepted a record and never will.

@@ -25,7 +25,7 @@ import (
 //  3. Respond (committer.sendLoop and respondLoop). Messages that their receivers have not committed are
 //     appended to the log. Once the brokers have acknowledged those, the responses and the epoch report
 //     are released. If no message is outstanding, stage 2 does this.
-//  4. Flush (committer.flushLoop). Changes, state records and copies of direct records have no waiting
+//  4. Flush (committer.flushLoop). Changes and state records have no waiting
 //     caller, so those of several batches are sent together. When the brokers have acknowledged all
 //     effects of a batch, it is delivered.
 //  5. Checkpoint (worker goroutine). worker.takeDelivered reports delivered batches to the engine

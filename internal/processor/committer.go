@@ -107,9 +107,6 @@ type committedBatch struct {
 	// bytes is the size of the batch's journal record, capped at maxUndeliveredBytes. The batch holds that much of
 	// the semaphore committer.capacity until it is delivered.
 	bytes int64
-	// copies are the batch's requests and messages that have bypassed the log. They are appended to their
-	// process partitions afterward, so that readers of the log see them; see engine.Batch.Copies.
-	copies []record.Record
 	// relayed is the direct submission of the batch's messages, or nil.
 	relayed *relayCall
 	// messages tracks the delivery of the messages that go through the log.
@@ -160,7 +157,7 @@ func (c *committer) close() {
 // commit appends b to the journal and starts to send its effects. If it returns nil, b is
 // committed; after an error the outcome is unknown. Calls must not overlap.
 func (c *committer) commit(b *engine.Batch) error {
-	s := &committedBatch{batch: b, copies: b.Copies()}
+	s := &committedBatch{batch: b}
 	if !b.IsEmpty() {
 		b.Offset = c.journal.Next()
 		value := b.Marshal(c.buffer[:0])
@@ -209,8 +206,7 @@ func (c *committer) sendLoop() {
 		select {
 		case s := <-c.sendQueue:
 			if !s.responded {
-				committed, rest := c.relay.wait(s.relayed, s.batch.Messages)
-				s.copies, s.messages = append(s.copies, committed...), c.fast.Deliver(c.ctx, rest)
+				s.messages = c.fast.Deliver(c.ctx, c.relay.wait(s.relayed, s.batch.Messages))
 			}
 			select {
 			case c.respondQueue <- s:
@@ -380,18 +376,15 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 	responses := c.responses.sent
 	c.responses.sent = nil
 	c.responses.mu.Unlock()
-	lists := make([][]record.Record, 0, 3*len(batches))
+	// Send the records grouped by topic, so that each topic gets one burst. A consumer refetches
+	// all its partitions for as long as records keep trickling in.
+	lists := make([][]record.Record, 0, 1+len(batches))
 	for _, s := range batches {
 		lists = append(lists, s.batch.Changes)
 	}
 	lists = append(lists[:0], record.AggregateChanges(lists...))
 	for _, s := range batches {
 		lists = append(lists, s.batch.StateRecords)
-	}
-	// Send the records grouped by topic, so that each topic gets one burst. A consumer refetches
-	// all its partitions for as long as records keep trickling in.
-	for _, s := range batches {
-		lists = append(lists, s.copies)
 	}
 	rest := c.bulk.Deliver(c.ctx, lists...)
 	for _, d := range responses {

@@ -88,20 +88,18 @@ func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall 
 	return call
 }
 
-// wait returns the messages that their receivers have committed, and the rest, both in their original order.
-// call is the result of start for those messages.
-func (r *relay) wait(call *relayCall, messages []record.Record) (committed, rest []record.Record) {
+// wait returns the messages that their receivers have not committed, in their original order. call is the result of
+// start for those messages.
+func (r *relay) wait(call *relayCall, messages []record.Record) (rest []record.Record) {
 	if call == nil || !r.await(call) {
-		return nil, messages
+		return messages
 	}
 	for i, m := range messages {
-		if call.committed[i] {
-			committed = append(committed, m)
-		} else {
+		if !call.committed[i] {
 			rest = append(rest, m)
 		}
 	}
-	return committed, rest
+	return rest
 }
 
 // await reports whether call ends before its deadline, and before a pause.

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -186,6 +187,11 @@ func (l *load) judge(f *feed) (wrong []string) {
 func settle(a *arena) {
 	a.t.Helper()
 	names := a.site.platform().Names()
+	for _, c := range concerns {
+		eventually(a.t, "the probes are written", func() error {
+			return kafkalog.Probe(a.t.Context(), a.stream(), record.Partitions(names.ProcessTopic(c), partitions))
+		})
+	}
 	eventually(a.t, "all locks are released", func() error {
 		for _, c := range concerns {
 			if n, err := audit.Lag(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c), partitions); err != nil || n > 0 {

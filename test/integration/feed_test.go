@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -106,6 +107,11 @@ func awaitIdle(s *system) {
 		status := rpg(s.t, env, "-f", s.file, "status")
 		s.t.Logf("status:\n%s%s", status.stdout, status.stderr)
 	}()
+	for _, topic := range s.topicsOf(topology.KindProcess) {
+		eventually(s.t, "the probes are written", func() error {
+			return kafkalog.Probe(s.t.Context(), s.stream(), record.Partitions(topic, partitions))
+		})
+	}
 	eventually(s.t, "every lock is released", func() error {
 		if n := undone(s); n > 0 {
 			return fmt.Errorf("%d offsets are left", n)
@@ -119,7 +125,7 @@ func awaitIdle(s *system) {
 }
 
 // undone returns the number of offsets in the process topics that have not been processed yet. When
-// it returns 0, all changes have reached the change feed.
+// it returns 0 after a probe, all changes have reached the change feed.
 func undone(s *system) int64 {
 	s.t.Helper()
 	sum := int64(0)

@@ -116,7 +116,8 @@ func CheckVisited(ctx context.Context, cfg kafka.Config, process, storage string
 }
 
 // Lag returns the number of offsets in a process topic that the group has not committed yet. If it
-// is 0, the effects of all records in the topic have been written to the log.
+// is 0, the effects of all records in the topic have been written to the log. To include direct requests, call
+// kafkalog.Probe first.
 func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions int32) (int64, error) {
 	admin, err := kafka.NewAdmin(cfg)
 	if err != nil {

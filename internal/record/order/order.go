@@ -61,8 +61,8 @@ func (o *Once) Take(r *record.Record) bool {
 }
 
 // maxRuns limits the number of ranges of sequence numbers tracked for a writer. Above it, the
-// oldest gap between ranges is treated as received. Some gaps never fill, because not every request
-// that an edge sends directly to an owner is copied to the log.
+// oldest gap between ranges is treated as received. Some gaps never fill, because records that
+// reach an owner directly are not in the log.
 const maxRuns = 1024
 
 // Newest filters a storage topic for readers that need only the latest state of each instance. It

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -146,10 +147,27 @@ func (p *platform) awaitReaders(ctx context.Context, until time.Time) error {
 	if p.History {
 		results = append(results, reading{"the history", p.Names.HistoryGroup(p.Primary), record.Partitions(p.Names.ResponseTopic(), p.published.GetEdgeSlots())})
 	}
+	if err := p.probe(ctx, requests); err != nil {
+		return err
+	}
 	if err := p.awaitEnds(ctx, requests, until); err != nil {
 		return err
 	}
 	return p.awaitEnds(ctx, results, until)
+}
+
+// probe makes the ends of the process topics cover the requests that took the direct route. It does nothing while no
+// processor is running, because none would read the probes.
+func (p *platform) probe(ctx context.Context, requests []reading) error {
+	groups, err := p.admin.DescribeGroups(ctx, []string{p.Names.ProcessGroup()})
+	if err != nil || len(groups[p.Names.ProcessGroup()].Members) == 0 {
+		return err
+	}
+	var tps []record.TopicPartition
+	for _, r := range requests {
+		tps = append(tps, r.partitions...)
+	}
+	return kafkalog.Probe(ctx, p.Log, tps)
 }
 
 // reading is a consumer group and the partitions of one topic that it reads.

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -33,7 +34,15 @@ func (p *Platform) Idle() {
 	}
 	defer admin.Close()
 	var before map[record.TopicPartition]int64
+	// Probes make the offsets cover direct requests, but only a running processor reads them.
+	probed := p.cfg.Processors > 0 && !slices.ContainsFunc(p.Processors, func(x *Processor) bool { return !x.m.killed && !x.m.ended })
 	p.await("idle", func(ctx context.Context) (string, error) {
+		if !probed {
+			if err := kafkalog.Probe(ctx, p.stream, p.processPartitions()); err != nil {
+				return "", err
+			}
+			probed = true
+		}
 		if left := p.unsent(); left != "" {
 			return left, nil
 		}
@@ -51,6 +60,13 @@ func (p *Platform) Idle() {
 		}
 		return "", nil
 	})
+}
+
+func (p *Platform) processPartitions() (tps []record.TopicPartition) {
+	for _, c := range p.router.Config().GetConcerns() {
+		tps = append(tps, record.Partitions(p.router.Names().ProcessTopic(c.GetName()), c.GetPartitions())...)
+	}
+	return tps
 }
 
 // unsent returns a reason to wait if a processor has committed changes that it has not yet written
