@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -56,6 +57,9 @@ func newCrashRig(t *testing.T) *crashRig {
 		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, fmt.Sprint("k", k))); err != nil {
 			t.Fatal(err)
 		}
+	}
+	if err := kafkalog.Probe(ctx, r.cfg, r.partitionsOf("process")); err != nil {
+		t.Fatal(err)
 	}
 	await(t, "checkpoints cover the new instances", func() bool {
 		offsets, err := r.admin.GroupOffsets(ctx, cfg.Group, r.partitionsOf("process"))

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
@@ -205,6 +206,7 @@ func leaders(t *testing.T) {
 // so it behaves as if the brokers had forgotten its producers.
 func implicitAck(t *testing.T) {
 	a, c := replicated(t)
+	a.setRouting(topology.RoutingLog) // processors otherwise rarely write to the process topics
 	names := a.site.platform().Names()
 	isProcessTopic := func(topic string) bool {
 		return slices.ContainsFunc(concerns[:], func(c string) bool { return names.ProcessTopic(c) == topic })

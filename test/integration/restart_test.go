@@ -129,6 +129,7 @@ func held(t *testing.T, s *system, p *process) <-chan error {
 func TestServersInterruptDrains(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
+	s.routeThroughLog()
 	p := s.start()
 	answer := held(t, s, p)
 	eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
@@ -154,6 +155,7 @@ func TestServersInterruptDrains(t *testing.T) {
 func TestServersInterruptTwice(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
+	s.routeThroughLog()
 	p := s.start()
 	answer := held(t, s, p)
 	eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
@@ -175,6 +177,17 @@ func TestServersInterruptTwice(t *testing.T) {
 	if err := s.database.Resume(); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// routeThroughLog publishes "routing: log", so that every request is in a process topic.
+func (s *system) routeThroughLog() {
+	s.t.Helper()
+	file, err := os.ReadFile(s.file)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.write("routing: log\n" + string(file))
+	s.prepare()
 }
 
 // processed returns an error if the Concern's process topic contains fewer than n records.

@@ -104,6 +104,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	w.cfg.Routing = new(topology.RoutingLog) // fill the process topics too
 	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -134,7 +135,6 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	edge, stopEdge := start(node.Roles{Edge: true})
 	_, stopMain := start(node.Roles{Storage: true}, "main")
 	_, stopCopy := start(node.Roles{Storage: true}, "copy")
-	// Start two processors, so that markers are sent through the log.
 	janitor, stopProcessor := start(node.Roles{Processor: true})
 	_, stopOther := start(node.Roles{Processor: true})
 	b := newBank(t, client(t, edge), 40)
