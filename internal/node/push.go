@@ -9,16 +9,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // newPush returns the push service. It rejects calls until startPush has been called.
 func (n *Node) newPush() *push.Service {
 	types, db := n.cfg.Application.Types(), n.database
+	lists := live.Config{
+		Database: query.Live{Target: db.Target, Slow: n.cfg.Platform.GetEdge().GetSlowLists() == "report"},
+		Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
+			return topology.StorageOf(n.published(), concern)
+		},
+	}
 	return push.New(push.Config{
 		Logger:       n.cfg.Logger,
 		Rules:        n.rules,
 		InstanceType: types.InstanceName,
-		Lists:        live.Config{Database: query.Live{Target: db.Target, Slow: n.cfg.Platform.GetEdge().GetSlowLists() == "report"}, Published: db.Published, Storage: topology.StorageOf},
+		Lists:        lists,
 		Current: func(ctx context.Context, concern, key string) (uint64, []byte, error) {
 			instance, err := reads.ThroughLog(ctx, &n.runner, concern, key)
 			return instance.GetVersion(), instance.GetValue(), err

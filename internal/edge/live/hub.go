@@ -7,10 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -21,7 +20,7 @@ import (
 const (
 	// admitTimeout bounds the time for which a list waits for its turn to be loaded.
 	admitTimeout = 30 * time.Second
-	// linger is the time for which a feed keeps reading after its last list has ended.
+	// linger is the time for which a tracker keeps running after its last list has ended.
 	linger = 30 * time.Second
 )
 
@@ -36,13 +35,6 @@ type Database interface {
 	ListAll(ctx context.Context, concern, filter string, rules *access.Rules, caller txn.Caller, each func(key string, instance *rkcyv1.Instance) error) (storage.Position, error)
 }
 
-// Log is the part of txnlog.Log that a Hub uses.
-type Log interface {
-	Layout() *txnlog.Layout
-	End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error)
-	Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error
-}
-
 // Heartbeat keeps a quiet stream alive. While the stream's goroutine waits for changes, it calls Send each time that
 // Due fires. The zero value sends nothing.
 type Heartbeat struct {
@@ -53,10 +45,8 @@ type Heartbeat struct {
 // Config configures a Hub.
 type Config struct {
 	Database Database
-	// Published returns the current configuration, and a channel that is closed when it changes.
-	Published func() (*rkcyv1.PlatformConfig, <-chan struct{})
-	// Storage returns the settings and the storage topic of a Concern in a configuration.
-	Storage func(config *rkcyv1.PlatformConfig, concern string) (*rkcyv1.ConcernConfig, string, error)
+	// Storage returns the current settings and storage topic of a Concern.
+	Storage func(concern string) (*rkcyv1.ConcernConfig, string, error)
 	// Rules decides what end users see.
 	Rules *access.Rules
 	// TailBytes limits the memory, per Concern, for changes that the database lacks. Default 64 MiB.
@@ -66,34 +56,34 @@ type Config struct {
 
 // Hub serves the live lists of one edge. Its methods are safe for concurrent use.
 type Hub struct {
-	cfg Config
-	log Log
-	// running waits for the goroutines of all feeds.
+	cfg   Config
+	feeds *changefeed.Set
+	// running waits for the goroutines of all trackers.
 	running sync.WaitGroup
 
-	// mu guards the fields below, and the fields users and lastUsed of each feed.
-	mu     sync.Mutex
-	feeds  map[string]*feed // by Concern
-	closed bool
+	// mu guards the fields below, and the fields users and lastUsed of each tracker.
+	mu       sync.Mutex
+	trackers map[string]*tracker // by Concern
+	closed   bool
 }
 
-// New returns a Hub, which reads the log only on demand. The caller must call Close.
-func New(cfg Config, log Log) *Hub {
+// New returns a Hub, which uses the feeds only on demand. The caller must call Close.
+func New(cfg Config, feeds *changefeed.Set) *Hub {
 	if cfg.TailBytes == 0 {
 		cfg.TailBytes = 64 << 20
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Hub{cfg: cfg, log: log, feeds: map[string]*feed{}}
+	return &Hub{cfg: cfg, feeds: feeds, trackers: map[string]*tracker{}}
 }
 
-// Close ends all lists, and stops reading the log.
+// Close ends all lists, and releases their feeds.
 func (h *Hub) Close() {
 	h.mu.Lock()
 	h.closed = true
-	for _, f := range h.feeds {
-		f.end(errStopping())
+	for _, t := range h.trackers {
+		t.end(errStopping())
 	}
 	h.mu.Unlock()
 	h.running.Wait()
@@ -124,14 +114,14 @@ func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, be
 
 // stream loads a list, and sends its events until it fails.
 func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, l *list, beat Heartbeat, send func(*edgev1.ListEvent) error) error {
-	f, err := h.acquire(in.GetConcern(), l.selection)
+	t, err := h.acquire(in.GetConcern(), l.selection)
 	if err != nil {
 		return err
 	}
-	defer h.release(f)
-	defer f.leave(l)
+	defer h.release(t)
+	defer t.leave(l)
 	after := takePositions(in)
-	updates, err := f.open(ctx, l)
+	updates, err := t.open(ctx, l)
 	if err != nil {
 		return err
 	}
@@ -140,7 +130,7 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, l *li
 		return err
 	}
 	for {
-		updates, pause, err := f.next(ctx, l, beat)
+		updates, pause, err := t.next(ctx, l, beat)
 		if err != nil {
 			return err
 		}
@@ -166,56 +156,55 @@ func takePositions(in *edgev1.SubscribeListRequest) map[string]string {
 	return after
 }
 
-// acquire returns the feed of a Concern, and starts one if none is running. The caller must call release.
-func (h *Hub) acquire(concern string, selection pgtype.Selection) (*feed, error) {
+// acquire returns the tracker of a Concern, and starts one if none is running. The caller must call release.
+func (h *Hub) acquire(concern string, selection pgtype.Selection) (*tracker, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
 		return nil, errStopping()
 	}
-	f := h.feeds[concern]
-	if f == nil || f.ctx.Err() != nil {
-		config, _ := h.cfg.Published()
-		c, topic, err := h.cfg.Storage(config, concern)
+	t := h.trackers[concern]
+	if t == nil || t.ctx.Err() != nil {
+		c, topic, err := h.cfg.Storage(concern)
 		if err != nil {
 			return nil, err
 		}
-		f = newFeed(h, c, topic, selection.New)
-		h.feeds[concern] = f
+		t = newTracker(h, c, topic, selection.New)
+		h.trackers[concern] = t
 		h.running.Go(func() {
-			f.end(f.run())
-			h.forget(f)
-			if err := context.Cause(f.ctx); !errors.Is(err, context.Canceled) {
+			t.end(t.run())
+			h.forget(t)
+			if err := context.Cause(t.ctx); !errors.Is(err, context.Canceled) {
 				h.cfg.Logger.Warn("the live lists of a Concern have ended, and their clients must resume", "concern", concern, "error", err)
 			}
 		})
 	}
-	f.users++
-	return f, nil
+	t.users++
+	return t, nil
 }
 
-func (h *Hub) release(f *feed) {
+func (h *Hub) release(t *tracker) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	f.users--
-	f.lastUsed = time.Now()
+	t.users--
+	t.lastUsed = time.Now()
 }
 
-// endIfIdle ends a feed that has had no list for the duration of linger.
-func (h *Hub) endIfIdle(f *feed) {
+// endIfIdle ends a tracker that has had no list for the duration of linger.
+func (h *Hub) endIfIdle(t *tracker) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if f.users == 0 && time.Since(f.lastUsed) > linger {
-		f.end(nil)
+	if t.users == 0 && time.Since(t.lastUsed) > linger {
+		t.end(nil)
 	}
 }
 
-// forget frees a feed that has ended.
-func (h *Hub) forget(f *feed) {
+// forget frees a tracker that has ended.
+func (h *Hub) forget(t *tracker) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if name := f.concern.GetName(); h.feeds[name] == f {
-		delete(h.feeds, name)
+	if name := t.concern.GetName(); h.trackers[name] == t {
+		delete(h.trackers, name)
 	}
 }
 

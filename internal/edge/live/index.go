@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
-// index finds the lists that a change affects. The feed's mutex guards it.
+// index finds the lists that a change affects. The tracker's mutex guards it.
 type index struct {
 	// byTerm holds the lists by the operand and the value of each of their terms.
 	byTerm map[pgtype.Operand]map[string]listSet

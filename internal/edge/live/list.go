@@ -35,7 +35,7 @@ type list struct {
 	// wake is signaled when the list has been loaded, has updates, or has ended.
 	wake chan struct{}
 
-	// The feed's mutex guards the remaining fields.
+	// The tracker's mutex guards the remaining fields.
 
 	// members holds the size of each row, by key, and bytes is their sum.
 	members map[string]int

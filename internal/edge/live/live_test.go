@@ -60,7 +60,7 @@ func TestListStartsWithChangesThatTheDatabaseLacks(t *testing.T) {
 		w.put("replaced", nil)
 		w.put("replaced", of("ann", "new"))
 		w.put("created", of("ann", ""))
-		w.afterQuery = func() { // the feed must keep this change although the database has it
+		w.afterQuery = func() { // the tracker must keep this change although the database has it
 			w.put("late", nil)
 			w.apply()
 			time.Sleep(5 * time.Second)
@@ -191,7 +191,7 @@ func TestListEndsIfChangesAreMissing(t *testing.T) {
 	}
 }
 
-func TestFeedEndsIfTheLastRecordsWereDeleted(t *testing.T) {
+func TestListsEndIfTheLastRecordsWereDeleted(t *testing.T) {
 	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
 		w.put("a", of("ann", ""))
 		running := w.client(txn.Caller{}, "owner=ann").subscribe(h)
@@ -283,7 +283,7 @@ func TestListDoesNotStartFromADatabaseBelowTheFloor(t *testing.T) {
 		rows, position := w.rows, w.position
 		w.put("a", nil)
 		w.apply()
-		time.Sleep(time.Second) // the feed trims its tail
+		time.Sleep(time.Second) // the tracker trims its tail
 		c.expect("REMOVED a")
 		w.do(func() { w.rows, w.position = rows, position }) // a backup is restored
 		wantCode(t, c.subscribe(h).failure(), errcode.Unavailable)

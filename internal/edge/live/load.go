@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -17,7 +17,7 @@ import (
 const (
 	// loadBatch is the maximum number of lists that share one wait for the log.
 	loadBatch = 32
-	// loadQueries limits a feed's concurrent queries, because a processor's loads may use the same connections.
+	// loadQueries limits a tracker's concurrent queries, because a processor's loads may use the same connections.
 	loadQueries = 2
 	// maxScanned limits the rows that are read for one list, including those that a custom rule hides.
 	maxScanned = 10 * maxRows
@@ -32,42 +32,42 @@ type snapshot struct {
 }
 
 // load starts or fails the given list, and others that are waiting.
-func (f *feed) load(first *list) {
+func (t *tracker) load(first *list) {
 	batch := []*snapshot{{list: first}}
 	for more := true; more && len(batch) < loadBatch; {
 		select {
-		case l := <-f.waiting:
+		case l := <-t.waiting:
 			batch = append(batch, &snapshot{list: l})
 		default:
 			more = false
 		}
 	}
-	ctx, cancel := context.WithTimeout(f.ctx, loadTimeout)
+	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout)
 	defer cancel()
 	var queries errgroup.Group
 	queries.SetLimit(loadQueries)
 	for _, s := range batch {
 		queries.Go(func() error {
-			s.err = f.query(ctx, s)
+			s.err = t.query(ctx, s)
 			return nil
 		})
 	}
 	_ = queries.Wait() // each snapshot has its own error
-	err := f.catchUp(batch)
+	err := t.catchUp(batch)
 	for _, s := range batch {
 		if s.err == nil {
 			s.err = err
 		}
-		f.start(s)
+		t.start(s)
 	}
 }
 
 // query reads a snapshot from the database.
-func (f *feed) query(ctx context.Context, s *snapshot) (err error) {
+func (t *tracker) query(ctx context.Context, s *snapshot) (err error) {
 	l, scanned, size := s.list, 0, 0
 	tooLarge := func() bool { return scanned > maxScanned || len(s.rows) > maxRows || size > maxBytes }
-	s.at, err = f.hub.cfg.Database.ListAll(ctx, f.concern.GetName(), l.filter, f.hub.cfg.Rules, l.caller, func(key string, instance *rkcyv1.Instance) error {
-		r, err := f.decode(key, instance)
+	s.at, err = t.hub.cfg.Database.ListAll(ctx, t.concern.GetName(), l.filter, t.hub.cfg.Rules, l.caller, func(key string, instance *rkcyv1.Instance) error {
+		r, err := t.decode(key, instance)
 		if err != nil {
 			return err
 		}
@@ -85,38 +85,38 @@ func (f *feed) query(ctx context.Context, s *snapshot) (err error) {
 	return err
 }
 
-// catchUp waits until the reader has passed every record that was in the log when the call began. It has then read
+// catchUp waits until the tracker has passed every record that was in the log when the call began. It has then read
 // all changes that the given snapshots contain, or that another edge has sent.
-func (f *feed) catchUp(batch []*snapshot) error {
-	ctx, cancel := context.WithTimeout(f.ctx, loadTimeout)
+func (t *tracker) catchUp(batch []*snapshot) error {
+	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout)
 	defer cancel()
-	ends, err := f.hub.log.End(ctx, record.Partitions(f.topic, f.concern.GetPartitions()))
+	ends, err := t.feed.End(ctx)
 	if err == nil {
 		for _, s := range batch {
-			applied := f.applied(s.at)
+			applied := t.applied(s.at)
 			for tp, end := range ends {
 				ends[tp] = max(end, applied[tp.Partition].Next) // a deposed leader can report a stale end offset
 			}
 		}
-		err = f.await(ctx, ends)
+		err = t.await(ctx, ends)
 	}
 	if err != nil {
-		return txn.Errorf(errcode.Unavailable, "cannot read the recent changes of %s; try again: %w", f.concern.GetName(), err)
+		return txn.Errorf(errcode.Unavailable, "cannot read the recent changes of %s; try again: %w", t.concern.GetName(), err)
 	}
 	return nil
 }
 
-// await waits until the reader has reached the given offsets. If ctx ends before a partition has advanced at all, it
-// ends the feed. The missing records may have been deleted, which the reader would learn only from a later record.
-func (f *feed) await(ctx context.Context, ends txnlog.Offsets) error {
-	before := f.lagging(ends)
-	for len(f.lagging(ends)) > 0 {
+// await waits until the tracker has reached the given offsets. If ctx ends before a partition has advanced at all, it
+// ends the tracker. The missing records may have been deleted, which the feed would learn only from a later record.
+func (t *tracker) await(ctx context.Context, ends txnlog.Offsets) error {
+	before := t.lagging(ends)
+	for len(t.lagging(ends)) > 0 {
 		select {
-		case <-f.progress:
+		case <-t.progress:
 		case <-ctx.Done():
-			for tp, next := range f.lagging(ends) {
+			for tp, next := range t.lagging(ends) {
 				if next == before[tp] {
-					f.end(txn.Errorf(errcode.Unavailable, "cannot read record %d of partition %d of the changes of %s; resume the list", next, tp.Partition, f.concern.GetName()))
+					t.end(txn.Errorf(errcode.Unavailable, "cannot read record %d of partition %d of the changes of %s; resume the list", next, tp.Partition, t.concern.GetName()))
 				}
 			}
 			return context.Cause(ctx)
@@ -125,13 +125,13 @@ func (f *feed) await(ctx context.Context, ends txnlog.Offsets) error {
 	return nil
 }
 
-// lagging returns the reader's offsets in the partitions in which it has not reached the given ones.
-func (f *feed) lagging(ends txnlog.Offsets) txnlog.Offsets {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// lagging returns the tracker's offsets in the partitions in which it has not reached the given ones.
+func (t *tracker) lagging(ends txnlog.Offsets) txnlog.Offsets {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	out := txnlog.Offsets{}
 	for tp, end := range ends {
-		if next := f.cursors[tp.Partition].next; next < end {
+		if next := t.cursors[tp.Partition].next; next < end {
 			out[tp] = next
 		}
 	}
@@ -139,37 +139,37 @@ func (f *feed) lagging(ends txnlog.Offsets) txnlog.Offsets {
 }
 
 // start combines a snapshot with the tail, and adds its list to the index.
-func (f *feed) start(s *snapshot) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+func (t *tracker) start(s *snapshot) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	if s.err == nil {
-		s.err = f.check(s.at)
+		s.err = t.check(s.at)
 	}
 	if s.err != nil {
-		f.index.end(s.list, s.err)
+		t.index.end(s.list, s.err)
 		return
 	}
-	rows := slices.DeleteFunc(s.rows, func(r *row) bool { return f.tail.has(r.key) })
-	for _, c := range f.tail.changes {
+	rows := slices.DeleteFunc(s.rows, func(r *row) bool { return t.tail.has(r.key) })
+	for _, c := range t.tail.changes {
 		if s.list.includes(c.row) {
 			rows = append(rows, c.row)
 		}
 	}
-	f.index.add(s.list, rows)
+	t.index.add(s.list, rows)
 }
 
 // check returns an error unless a database at the given position and the tail together have every change. mu must be
 // held.
-func (f *feed) check(at storage.Position) error {
+func (t *tracker) check(at storage.Position) error {
 	for p := range at.Applied {
-		if p.Concern == f.concern.GetName() && p.Generation > f.concern.GetGeneration() {
-			return f.errRepartitioned()
+		if p.Concern == t.concern.GetName() && p.Generation > t.concern.GetGeneration() {
+			return t.errFollow(changefeed.ErrMoved)
 		}
 	}
 	// The topic begins with only those changes of earlier generations that the database lacked at the switch.
-	beforeSwitch := slices.ContainsFunc(f.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return at.ReadEpoch < g.GetReadEpoch() })
-	if beforeSwitch || !f.tail.continues(f.applied(at)) {
-		return txn.Errorf(errcode.Unavailable, "the database is too far behind the log to start a live list of %s; try again, and run \"status\" if this persists", f.concern.GetName())
+	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return at.ReadEpoch < g.GetReadEpoch() })
+	if beforeSwitch || !t.tail.continues(t.applied(at)) {
+		return txn.Errorf(errcode.Unavailable, "the database is too far behind the log to start a live list of %s; try again, and run \"status\" if this persists", t.concern.GetName())
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -88,11 +90,13 @@ func (w *world) do(fn func()) {
 
 // edge returns a new hub.
 func (w *world) edge(tailBytes int) *live.Hub {
-	h := live.New(live.Config{Database: w, Rules: w.rules, TailBytes: tailBytes, Storage: topology.StorageOf, Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) {
+	feeds := changefeed.NewSet(w, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []record.Record) {})
+	w.t.Cleanup(feeds.Close)
+	h := live.New(live.Config{Database: w, Rules: w.rules, TailBytes: tailBytes, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		return w.config, w.changed
-	}}, w)
+		return topology.StorageOf(w.config, concern)
+	}}, feeds)
 	w.t.Cleanup(h.Close)
 	return h
 }
@@ -126,7 +130,7 @@ func (w *world) put(key string, c *rpgv1.Character) (r record.Record) {
 
 // append adds a record to the log. mu must be held.
 func (w *world) append(r record.Record) {
-	r.Offset = int64(len(w.log[r.Partition]))
+	r.Topic, r.Offset = w.topic(), int64(len(w.log[r.Partition]))
 	w.log[r.Partition] = append(w.log[r.Partition], r)
 }
 
@@ -187,7 +191,14 @@ func (w *world) ListAll(_ context.Context, _, _ string, _ *access.Rules, _ txn.C
 	return at, nil
 }
 
-func (w *world) Layout() *txnlog.Layout { return nil }
+// topic returns the current storage topic. mu must be held.
+func (w *world) topic() string { return topology.NewNames(w.config).StorageTopic(name) }
+
+func (w *world) Layout() *txnlog.Layout {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return txnlog.NewLayout(txnlog.Topic{Name: w.topic(), Kind: txnlog.KindStorage, Partitions: partitions})
+}
 
 func (w *world) End(_ context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
 	w.mu.Lock()
@@ -201,21 +212,30 @@ func (w *world) End(_ context.Context, tps []record.TopicPartition) (txnlog.Offs
 	return ends, nil
 }
 
-func (w *world) Follow(ctx context.Context, _ *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
+func (w *world) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
 	w.do(func() { w.readers++ })
 	defer w.do(func() { w.readers-- })
+	return w.read(ctx, from, fn, func() bool { return layout.Topic(w.topic()).Name == "" })
+}
+
+func (w *world) Read(ctx context.Context, from, _ txnlog.Offsets, fn func([]record.Record) error) error {
+	return w.read(ctx, from, fn, func() bool { return !w.stalled })
+}
+
+// read calls fn with the records as they arrive, until done, which it calls with mu held, returns true.
+func (w *world) read(ctx context.Context, from txnlog.Offsets, fn func([]record.Record) error, done func() bool) error {
 	for ctx.Err() == nil {
 		var batch []record.Record
 		w.mu.Lock()
 		for tp, next := range from {
-			if records := w.log[tp.Partition]; !w.stalled && tp.Topic == topology.NewNames(w.config).StorageTopic(name) {
+			if records := w.log[tp.Partition]; !w.stalled && tp.Topic == w.topic() {
 				batch = append(batch, records[min(max(int(next), w.first), len(records)):]...)
 				from[tp] = int64(len(records))
 			}
 		}
-		changed := w.changed
+		changed, last := w.changed, done()
 		w.mu.Unlock()
-		if err := fn(batch); err != nil {
+		if err := fn(batch); err != nil || last {
 			return err
 		}
 		select {

@@ -9,10 +9,9 @@
 //
 // All events are derived from the log, so every edge reports the same events:
 //
-//	storage topics ───────────► instances ────► topic ──► subscriber
+//	change feed ─► instances ─► topic ─► subscriber
 //
-// Each edge reads a topic once for all its clients, and only while it has clients. An event sent to
-// many clients is encoded once. Package live serves the live lists.
+// An event sent to many clients is encoded once. Package live serves the live lists, from the same feeds.
 //
 // The package imports edge, txn and txnlog. It must access the log only through the Log interface.
 package push

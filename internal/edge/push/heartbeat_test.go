@@ -49,6 +49,7 @@ func TestEdgeWithoutLogWithholdsHeartbeats(t *testing.T) {
 		o := newOwned(t, false)
 		ann := o.subscribe("ann", &edgev1.SubscribeRequest{})
 		ann.want("CURRENT 0")
+		synctest.Wait() // the reader has started, and will wait silently
 		setError := func(err error) {
 			o.log.mu.Lock()
 			defer o.log.mu.Unlock()

@@ -1,18 +1,21 @@
 package push
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"hash/crc32"
-	"log/slog"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -32,17 +35,24 @@ const ReasonPositionExpired = "POSITION_EXPIRED"
 // with many subscribers.
 const maxPublishDelay = time.Second
 
-// instances delivers instance changes to subscribers. It reads only the partitions that hold a
-// subscribed instance.
+// instances delivers instance changes to subscribers.
 type instances struct {
-	*feed
-	cfg Config
-	// topics holds the state of each subscribed instance. The feed's mutex guards it and the used
-	// field.
-	topics map[address]*topic
-	used   map[record.TopicPartition]int // number of subscribed instances in each partition
+	cfg   Config
+	log   Log
+	feeds *changefeed.Set
 	// catchUps is a semaphore that limits concurrent catch-up reads of the log.
 	catchUps chan struct{}
+
+	// mu guards topics, with each topic and subscriber.
+	mu     sync.Mutex
+	topics map[topicID]*topic
+}
+
+// topicID identifies a subscribed instance. Subscribers of a feed that has ended get nothing from its successor,
+// because they could not tell what they have missed in between.
+type topicID struct {
+	feed *changefeed.Feed
+	key  string
 }
 
 // address locates an instance's changes in the log.
@@ -53,7 +63,7 @@ type address struct {
 
 // topic is the state shared by all subscribers of one instance. It is not a Kafka topic.
 type topic struct {
-	at      address
+	topicID
 	concern string
 	subs    map[*subscriber]bool
 	// number is the sequence number of the newest change read.
@@ -84,31 +94,19 @@ type change struct {
 	views views
 }
 
-// subscriber holds the undelivered change for one client. The feed's mutex guards it.
+// subscriber holds the undelivered change for one client.
 type subscriber struct {
+	topic   *topic
 	wake    chan struct{}
 	pending *change
 	missed  uint64
 	deleted bool // see change.deleted
-	moved   bool
 }
 
-func newInstances(log Log, cfg Config, logger *slog.Logger) *instances {
-	h := &instances{feed: newFeed(log, logger), cfg: cfg, topics: map[address]*topic{}, used: map[record.TopicPartition]int{}, catchUps: make(chan struct{}, scanSlots)}
-	h.take, h.moved = h.handle, h.refresh
+func newInstances(log Log, cfg Config) *instances {
+	h := &instances{cfg: cfg, log: log, topics: map[topicID]*topic{}, catchUps: make(chan struct{}, scanSlots)}
+	h.feeds = changefeed.NewSet(log, cfg.Logger, h.take)
 	return h
-}
-
-// end stops all timers and the feed.
-func (h *instances) end() {
-	h.mu.Lock()
-	for _, t := range h.topics {
-		if t.timer != nil {
-			t.timer.Stop()
-		}
-	}
-	h.mu.Unlock()
-	h.close()
 }
 
 // position returns the token with which a client resumes after offset. It includes a checksum of
@@ -129,17 +127,27 @@ func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool,
 	return offset, text == position(p, offset), nil
 }
 
+// take passes the records that a feed has read to the topics of their instances.
+func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for i := range batch {
+		if t := h.topics[topicID{feed, string(batch[i].Key)}]; t != nil {
+			h.handle(t, &batch[i])
+		}
+	}
+}
+
 // handle publishes the change in a storage record, or schedules its publication. mu must be held.
-func (h *instances) handle(r *record.Record) {
-	t := h.topics[address{txnlog.LocationOf(r).TopicPartition, string(r.Key)}]
-	if t == nil || r.Sequence != 0 && r.Sequence <= t.number {
+func (h *instances) handle(t *topic, r *record.Record) {
+	if r.Sequence != 0 && r.Sequence <= t.number {
 		return
 	}
-	t.number = r.Sequence
 	c := h.change(t.concern, r)
 	if c == nil {
 		return
 	}
+	t.number = r.Sequence
 	if t.latest != nil {
 		t.missed++
 		c.deleted = c.deleted || t.latest.deleted
@@ -184,21 +192,17 @@ func (s *subscriber) put(c *change) {
 		s.missed += s.pending.missed + 1
 	}
 	s.pending, s.deleted = c, s.deleted || c.deleted
-	s.look()
-}
-
-func (s *subscriber) look() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
-// change decodes a storage-topic record. It returns nil for a malformed record, which the storage
-// workers report.
+// change decodes a storage-topic record. It returns nil for an internal record, which has no key, and for a
+// malformed one, which the storage workers report.
 func (h *instances) change(concern string, r *record.Record) *change {
 	m := &rkcyv1.Change{}
-	if proto.Unmarshal(r.Value, m) != nil {
+	if proto.Unmarshal(r.Value, m) != nil || m.GetKey() == "" {
 		return nil
 	}
 	e := &edgev1.InstanceEvent{
@@ -229,94 +233,53 @@ func (c *change) prepare() {
 	}
 }
 
-// refresh ends the subscriptions to instances that have moved to another partition. mu must be
-// held.
-func (h *instances) refresh() {
-	for at, t := range h.topics {
-		if p, err := h.log.Changes(t.concern, at.key); err == nil && p == at.TopicPartition {
-			continue
-		}
-		for s := range t.subs {
-			s.moved = true
-			s.look()
-		}
+// errFeed returns the error of a subscription whose feed has ended, or cannot start.
+func errFeed(err error) error {
+	if errors.Is(err, changefeed.ErrMoved) {
+		return reasonError(codes.Unavailable, errreason.Reconnect, "the instance has moved to another partition; subscribe again")
 	}
-}
-
-func errMoved() error {
-	return reasonError(codes.Unavailable, errreason.Reconnect, "the instance has moved to another partition; subscribe again")
+	return txn.Errorf(errcode.Unavailable, "cannot follow the changes, and the edge's log has the cause; subscribe again")
 }
 
 // join adds a subscriber to an instance. It returns the offset from which the subscriber will
-// receive changes.
-func (h *instances) join(ctx context.Context, concern string, at address) (*topic, *subscriber, int64, error) {
-	end := int64(-1)
-	h.mu.Lock()
-	if _, reading := h.next[at.TopicPartition]; !reading {
-		h.mu.Unlock()
-		look, cancel := context.WithTimeout(ctx, lookupTimeout)
-		defer cancel()
-		ends, err := h.log.End(look, []record.TopicPartition{at.TopicPartition})
-		if err != nil {
-			return nil, nil, 0, unavailable(err)
-		}
-		end = ends[at.TopicPartition]
-		h.mu.Lock()
+// receive changes. If it succeeds, the caller must call leave.
+func (h *instances) join(ctx context.Context, concern string, at address) (*subscriber, int64, error) {
+	feed, err := h.feeds.Acquire(ctx, at.Topic)
+	if err != nil {
+		return nil, 0, cmp.Or(context.Cause(ctx), errFeed(err))
 	}
-	defer h.mu.Unlock()
-	// The instance may have moved, and refresh may have run, since the caller looked up its
-	// partition.
-	if p, err := h.log.Changes(concern, at.key); err != nil || p != at.TopicPartition {
-		return nil, nil, 0, errMoved()
-	}
-	t := h.topics[at]
-	if t == nil {
-		t = &topic{at: at, concern: concern, subs: map[*subscriber]bool{}}
-		h.topics[at] = t
-		h.used[at.TopicPartition]++
-	}
-	if _, reading := h.next[at.TopicPartition]; !reading {
-		if end < 0 { // the feed dropped the partition after the check above
-			h.drop(t)
-			return nil, nil, 0, txn.Errorf(errcode.Unavailable, "the log reader for this partition has just stopped; try again")
-		}
-		h.next[at.TopicPartition] = end
-		h.kick()
-	}
-	s := &subscriber{wake: make(chan struct{}, 1)}
-	t.subs[s] = true
-	return t, s, h.next[at.TopicPartition], nil
-}
-
-func (h *instances) leave(t *topic, s *subscriber) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if delete(t.subs, s); len(t.subs) == 0 {
-		h.drop(t)
+	id := topicID{feed, at.key}
+	if h.topics[id] == nil {
+		h.topics[id] = &topic{topicID: id, concern: concern, subs: map[*subscriber]bool{}}
 	}
+	s := &subscriber{topic: h.topics[id], wake: make(chan struct{}, 1)}
+	s.topic.subs[s] = true
+	return s, feed.Next(at.TopicPartition), nil
 }
 
-// drop removes a topic, and stops reading its partition if no other topic needs it. mu must be
-// held.
-func (h *instances) drop(t *topic) {
+func (h *instances) leave(s *subscriber) {
+	t := s.topic
+	defer t.feed.Release()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if delete(t.subs, s); len(t.subs) > 0 {
+		return
+	}
 	if t.timer != nil {
 		t.timer.Stop()
-		t.timer = nil
 	}
-	delete(h.topics, t.at)
-	if h.used[t.at.TopicPartition]--; h.used[t.at.TopicPartition] == 0 {
-		delete(h.used, t.at.TopicPartition)
-		delete(h.next, t.at.TopicPartition)
-		h.kick()
-	}
+	delete(h.topics, t.topicID)
 }
 
 // wait blocks until s has a change that its client has not seen, and returns it with the number of
 // changes skipped. The has parameter is the version that the client last received, or 0 for none.
 func (h *instances) wait(ctx context.Context, s *subscriber, has uint64, beat live.Heartbeat) (c *change, missed uint64, err error) {
-	for {
+	for feed := s.topic.feed; ; {
+		ended := feed.Err()
 		h.mu.Lock()
-		c, missed, deleted, moved := s.pending, s.missed, s.deleted, s.moved
+		c, missed, deleted := s.pending, s.missed, s.deleted
 		s.pending, s.missed, s.deleted = nil, 0, false
 		h.mu.Unlock()
 		switch {
@@ -326,11 +289,12 @@ func (h *instances) wait(ctx context.Context, s *subscriber, has uint64, beat li
 			return c, min(missed, c.version-has-1), nil
 		case c != nil:
 			return c, missed, nil
-		case moved:
-			return nil, 0, errMoved()
+		case ended != nil:
+			return nil, 0, errFeed(ended)
 		}
 		select {
 		case <-s.wake:
+		case <-feed.Done():
 		case <-beat.Due:
 			if err := beat.Send(); err != nil {
 				return nil, 0, err
@@ -376,9 +340,8 @@ func (h *instances) since(ctx context.Context, concern string, at address, from,
 			if string(r.Key) != at.key || r.Offset >= until || r.Sequence != 0 && r.Sequence <= number {
 				continue
 			}
-			number = r.Sequence
 			if c := h.change(concern, &r); c != nil {
-				last = c
+				last, number = c, r.Sequence
 				n++
 			}
 		}

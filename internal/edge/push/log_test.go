@@ -2,7 +2,6 @@ package push_test
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"sync"
 	"testing"
@@ -20,11 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-var (
-	process = []record.TopicPartition{{Topic: "a.process"}, {Topic: "a.process", Partition: 1}}
-	answers = record.TopicPartition{Topic: "response"}
-	changes = record.TopicPartition{Topic: "a.storage"}
-)
+var changes = record.TopicPartition{Topic: "a.storage"}
 
 // fakeLog is an in-memory log.
 type fakeLog struct {
@@ -34,14 +29,15 @@ type fakeLog struct {
 	// storage is the current partition for changes.
 	storage record.TopicPartition
 	// asked, if set, runs once at the end of the next call to Changes.
-	asked       func()
+	asked func()
+	// afterRead, if set, runs once at the end of the next call to Read.
+	afterRead   func()
 	more        chan struct{} // closed and replaced on every append
 	moved       chan struct{} // closed when the layout changes
 	layout      *txnlog.Layout
 	layouts     map[*txnlog.Layout]chan struct{} // the value of moved for each layout
 	unavailable error
 	follows     int
-	reads       int
 	// endless is the number of upcoming reads that will block until they are canceled. The reading
 	// field counts the reads in progress, and the most field records its highest value.
 	endless, reading, most int
@@ -146,7 +142,7 @@ func (l *fakeLog) take(from, until txnlog.Offsets) (out []record.Record, more <-
 		if end, ok := until[p]; ok {
 			all = all[:end]
 		}
-		if offset < int64(len(all)) {
+		if offset = max(offset, l.first[p]); offset < int64(len(all)) {
 			out = append(out, all[offset:]...)
 			from[p] = int64(len(all))
 		}
@@ -156,7 +152,10 @@ func (l *fakeLog) take(from, until txnlog.Offsets) (out []record.Record, more <-
 
 func (l *fakeLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
 	l.mu.Lock()
-	l.reads++
+	if l.afterRead != nil {
+		defer l.afterRead()
+		l.afterRead = nil
+	}
 	l.reading++
 	l.most = max(l.most, l.reading)
 	endless := l.endless > 0
@@ -182,9 +181,7 @@ func (l *fakeLog) Layout() *txnlog.Layout {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.layouts[l.layout] != l.moved {
-		l.layout = txnlog.NewLayout(
-			txnlog.Topic{Name: process[0].Topic, Kind: txnlog.KindProcess, Partitions: 2},
-			txnlog.Topic{Name: answers.Topic, Kind: txnlog.KindResponse, Partitions: 1})
+		l.layout = txnlog.NewLayout(txnlog.Topic{Name: l.storage.Topic, Kind: txnlog.KindStorage, Partitions: 1})
 		l.layouts[l.layout] = l.moved
 	}
 	return l.layout
@@ -220,5 +217,3 @@ func (l *fakeLog) count(of *int) int {
 	defer l.mu.Unlock()
 	return *of
 }
-
-var errBrokersDown = errors.New("the brokers are unavailable")

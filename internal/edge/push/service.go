@@ -12,6 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -27,6 +29,14 @@ const (
 	// be short because the client can resubscribe from the current state.
 	catchUpTimeout = 10 * time.Second
 )
+
+// Log is the source of all events. Its methods must be safe for concurrent use.
+type Log interface {
+	txnlog.Log
+	// Changes returns the partition that holds an instance's changes. It returns a txn.Error for an
+	// unknown Concern. Its result changes only together with the Concern's storage topic in the Layout.
+	Changes(concern, key string) (record.TopicPartition, error)
+}
 
 // Config configures a Service.
 type Config struct {
@@ -73,18 +83,15 @@ func New(cfg Config) *Service {
 
 // Start connects the service to the log, which is read only on demand. It must be called once.
 func (s *Service) Start(log Log) {
-	s.hubs.Store(&hubs{
-		instances:  newInstances(log, s.cfg, s.cfg.Logger),
-		lists:      live.New(s.cfg.Lists, log),
-		heartbeats: newHeartbeats(log),
-	})
+	h := newInstances(log, s.cfg)
+	s.hubs.Store(&hubs{instances: h, lists: live.New(s.cfg.Lists, h.feeds), heartbeats: newHeartbeats(log)})
 }
 
-// Close stops reading the log. It does not end streams, which should have ended already.
+// Close stops reading the log. Streams that are still running fail.
 func (s *Service) Close() {
 	if h := s.hubs.Load(); h != nil {
-		h.instances.end()
 		h.lists.Close()
+		h.instances.feeds.Close()
 		h.heartbeats.close()
 	}
 }

@@ -66,11 +66,11 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 		}
 		after = offset + 1
 	}
-	t, s, from, err := h.join(ctx, of, at)
+	s, from, err := h.join(ctx, of, at)
 	if err != nil {
 		return err
 	}
-	defer h.leave(t, s)
+	defer h.leave(s)
 
 	publish := func(c *change, missed uint64) error {
 		if missed > 0 {

@@ -366,8 +366,8 @@ func TestSubscribeEndsWhenInstanceMoves(t *testing.T) {
 		notice := log.move()
 		other := ask("l") // its partition is not being read yet
 		other.want("CURRENT 0")
-		first.ends(codes.Unavailable, errreason.Reconnect)
 		notice()
+		first.ends(codes.Unavailable, errreason.Reconnect)
 
 		// This client is not receiving, so its subscription keeps the feed running.
 		log.change(t, "l", 1)

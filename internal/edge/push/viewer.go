@@ -56,11 +56,11 @@ func (v *viewer) subscribe(ctx context.Context, at address, beat live.Heartbeat)
 			return err
 		}
 	}
-	t, s, from, err := v.hub.join(ctx, v.in.GetConcern(), at)
+	s, from, err := v.hub.join(ctx, v.in.GetConcern(), at)
 	if err != nil {
 		return err
 	}
-	defer v.hub.leave(t, s)
+	defer v.hub.leave(s)
 	seen, instance, err := v.read(ctx)
 	if err != nil {
 		return err

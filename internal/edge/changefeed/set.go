@@ -1,0 +1,110 @@
+package changefeed
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+)
+
+// ErrMoved means that a topic is not the current one of its Concern.
+var ErrMoved = errors.New("the Concern has been repartitioned")
+
+// Log is the part of txnlog.Log that feeds use.
+type Log interface {
+	Layout() *txnlog.Layout
+	End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error)
+	Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error
+	Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error
+}
+
+// Set holds the running feeds of an edge. Its methods are safe for concurrent use.
+type Set struct {
+	log     Log
+	logger  *slog.Logger
+	take    func(*Feed, []record.Record)
+	ctx     context.Context //nolint:containedctx // it sets the lifetime of all feeds
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	// mu guards feeds, and the field users of each feed.
+	mu    sync.Mutex
+	feeds map[string]*Feed // by topic
+}
+
+// NewSet returns a Set without feeds. Each feed calls take, which must not block, with every batch that it reads. The
+// caller must call Close.
+func NewSet(log Log, logger *slog.Logger, take func(*Feed, []record.Record)) *Set {
+	s := &Set{log: log, logger: logger, take: take, feeds: map[string]*Feed{}}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	return s
+}
+
+// Close ends all feeds, and waits for their readers.
+func (s *Set) Close() {
+	s.mu.Lock()
+	s.stop()
+	s.mu.Unlock()
+	s.running.Wait()
+}
+
+// Acquire returns the feed of a storage topic, and starts one if none is running. If it succeeds, the caller must call
+// Release on the feed.
+func (s *Set) Acquire(ctx context.Context, topic string) (*Feed, error) {
+	f, err := s.use(topic)
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case <-f.started:
+		return f, nil
+	case <-f.Done():
+		err = f.Err()
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	f.Release()
+	return nil, err
+}
+
+func (s *Set) use(topic string) (*Feed, error) {
+	partitions := s.log.Layout().Topic(topic).Partitions
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.ctx.Err() != nil:
+		return nil, s.ctx.Err()
+	case partitions == 0:
+		return nil, ErrMoved
+	}
+	f := s.feeds[topic]
+	if f == nil || f.Err() != nil {
+		f = newFeed(s, topic, partitions)
+		s.feeds[topic] = f
+		s.running.Go(func() {
+			f.end(f.run())
+			if err := f.Err(); !errors.Is(err, context.Canceled) && !errors.Is(err, ErrMoved) {
+				s.logger.Warn("cannot follow a storage topic; its subscriptions and live lists must resume", "topic", topic, "error", err)
+			}
+		})
+	}
+	f.users++
+	return f, nil
+}
+
+// Release ends one use of the feed. The feed ends with its last use.
+func (f *Feed) Release() {
+	s := f.set
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f.users--; f.users > 0 {
+		return
+	}
+	f.end(nil)
+	if s.feeds[f.topic] == f {
+		delete(s.feeds, f.topic)
+	}
+}

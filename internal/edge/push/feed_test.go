@@ -1,0 +1,170 @@
+package push_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/push"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/access"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// emptyDatabase has applied no change. If err is set, it is down.
+type emptyDatabase struct{ err error }
+
+func (d emptyDatabase) Position(context.Context) (storage.Position, error) {
+	return storage.Position{}, d.err
+}
+
+func (emptyDatabase) Selection(string, string) (pgtype.Selection, error) {
+	return pgtype.Selection{New: func() proto.Message { return &rkcyv1.Empty{} }}, nil
+}
+
+func (d emptyDatabase) ListAll(context.Context, string, string, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance) error) (storage.Position, error) {
+	return storage.Position{}, d.err
+}
+
+// shared is a service with subscriptions and live lists of the Concern "a".
+type shared struct {
+	t       *testing.T
+	log     *fakeLog
+	service *push.Service
+}
+
+func newShared(t *testing.T, db emptyDatabase) shared {
+	t.Helper()
+	log := newLog()
+	return shared{t, log, newService(t, log, func(c *push.Config) {
+		c.Lists = live.Config{Database: db, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
+			return &rkcyv1.ConcernConfig{Name: concern, Partitions: 1}, changes.Topic, nil
+		}}
+	})}
+}
+
+// write appends a record with the Kafka key "k", and waits until it is published. key is the key of its change.
+func (s shared) write(key string, version uint64) {
+	raw, err := proto.Marshal(&rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Version: version}})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.log.append(changes, []byte("k"), raw)
+	time.Sleep(time.Second)
+}
+
+func (s shared) subscribe() *subscription {
+	w := subscribe(s.t, s.service, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
+	w.want("CURRENT 0")
+	return w
+}
+
+// list starts a live list. The returned function checks its next events. A failure counts as the event "UNAVAILABLE".
+func (s shared) list() (want func(...string)) {
+	events, done := make(chan *edgev1.ListEvent), make(chan error, 1)
+	go func() {
+		done <- s.service.SubscribeList(&edgev1.SubscribeListRequest{Concern: "a"}, eventStream[edgev1.ListEvent]{ctx: s.t.Context(), events: events})
+	}()
+	synctest.Wait()
+	return func(list ...string) {
+		s.t.Helper()
+		for _, want := range list {
+			var got string
+			select {
+			case e := <-events:
+				got = fmt.Sprint(e.GetKind(), " ", e.GetVersion())
+			case err := <-done:
+				got = strings.TrimPrefix(txn.CodeOf(err).String(), "CODE_")
+			}
+			if got != want {
+				s.t.Fatalf("got %q, want %q", got, want)
+			}
+		}
+	}
+}
+
+func TestSubscriptionsAndListsShareOneReader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShared(t, emptyDatabase{})
+		w := s.subscribe()
+		s.write("k", 1)
+		w.want("CHANGED 1")
+		want := s.list() // it needs a change that the feed has passed
+		want("RESET 0", "CURRENT 1", "CAUGHT_UP 0")
+		s.write("", 7) // an internal record
+		s.write("k", 2)
+		w.want("CHANGED 2")
+		want("CHANGED 2")
+		if n := s.log.count(&s.log.follows); n != 1 {
+			t.Errorf("the edge has started %d readers", n)
+		}
+	})
+}
+
+func TestSubscriptionStartsWhileDatabaseIsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShared(t, emptyDatabase{errors.New("connection refused")})
+		s.list()("UNAVAILABLE")
+		w := s.subscribe()
+		s.list()("UNAVAILABLE")
+		s.write("k", 1)
+		w.want("CHANGED 1")
+	})
+}
+
+func TestBacklogOfListDoesNotDelaySubscription(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShared(t, emptyDatabase{})
+		s.write("k", 1)
+		s.log.endless = 1
+		want := s.list()
+		began, w := time.Now(), s.subscribe()
+		s.write("k", 2)
+		if w.want("CHANGED 2"); time.Since(began) > time.Second {
+			t.Errorf("the change took %v", time.Since(began))
+		}
+		want("UNAVAILABLE")
+		w.want("HEARTBEAT 0")
+		s.write("k", 3)
+		w.want("CHANGED 3")
+	})
+}
+
+func TestListGetsChangesWrittenWhileItCatchesUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShared(t, emptyDatabase{})
+		s.write("k", 1)
+		s.log.afterRead = func() {
+			time.Sleep(time.Second)
+			s.write("k", 2)
+		}
+		s.list()("RESET 0", "CURRENT 1", "CAUGHT_UP 0", "CHANGED 2")
+	})
+}
+
+func TestSubscriptionEndsIfRecordsWereDeleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShared(t, emptyDatabase{})
+		w := s.subscribe()
+		s.log.mu.Lock()
+		s.log.first[changes] = 1
+		s.log.mu.Unlock()
+		s.write("k", 1)
+		s.write("k", 2)
+		w.ends(codes.Unavailable, "UNAVAILABLE")
+		w = s.subscribe()
+		s.write("k", 3)
+		w.want("CHANGED 3")
+	})
+}
