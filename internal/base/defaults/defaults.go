@@ -22,6 +22,16 @@ const (
 	RequestsInFlight = 4096
 )
 
+// Heartbeat returns the interval between the heartbeats of a stream whose request has the given heartbeat_ms. The
+// default is also the maximum, because proxies commonly close a stream that has been silent for 30 or 60 s.
+func Heartbeat(requestedMs uint32) time.Duration {
+	const shortest, longest = 250 * time.Millisecond, 15 * time.Second
+	if requestedMs == 0 {
+		return longest
+	}
+	return min(max(time.Duration(requestedMs)*time.Millisecond, shortest), longest)
+}
+
 // Processor settings.
 const (
 	// Workers is the number of workers per process.

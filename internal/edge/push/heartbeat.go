@@ -5,19 +5,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 )
 
-const (
-	// maxHeartbeat is the default and the longest interval between heartbeats. Proxies commonly close a stream that
-	// has been silent for 30 or 60 s.
-	maxHeartbeat = 15 * time.Second
-	// minHeartbeat is the shortest interval that a client can request.
-	minHeartbeat = 250 * time.Millisecond
-	// probeInterval is the minimum time between two probes of the log.
-	probeInterval = 5 * time.Second
-)
+// probeInterval is the minimum time between two probes of the log.
+const probeInterval = 5 * time.Second
 
 // heartbeats paces the heartbeats of all streams. It withholds them while the edge cannot reach the log: the readers
 // of the log retry without reporting an error, so only silence can tell a client to try another edge. Its methods are
@@ -51,11 +45,7 @@ func (h *heartbeats) close() {
 // start returns the heartbeat of a stream, whose send function must send one HEARTBEAT event. Other events do not
 // postpone a heartbeat, or its timing could reveal a change that the caller may not see.
 func (h *heartbeats) start(requestedMs uint32, send func() error) live.Heartbeat {
-	interval := maxHeartbeat
-	if requestedMs > 0 {
-		interval = min(max(time.Duration(requestedMs)*time.Millisecond, minHeartbeat), maxHeartbeat)
-	}
-	return live.Heartbeat{Due: time.Tick(interval), Send: func() error {
+	return live.Heartbeat{Due: time.Tick(defaults.Heartbeat(requestedMs)), Send: func() error {
 		if !h.logReachable() {
 			return nil
 		}

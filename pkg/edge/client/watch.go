@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -12,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -80,12 +80,6 @@ type streamMethod[In, Event any] func(edgev1.PushServiceClient, context.Context,
 // responds to them, and so does a proxy in front of a frozen edge.
 var errSilent = status.Error(codes.Unavailable, "the stream has no heartbeats")
 
-// silenceLimit returns the time in which an edge sends four heartbeats, if it is asked for the given interval.
-func silenceLimit(heartbeatMs uint32) time.Duration {
-	const least, most = 250, 15_000 // see heartbeat_ms in push.proto
-	return 4 * time.Duration(min(max(cmp.Or(heartbeatMs, most), least), most)) * time.Millisecond
-}
-
 // follow opens a stream, passes its events to the handle function, and reopens the stream after
 // failures. The handle function must store the position from which to resume in the request (in).
 func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, heartbeatMs uint32, handle func(*Event) error) error {
@@ -94,7 +88,7 @@ func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In,
 		return err
 	}
 	defer leave()
-	limit := silenceLimit(heartbeatMs)
+	limit := 4 * defaults.Heartbeat(heartbeatMs)
 	attempt := func(conn *grpc.ClientConn) (received bool, err error) {
 		watched, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
