@@ -136,9 +136,31 @@ type scanError struct{ error }
 func (e scanError) Unwrap() error { return e.error }
 
 // read returns the readable instances, and an error for each unreadable one. deleted is as for LoadWithDeleted.
+//
+// It makes one round trip. If an instance spans several tables, it uses a snapshot, because a writer may commit between
+// two statements. Otherwise it is enough to read rejected changes first: a row read afterward is at least as recent.
 func (t *Target) read(ctx context.Context, tbl *table, keys []string, deleted record.DeletedVersions) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	found := map[string]*loaded{}
-	rejected, err := t.readTables(ctx, tbl, keys, found, deleted)
+	var rejected map[string]*rkcyv1.Instance
+	work := &pgx.Batch{}
+	if tbl.several() {
+		work.Queue(beginRead)
+	}
+	t.queueCheck(work)
+	tbl.queueComplete(work)
+	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
+		rejected, err = collectRejected(rows)
+		return err
+	})
+	args, _ := tbl.keyArgs(keys)
+	work.Queue(tbl.selectRows, args...).Query(func(rows pgx.Rows) error { return tbl.collect(rows, found) })
+	tbl.queueOthers(work, keys, found)
+	tbl.queueReadDeleted(work, keys, deleted) // after the rows, so that it sees the deletion of each missing one
+	if tbl.several() {
+		work.Queue("COMMIT")
+	}
+	// The pool closes the connection if it is released with an open transaction.
+	err = t.pool.SendBatch(ctx, work).Close()
 	if _, ok := errors.AsType[scanError](err); ok {
 		return tbl.bisect(ctx, t, keys, deleted, err)
 	}
@@ -199,33 +221,6 @@ func (t *table) bisect(ctx context.Context, target *Target, keys []string, delet
 func (t *table) errUnreadable(key string, err error) error {
 	return txn.Errorf(errcode.Internal, "the row of %s %q in table %s cannot be read: %w", t.mapping.Concern, key, t.mapping.Table, err).
 		With(errdetail.Concern, t.mapping.Concern).With(errdetail.Key, key)
-}
-
-// readTables reads the rejected changes and the rows for keys in one round trip. If an instance
-// spans several tables, it uses a snapshot, because a writer may commit between two statements.
-// Otherwise it is enough to read rejected changes first: a row read afterward is at least as
-// recent.
-func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded, deleted record.DeletedVersions) (rejected map[string]*rkcyv1.Instance, err error) {
-	work := &pgx.Batch{}
-	if tbl.several() {
-		work.Queue(beginRead)
-	}
-	t.queueCheck(work)
-	tbl.queueComplete(work)
-	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
-		rejected, err = collectRejected(rows)
-		return err
-	})
-	args, _ := tbl.keyArgs(keys)
-	work.Queue(tbl.selectRows, args...).Query(func(rows pgx.Rows) error { return tbl.collect(rows, found) })
-	tbl.queueOthers(work, keys, found)
-	tbl.queueReadDeleted(work, keys, deleted) // after the rows, so that it sees the deletion of each missing one
-	if tbl.several() {
-		work.Queue("COMMIT")
-	}
-	// The pool closes the connection if it is released with an open transaction.
-	err = t.pool.SendBatch(ctx, work).Close()
-	return rejected, err
 }
 
 // queueOthers adds the statements that read the child rows and the metadata of the instances in found.
