@@ -33,7 +33,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	log := kafkatest.Config(t)
 	update, err := rollout.PrepareUpdate(t.Context(), log, platformfile.Config{File: &platformv1.File{
-		Name: new(kafkatest.Name("inspect")), Environment: new("test"), Kafka: &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},
+		Name: new(kafkatest.Name(t, "inspect")), Environment: new("test"), Kafka: &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},
 		Concerns: []*platformv1.Concern{{Name: new("thing"), Partitions: new(int32(1))}, {Name: new("other"), Partitions: new(int32(1))}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new("postgres://nobody@127.0.0.1/none")}}},
 	}})

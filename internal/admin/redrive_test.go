@@ -28,7 +28,7 @@ type redriveFixture struct {
 func newRedriveFixture(t *testing.T) *redriveFixture {
 	t.Helper()
 	log := kafkatest.Config(t)
-	cfg, err := platformfile.Parse([]byte("name: "+kafkatest.Name("redrive")+"\nconcerns: [{name: alpha, partitions: 1}]\n"), "test.yaml")
+	cfg, err := platformfile.Parse([]byte("name: "+kafkatest.Name(t, "redrive")+"\nconcerns: [{name: alpha, partitions: 1}]\n"), "test.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -85,7 +85,7 @@ func TestScripts(t *testing.T) {
 		RequireExplicitExec: true,
 		Setup: func(e *testscript.Env) error {
 			e.Setenv("NOBODY", "127.0.0.1:9") // an address that no test server can be given
-			e.Setenv("PLATFORM", kafkatest.Name("cli"))
+			e.Setenv("PLATFORM", kafkatest.Name(t, "cli"))
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){

@@ -40,7 +40,7 @@ func newServers(t *testing.T) servers {
 	t.Helper()
 	s := servers{kafka: kafkatest.Broker(t), postgres: devpostgres.Test(t).NewDatabase(t), file: filepath.Join(t.TempDir(), "platform.yaml")}
 	text := fmt.Sprintf("name: %s\nactive_processors: all\nkafka: {bootstrap: \"%s\"}\nconcerns: [{name: player, partitions: 2}, {name: character, partitions: 2}]\n"+
-		"storage: {targets: [{name: main, dsn: \"%s\"}]}\n", kafkatest.Name("cli"), s.kafka, s.postgres)
+		"storage: {targets: [{name: main, dsn: \"%s\"}]}\n", kafkatest.Name(t, "cli"), s.kafka, s.postgres)
 	if err := os.WriteFile(s.file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -170,7 +170,7 @@ func TestGroupRequestsNearDeadline(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for i := range 50 {
-				group := kafkatest.Name("g")
+				group := kafkatest.Name(t, "g")
 				short, cancel := context.WithTimeout(ctx, time.Duration(i%10)*time.Millisecond/2)
 				_, describes := b.admin.DescribeGroups(short, []string{group})
 				deletes := b.admin.DeleteGroups(short, []string{group})
@@ -184,7 +184,7 @@ func TestGroupRequestsNearDeadline(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	must[map[string]kafka.GroupInfo](t)(b.admin.DescribeGroups(ctx, []string{kafkatest.Name("g")}))
+	must[map[string]kafka.GroupInfo](t)(b.admin.DescribeGroups(ctx, []string{kafkatest.Name(t, "g")}))
 }
 
 // Requesting the offsets of a missing topic fails, even if the topic existed at an earlier request.
@@ -194,7 +194,7 @@ func TestOffsetsOfMissingTopicFail(t *testing.T) {
 	ctx := within(t, time.Minute)
 	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}))
 	noError(t, b.admin.DeleteTopics(ctx, []string{b.topic}))
-	for _, tp := range []record.TopicPartition{b.tp(0), {Topic: kafkatest.Name("nowhere")}} {
+	for _, tp := range []record.TopicPartition{b.tp(0), {Topic: kafkatest.Name(t, "nowhere")}} {
 		var err error
 		await(ctx, t, "an error", func() bool { // the deletion takes a moment to reach the broker
 			_, err = b.admin.EndOffsets(ctx, []record.TopicPartition{tp})
@@ -212,7 +212,7 @@ func TestGroupRequestsFollowACoordinatorMove(t *testing.T) {
 	cluster := kafkatest.Cluster(t, kfake.NumBrokers(2))
 	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}, 1)
 	ctx := within(t, 2*time.Minute)
-	groups := []string{kafkatest.Name("g")}
+	groups := []string{kafkatest.Name(t, "g")}
 	describe := func() error {
 		_, err := b.admin.DescribeGroups(ctx, groups)
 		return err
@@ -251,7 +251,7 @@ func TestDescribeGroupsWaitsForACoordinator(t *testing.T) {
 		return response, nil, true
 	})
 	failures.Store(4) // more lookups than librdkafka makes for one request
-	_, err := b.admin.DescribeGroups(within(t, 2*time.Minute), []string{kafkatest.Name("g")})
+	_, err := b.admin.DescribeGroups(within(t, 2*time.Minute), []string{kafkatest.Name(t, "g")})
 	noError(t, err)
 }
 

@@ -16,7 +16,7 @@ func TestTopicID(t *testing.T) {
 	defer admin.Close()
 	ids := map[string]bool{}
 	for range 2 {
-		topic := kafkatest.Name("id")
+		topic := kafkatest.Name(t, "id")
 		if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 1, Replication: 1}}); err != nil {
 			t.Fatal(err)
 		}
@@ -30,7 +30,7 @@ func TestTopicID(t *testing.T) {
 		}
 		ids[id] = true
 	}
-	if id, err := admin.TopicID(t.Context(), kafkatest.Name("nothing")); err == nil {
+	if id, err := admin.TopicID(t.Context(), kafkatest.Name(t, "nothing")); err == nil {
 		t.Errorf("a topic that does not exist has id %q", id)
 	}
 }

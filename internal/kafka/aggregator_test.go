@@ -59,7 +59,7 @@ func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 			return nil
 		}))
 	}
-	m := b.join(t, kafkatest.Name("g"), false)
+	m := b.join(t, kafkatest.Name(t, "g"), false)
 	await(ctx, t, "the member has all", func() bool { return len(m.got()) >= senders })
 	for _, r := range m.got() {
 		seen[string(r.Value)]++

@@ -20,7 +20,7 @@ func TestDescribe(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	topic := kafkatest.Name("describe")
+	topic := kafkatest.Name(t, "describe")
 	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 2, Replication: 1, Config: map[string]string{"retention.ms": "1234567"}}}); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestFollowMany(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	topic := kafkatest.Name("many")
+	topic := kafkatest.Name(t, "many")
 	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 3, Replication: 1}}); err != nil {
 		t.Fatal(err)
 	}

@@ -57,7 +57,7 @@ func newFixture(t testing.TB, partitions int) *fixture {
 
 func newFixtureOn(t testing.TB, cfg kafka.Config, partitions int) *fixture {
 	t.Helper()
-	b := &fixture{cfg: cfg, topic: kafkatest.Name("stream")}
+	b := &fixture{cfg: cfg, topic: kafkatest.Name(t, "stream")}
 	b.admin = must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	t.Cleanup(b.admin.Close)
 	b.p = must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))

@@ -32,7 +32,7 @@ func TestGroupStartsPaused(t *testing.T) {
 		b.write(ctx, t, b.record(0, v))
 	}
 	m := &member{}
-	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name("g"), Topics: []string{b.topic}}, m))
+	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}}, m))
 	defer func() { noError(t, m.Close()) }()
 	poll := func() []record.Record {
 		return must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
@@ -89,7 +89,7 @@ func TestForeignGroupIsAssignedWithinLog(t *testing.T) {
 	want := map[record.TopicPartition]int64{b.tp(0): 3}
 	noError(t, admin.DeleteRecordsBefore(ctx, want))
 	m := &member{}
-	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name("g"), Topics: []string{b.topic}, Foreign: true}, m))
+	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}, Foreign: true}, m))
 	defer func() { noError(t, m.Close()) }()
 	for len(m.owns()) == 0 {
 		noError(t, ctx.Err())
@@ -124,7 +124,7 @@ func TestGroupIgnoresAddedPartitions(t *testing.T) {
 		t.Parallel()
 		b := newFixture(t, 6)
 		ctx := within(t, 2*time.Minute)
-		cfg := kafka.GroupConfig{Group: kafkatest.Name("g"), Topics: []string{b.topic}, Partitions: map[string]int32{b.topic: 4}, Cooperative: cooperative}
+		cfg := kafka.GroupConfig{Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}, Partitions: map[string]int32{b.topic: 4}, Cooperative: cooperative}
 		var members []*member
 		join := func() {
 			m := &member{}
@@ -167,7 +167,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 	b := newFixture(t, partitions)
 	b.cooperative = cooperative
 	ctx := within(t, 2*time.Minute)
-	group := kafkatest.Name("g")
+	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, false)
 	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == partitions })
 	second := b.join(t, group, false)
@@ -211,7 +211,7 @@ func TestCloseWithPendingAssignment(t *testing.T) {
 		// expired on a busy machine.
 		b.cfg.Extra = map[string]string{"session.timeout.ms": "30000"}
 		ctx := within(t, 2*time.Minute)
-		group := kafkatest.Name("g")
+		group := kafkatest.Name(t, "g")
 		first := b.join(t, group, true)
 		await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == 2 })
 		second := must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
@@ -239,7 +239,7 @@ func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
 			}
 			b := newFixture(t, 3)
 			ctx := within(t, 2*time.Minute)
-			group := kafkatest.Name("g")
+			group := kafkatest.Name(t, "g")
 			b.cfg.ClientID = "waiting"
 			waiting := b.join(t, group, true)
 			b.cfg.ClientID = "other"
@@ -277,7 +277,7 @@ func TestRebalanceWaitsForSlowRevocation(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 3)
 	ctx := within(t, 2*time.Minute)
-	group := kafkatest.Name("g")
+	group := kafkatest.Name(t, "g")
 	members := []*member{b.join(t, group, true), b.join(t, group, true)}
 	await(ctx, t, "two share", func() bool { return len(members[0].owns())*len(members[1].owns()) == 2 })
 	members[0].mu.Lock()
@@ -294,7 +294,7 @@ func TestMemberKilledWhileJoiningIsRemoved(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 2)
 	ctx := within(t, 2*time.Minute)
-	group := kafkatest.Name("g")
+	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, true)
 	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == 2 })
 	first.mu.Lock()
@@ -327,7 +327,7 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	b := newFixture(t, partitions)
 	b.cooperative = true
 	ctx := within(t, 2*time.Minute)
-	group := kafkatest.Name("g")
+	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, true)
 	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == partitions })
 	commit := func(tp record.TopicPartition, offset int64) {
@@ -357,7 +357,7 @@ func TestMismatchedRebalanceProtocolIsReported(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
-	group := kafkatest.Name("g")
+	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, true)
 	await(ctx, t, "the first owns the partition", func() bool { return len(first.owns()) == 1 })
 	other := must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
@@ -382,7 +382,7 @@ func TestPositions(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 3)
 	ctx := within(t, time.Minute)
-	group := kafkatest.Name("g")
+	group := kafkatest.Name(t, "g")
 	m := b.join(t, group, true)
 	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 3 })
 	noError(t, m.Commit(nil))
@@ -397,7 +397,7 @@ func TestPositions(t *testing.T) {
 	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, tps)); !maps.Equal(got, want) {
 		t.Errorf("others see %v, want %v", got, want)
 	}
-	if got := must[map[record.TopicPartition]int64](t)(b.admin.GroupOffsets(ctx, kafkatest.Name("none"), tps[:1])); got[b.tp(0)] != -1 {
+	if got := must[map[record.TopicPartition]int64](t)(b.admin.GroupOffsets(ctx, kafkatest.Name(t, "none"), tps[:1])); got[b.tp(0)] != -1 {
 		t.Errorf("offset %v of a group that does not exist", got)
 	}
 }
@@ -412,7 +412,7 @@ func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
 	b := newFixture(t, 1)
 	b.cooperative = cooperative
 	ctx := within(t, time.Minute)
-	group := kafkatest.Name("group")
+	group := kafkatest.Name(t, "group")
 	// Exceeding the poll interval removes a member from the group, just as missed heartbeats do.
 	short := *b
 	short.cfg.Extra = map[string]string{"max.poll.interval.ms": "2000"}
@@ -485,12 +485,12 @@ func TestAdmin(t *testing.T) {
 	if n := must[int](t)(b.admin.Brokers(ctx)); n < 1 {
 		t.Errorf("%d brokers", n)
 	}
-	fresh := kafkatest.Name("fresh")
+	fresh := kafkatest.Name(t, "fresh")
 	specs := []kafka.TopicSpec{{Name: b.topic, Partitions: 9, Replication: 1}, {Name: fresh, Partitions: 1, Replication: 1}}
 	if created := must[[]string](t)(b.admin.EnsureTopics(ctx, specs)); !slices.Equal(created, []string{fresh}) {
 		t.Errorf("created %q", created)
 	}
-	if _, err := b.admin.EnsureTopics(ctx, []kafka.TopicSpec{{Name: kafkatest.Name("x"), Partitions: 1, Replication: 99}}); err == nil {
+	if _, err := b.admin.EnsureTopics(ctx, []kafka.TopicSpec{{Name: kafkatest.Name(t, "x"), Partitions: 1, Replication: 99}}); err == nil {
 		t.Error("a topic with more replicas than brokers was created")
 	}
 	b.write(ctx, t, b.record(0, "v"))

@@ -25,7 +25,7 @@ func newLimitedFixture(t *testing.T) *fixture {
 	cfg := kafkatest.Config(t)
 	cfg.Rejections, cfg.Linger = &kafka.Rejections{}, 5*time.Millisecond
 	b := newFixtureOn(t, cfg, 1)
-	b.topic, b.cfg.MaxMessageBytes = kafkatest.Name("limited"), kafka.MinMessageBytes
+	b.topic, b.cfg.MaxMessageBytes = kafkatest.Name(t, "limited"), kafka.MinMessageBytes
 	must[[]string](t)(b.admin.EnsureTopics(within(t, time.Minute), []kafka.TopicSpec{{
 		Name: b.topic, Partitions: 1, Replication: 1, Config: map[string]string{kafka.SettingMessageBytes: strconv.Itoa(kafka.MinMessageBytes)},
 	}}))

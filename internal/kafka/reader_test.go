@@ -65,7 +65,7 @@ func TestReadToReturnsErrors(t *testing.T) {
 	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // the test requires this exact error, not a wrapped one
 		t.Errorf("got %v after %d records", err, n)
 	}
-	if _, err := r.ReadTo(within(t, 5*time.Second), record.TopicPartition{Topic: kafkatest.Name("none")}, 0, nil); err == nil {
+	if _, err := r.ReadTo(within(t, 5*time.Second), record.TopicPartition{Topic: kafkatest.Name(t, "none")}, 0, nil); err == nil {
 		t.Error("a topic that does not exist was read")
 	}
 	// The reader is still usable.
@@ -110,7 +110,7 @@ func TestCloseAbandonsAHungClient(t *testing.T) {
 		t.Skip("takes more than 15 s")
 	}
 	b := newFixture(t, 1)
-	b.cfg.Extra = map[string]string{"group.id": kafkatest.Name("g")} // BlockClose joins the group
+	b.cfg.Extra = map[string]string{"group.id": kafkatest.Name(t, "g")} // BlockClose joins the group
 	ctx := within(t, 2*time.Minute)
 	f := must[*kafka.Follower](t)(kafka.NewFollower(b.cfg))
 	blocked, release := context.WithCancel(ctx)

@@ -105,7 +105,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 
 func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	t.Helper()
-	r := &rig{t: t, cfg: cfg, prefix: kafkatest.Name("rig"), partitions: partitions, functions: function.Set{}}
+	r := &rig{t: t, cfg: cfg, prefix: kafkatest.Name(t, "rig"), partitions: partitions, functions: function.Set{}}
 	admin, err := kafka.NewAdmin(r.cfg)
 	if err != nil {
 		t.Fatal(err)

@@ -2,12 +2,10 @@ package integration
 
 import (
 	"cmp"
-	"crypto/rand"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -44,7 +42,7 @@ type system struct {
 
 func newSystem(t testing.TB) *system {
 	t.Helper()
-	s := &system{t: t, name: "it-" + strings.ToLower(rand.Text()[:10])}
+	s := &system{t: t, name: kafkatest.Name(t, "it")}
 	s.file = filepath.Join(t.TempDir(), "platform.yaml")
 	s.write(fmt.Sprintf(`name: %s
 active_processors: all

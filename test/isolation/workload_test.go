@@ -42,7 +42,7 @@ func findAnomaly(t *testing.T, mix workload.Mix) {
 	t.Helper()
 	for seed := range uint64(5) {
 		h, stats, err := workload.Run(t.Context(), workload.Config{
-			Stream: kafkatest.Config(t), Prefix: kafkatest.Name("without"), Seed: seed, Mix: mix, Duration: 3 * time.Second, Least: 100,
+			Stream: kafkatest.Config(t), Prefix: kafkatest.Name(t, "without"), Seed: seed, Mix: mix, Duration: 3 * time.Second, Least: 100,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -93,7 +93,7 @@ func checkWorkload(t *testing.T, logRouting bool) {
 	}
 	t.Logf("-seed=%d", *seed)
 	h, stats, err := workload.Run(t.Context(), workload.Config{
-		Stream: kafkatest.Config(t), Prefix: kafkatest.Name("isolation"), Seed: *seed, Duration: *duration,
+		Stream: kafkatest.Config(t), Prefix: kafkatest.Name(t, "isolation"), Seed: *seed, Duration: *duration,
 		Least: least(), LogRouting: logRouting,
 		Child: self, Disturb: *disturb, Slots: []int{4, 2}[*seed%2], // with two slots, one processor is a standby
 	})
@@ -144,7 +144,7 @@ func TestReadThenWriteOnHotInstanceDoesNotStarve(t *testing.T) {
 	}
 	t.Logf("-seed=%d", *seed)
 	h, stats, err := workload.Run(t.Context(), workload.Config{
-		Stream: kafkatest.Config(t), Prefix: kafkatest.Name("hot"), Seed: *seed, Mix: workload.HotRegister,
+		Stream: kafkatest.Config(t), Prefix: kafkatest.Name(t, "hot"), Seed: *seed, Mix: workload.HotRegister,
 		Clients: clients, Duration: length, Least: 20 * clients, Session: 10 * time.Second,
 	})
 	if err != nil {

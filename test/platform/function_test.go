@@ -177,11 +177,7 @@ func TestToolsFollowLongSaga(t *testing.T) {
 	})
 }
 
-func TestExplainShowsValuesAndChangesNothing(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
+func testExplainShowsValuesAndChangesNothing(t *testing.T, w *scene, p *peer) {
 	ctx, in := metadata.AppendToOutgoingContext(t.Context(), gateway.ExplainKey, "true"), trade(30, 10)
 	_, err := p.Trade(ctx, in)
 	for _, want := range []string{"transaction rpg.v1.RpgService.Trade", "\nrequest: {", "\nresponse: {", `payload: {"currency":{"gold":"30"`, `"gold":"120"`, "would commit"} {

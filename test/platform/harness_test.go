@@ -34,7 +34,7 @@ func newFile(t testing.TB, log kafka.Config, migrations fs.FS, concerns ...*plat
 		t.Fatal(err)
 	}
 	return platformfile.Config{File: &platformv1.File{
-		Name: new(kafkatest.Name("platform")), Environment: new("test"), ActiveProcessors: new("all"),
+		Name: new(kafkatest.Name(t, "platform")), Environment: new("test"), ActiveProcessors: new("all"),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},
 		Concerns: concerns,
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}},

@@ -124,10 +124,7 @@ func TestOutcomeIsAvailableAfterCallerGivesUp(t *testing.T) {
 }
 
 // Malformed ids are rejected, and unknown ones are reported as unknown.
-func TestIDs(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
+func testIDs(t *testing.T, _ *scene, p *peer) {
 	for _, id := range []string{"x", "0192a1b2", "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b3"} {
 		for _, what := range []string{"", ":wait", ":cancel", ":retry"} {
 			method := "GET"
@@ -165,11 +162,7 @@ func TestIDs(t *testing.T) {
 
 // When a cancel request races with the commit, its response and later queries report the same
 // outcome, and the balances agree with that outcome.
-func TestCancelRacesCommit(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
+func testCancelRacesCommit(t *testing.T, w *scene, p *peer) {
 	var mu sync.Mutex
 	committed, cancelled := int64(0), 0
 	var wg sync.WaitGroup
@@ -234,11 +227,7 @@ func TestUnansweredCancelFails(t *testing.T) {
 }
 
 // The command line supports the same transaction operations as the API.
-func TestCommandLine(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
+func testCommandLine(t *testing.T, w *scene, p *peer) {
 	run := commandLine(t, w, p)
 	id := delayed(t, w, time.Now().Add(4*time.Minute)).String()
 	awaitState(t, p, id, adminv1.TransactionStatus_STATE_DELAYED)
@@ -266,11 +255,7 @@ func TestCommandLine(t *testing.T) {
 }
 
 // Operators can list instances with a filter, page by page.
-func TestListInstances(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
+func testListInstances(t *testing.T, _ *scene, p *peer) {
 	o, ctx := p.operator(t), t.Context()
 	if _, err := p.FundCharacter(ctx, fund(7)); err != nil { // c1 has 107 gold
 		t.Fatal(err)

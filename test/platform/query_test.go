@@ -5,17 +5,11 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-
-	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
 // An unknown query parameter is rejected, because a misspelled filter would otherwise match
 // everything. Both snake_case and camelCase names are accepted.
-func TestUnknownQueryParameters(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
+func testUnknownQueryParameters(t *testing.T, w *scene, p *peer) {
 	for path, want := range map[string]struct {
 		code int
 		text string

@@ -50,7 +50,7 @@ func (w *sourceWorld) payWith(client *kgo.Client, partition int32, gold int) {
 func TestSourceFollowsForeignTopic(t *testing.T) {
 	t.Parallel()
 	w := newSourceWorld(t)
-	owner := w.owner(kgo.TransactionalID(kafkatest.Name("bank")), kgo.TransactionTimeout(5*time.Minute))
+	owner := w.owner(kgo.TransactionalID(kafkatest.Name(t, "bank")), kgo.TransactionTimeout(5*time.Minute))
 	transact := func(gold int, end kgo.TransactionEndTry) {
 		t.Helper()
 		w.require(owner.BeginTransaction())
@@ -165,7 +165,7 @@ func TestSourceBeginsInsideTransaction(t *testing.T) {
 	t.Parallel()
 	var owner *kgo.Client
 	w := newFilledSourceWorld(t, func(w *sourceWorld) {
-		owner = w.owner(kgo.TransactionalID(kafkatest.Name("bank")), kgo.TransactionTimeout(5*time.Minute))
+		owner = w.owner(kgo.TransactionalID(kafkatest.Name(t, "bank")), kgo.TransactionTimeout(5*time.Minute))
 		w.require(owner.BeginTransaction())
 		w.payWith(owner, 0, 1)
 	})

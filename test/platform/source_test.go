@@ -129,7 +129,7 @@ func TestSource(t *testing.T) {
 // source creates and fills a topic, and publishes a source for it.
 func (w *scene) source(admin *kafka.Admin, fill func(topic string)) string {
 	w.t.Helper()
-	topic := kafkatest.Name("wages")
+	topic := kafkatest.Name(w.t, "wages")
 	w.cfg.Sources = []*platformv1.Source{{Name: new("wages"), Topic: &topic, Method: new("rpg.v1.RpgService/FundCharacter"), From: new("latest")}}
 	if _, err := rollout.PrepareUpdate(w.t.Context(), w.stream, w.cfg); err == nil || !strings.Contains(err.Error(), "topic "+topic+" of source wages does not exist") {
 		w.t.Errorf("without the topic: %v", err)

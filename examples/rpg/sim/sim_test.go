@@ -37,7 +37,7 @@ storage:
     - {name: main, role: primary}
 `
 
-func application() platform.Application {
+func application(t testing.TB) platform.Application {
 	app := platform.Application{
 		Name: "rpg",
 		Concerns: []platform.Concern{
@@ -47,14 +47,14 @@ func application() platform.Application {
 		Services:   edge.Services(),
 		Migrations: db.Migrations(),
 	}
-	app.PlatformFile = fmt.Appendf(nil, platformFile, kafkatest.Name("sim"))
+	app.PlatformFile = fmt.Appendf(nil, platformFile, kafkatest.Name(t, "sim"))
 	return app
 }
 
 // game runs the whole game in this process and returns its addresses.
 func game(t *testing.T) (readyFile, dsn string) {
 	t.Helper()
-	app := application()
+	app := application(t)
 	dsn = devpostgres.Test(t).NewDatabase(t)
 	readyFile = filepath.Join(t.TempDir(), "ready.json")
 	root := platform.Command(app)
@@ -94,7 +94,7 @@ func game(t *testing.T) (readyFile, dsn string) {
 func command(t *testing.T, args ...string) (code int, out, errOut string) {
 	t.Helper()
 	root := platform.Command(func() platform.Application {
-		app := application()
+		app := application(t)
 		app.Commands = append(app.Commands, sim.NewCommand(app.Mappings()))
 		return app
 	}())

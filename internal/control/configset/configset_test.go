@@ -86,7 +86,7 @@ func parse(t *testing.T, d configset.Definition, text string) []proto.Message {
 func world(t *testing.T) (kafka.Config, topology.Names) {
 	t.Helper()
 	log := kafkatest.Config(t)
-	cfg := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name("configset")), Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(1))}}}}
+	cfg := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name(t, "configset")), Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(1))}}}}
 	update, err := rollout.PrepareUpdate(t.Context(), log, cfg)
 	if err == nil {
 		_, err = update.Apply(t.Context(), "test")
@@ -281,7 +281,7 @@ func TestFollow(t *testing.T) {
 
 func TestReadFailsWithoutTopicOrBroker(t *testing.T) {
 	log := kafkatest.Config(t)
-	names := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name("nowhere"))}}.Names()
+	names := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name(t, "nowhere"))}}.Names()
 	_, err := configset.PrepareReplace(t.Context(), log, names, limits(t), nil)
 	if txn.CodeOf(err) != errcode.NotFound || !strings.Contains(err.Error(), "platform update") {
 		t.Errorf("got %v", err)
@@ -313,7 +313,7 @@ func (l *lockedBuffer) String() string {
 
 func TestSetMustFitMessageLimit(t *testing.T) {
 	log, d := kafkatest.Config(t), limits(t)
-	_, v := registrytest.Update(t, log, "name: "+kafkatest.Name("configset")+"\nkafka: {max_message_bytes: 1MiB}\nconcerns: [{name: player}]\n")
+	_, v := registrytest.Update(t, log, "name: "+kafkatest.Name(t, "configset")+"\nkafka: {max_message_bytes: 1MiB}\nconcerns: [{name: player}]\n")
 	names := topology.NewNames(v.GetConfig())
 	replace(t, log, names, d, "- id: a\n  one: "+strings.Repeat("x", 400_000), "test")
 	_, err := configset.PrepareReplace(t.Context(), log, names, d, parse(t, d, "- id: a\n  one: "+strings.Repeat("x", 420_000)))

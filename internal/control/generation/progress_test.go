@@ -25,7 +25,7 @@ func TestResetOffsetDoesNotPassRetiredGeneration(t *testing.T) {
 		Name: "player", Generation: 2, Partitions: 1, Retired: []*rkcyv1.RetiredGeneration{retired},
 		ChangeHandlers: []*rkcyv1.ChangeHandlerConfig{{Name: "mails", All: true}},
 	}
-	config := &rkcyv1.PlatformConfig{Name: kafkatest.Name("game"), Environment: "test", Concerns: []*rkcyv1.ConcernConfig{c}}
+	config := &rkcyv1.PlatformConfig{Name: kafkatest.Name(t, "game"), Environment: "test", Concerns: []*rkcyv1.ConcernConfig{c}}
 	names := topology.NewNames(config)
 	current, group := names.StorageTopic("player"), names.HandlerGroup("player", "mails")
 	var specs []kafka.TopicSpec

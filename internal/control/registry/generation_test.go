@@ -16,7 +16,7 @@ import (
 // snapshot.
 func TestAbortAndVersionExcludeEachOther(t *testing.T) {
 	log := kafkatest.Config(t)
-	text := "name: " + kafkatest.Name("abort") + "\nconcerns:\n  - {name: player, partitions: 1}\n"
+	text := "name: " + kafkatest.Name(t, "abort") + "\nconcerns:\n  - {name: player, partitions: 1}\n"
 	registrytest.Update(t, log, text)
 	names := registrytest.Parse(t, text).Names()
 	before := state(t, log, names)

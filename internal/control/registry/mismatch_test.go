@@ -14,7 +14,7 @@ import (
 
 func TestMismatchesOutlastAuditLog(t *testing.T) {
 	log := kafkatest.Config(t)
-	text := "name: " + kafkatest.Name("mismatch") + "\nconcerns: [{name: player, partitions: 1}]\n"
+	text := "name: " + kafkatest.Name(t, "mismatch") + "\nconcerns: [{name: player, partitions: 1}]\n"
 	registrytest.Update(t, log, text)
 	names := registrytest.Parse(t, text).Names()
 	want := func(want string) {

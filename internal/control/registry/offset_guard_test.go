@@ -16,7 +16,7 @@ import (
 // version removes the reader.
 func TestStartLastsAsLongAsItsReader(t *testing.T) {
 	log := kafkatest.Config(t)
-	text := "name: " + kafkatest.Name("starts") + "\nconcerns:\n  - {name: player, partitions: 1}\n"
+	text := "name: " + kafkatest.Name(t, "starts") + "\nconcerns:\n  - {name: player, partitions: 1}\n"
 	registrytest.Update(t, log, text)
 	names := registrytest.Parse(t, text).Names()
 	config := state(t, log, names).Current.GetConfig()

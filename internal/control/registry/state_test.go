@@ -42,7 +42,7 @@ func state(t *testing.T, log kafka.Config, names topology.Names) *registry.State
 // Of several concurrent updates based on the same version, exactly one wins.
 func TestConcurrentPublishersHaveOneWinner(t *testing.T) {
 	log := kafkatest.Config(t)
-	name := kafkatest.Name("operators")
+	name := kafkatest.Name(t, "operators")
 	text := "name: " + name + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
 	registrytest.Update(t, log, text)
 	for round := range 3 {

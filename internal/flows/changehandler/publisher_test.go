@@ -40,7 +40,7 @@ func paid(t *testing.T, topic string, cents int64) *rkcyv1.Change {
 // publisher dies between sending and committing.
 func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 	f := newFeed(t)
-	events := kafkatest.Name("events")
+	events := kafkatest.Name(t, "events")
 	if _, err := f.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: events, Partitions: 1, Replication: 1}}); err != nil {
 		t.Fatal(err)
 	}

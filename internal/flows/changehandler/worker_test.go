@@ -40,7 +40,7 @@ type feed struct {
 
 func newFeed(t *testing.T) *feed {
 	t.Parallel()
-	f := &feed{T: t, log: kafkatest.Config(t), topic: kafkatest.Name("changes"), fail: map[string]string{}}
+	f := &feed{T: t, log: kafkatest.Config(t), topic: kafkatest.Name(t, "changes"), fail: map[string]string{}}
 	var err error
 	if f.admin, err = kafka.NewAdmin(f.log); err != nil {
 		t.Fatal(err)

@@ -1,11 +1,15 @@
 package kafkatest
 
 import (
+	"context"
 	"crypto/rand"
 	"log/slog"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 
@@ -56,8 +60,36 @@ func Config(t testing.TB) kafka.Config {
 	}
 }
 
-// Name returns prefix with a random suffix, so that tests can share a broker.
-func Name(prefix string) string { return prefix + "-" + strings.ToLower(rand.Text()[:10]) }
+// Name returns prefix with a random suffix, so that tests can share a broker. When the test ends, the topics whose
+// names contain the result are deleted from the broker in EnvKafka.
+func Name(t testing.TB, prefix string) string {
+	name := prefix + "-" + strings.ToLower(rand.Text()[:10])
+	if at := os.Getenv(EnvKafka); at != "" {
+		t.Cleanup(func() {
+			if err := deleteTopics(at, name); err != nil {
+				t.Errorf("delete the topics of %s: %v", name, err)
+			}
+		})
+	}
+	return name
+}
+
+// deleteTopics deletes the topics whose names contain name.
+func deleteTopics(bootstrap, name string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: bootstrap})
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(topics, func(topic string, _ int) bool { return !strings.Contains(topic, name) })
+	return admin.DeleteTopics(ctx, slices.Collect(maps.Keys(topics)))
+}
 
 type testWriter struct{ t testing.TB }
 

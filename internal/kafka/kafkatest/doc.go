@@ -2,6 +2,6 @@
 // running broker, so the same tests run against both.
 //
 //	cfg := kafkatest.Config(t)
-//	topic := kafkatest.Name("orders") // no other test uses it
+//	topic := kafkatest.Name(t, "orders") // no other test uses it
 //	admin, err := kafka.NewAdmin(cfg)
 package kafkatest

@@ -59,7 +59,7 @@ type rig struct {
 func newRig(t *testing.T, partitions int32) *rig {
 	t.Helper()
 	published := &rkcyv1.PlatformConfig{
-		Name: kafkatest.Name("storage"), Environment: "test", LogId: "own",
+		Name: kafkatest.Name(t, "storage"), Environment: "test", LogId: "own",
 		Concerns: []*rkcyv1.ConcernConfig{{Name: storagetest.First, Generation: 1, Partitions: partitions}},
 	}
 	names := topology.NewNames(published)

@@ -48,7 +48,7 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 			updates = append(updates, u)
 			return nil
 		}
-		r.targetName = kafkatest.Name("target")
+		r.targetName = kafkatest.Name(t, "target")
 		_, stop := r.start(target, func(c *writer.Config) { c.BatchMax, c.Linger = 1, time.Nanosecond })
 		r.awaitOffsets()
 		stop()

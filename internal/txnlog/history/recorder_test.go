@@ -19,7 +19,7 @@ import (
 func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 	t.Parallel()
 	table, pool := open(t)
-	log, topic := kafkatest.Config(t), kafkatest.Name("response")
+	log, topic := kafkatest.Config(t), kafkatest.Name(t, "response")
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
 		t.Fatal(err)
@@ -89,13 +89,13 @@ func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 	one()
 	send(100)
 	two()
-	stop = rec(kafkatest.Name("forgotten")) // a new group has no offsets, so they must come from the table
+	stop = rec(kafkatest.Name(t, "forgotten")) // a new group has no offsets, so they must come from the table
 	send(100)
 	await(len(sent))
 	stop()
 
 	// In a shorter log, the recorder rewinds to the beginning. It must store the new responses, and only those.
-	topic = kafkatest.Name("response")
+	topic = kafkatest.Name(t, "response")
 	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 2, Replication: 1}}); err != nil {
 		t.Fatal(err)
 	}
