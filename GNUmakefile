@@ -26,10 +26,15 @@ shop: build ## run the shop example, with a fake payment provider and mail servi
 	@$(BIN)/shop partners & trap "kill $$! 2>/dev/null" EXIT; $(BIN)/shop run --embedded
 
 .PHONY: test
-test: lint verify ## run before each push: lint, check generated code and test every package (some also on Apache Kafka if Java is installed)
-	GO=$(GO) tools/typescript.sh test
+test: ## run the quick tests
 	$(GO) build -C test -o ../build/tools/testrun ./run
 	build/tools/testrun
+
+.PHONY: check
+check: lint verify ## run what "make test" leaves out: lint, generated code, TypeScript, programs, browsers, the race detector, Apache Kafka
+	GO=$(GO) tools/typescript.sh test
+	$(GO) build -C test -o ../build/tools/testrun ./run
+	build/tools/testrun check
 
 SLICE ?= all
 
@@ -90,7 +95,7 @@ bench-compare: ## compare the last "make bench" with the recorded run, and fail 
 
 .PHONY: portal-screenshots
 portal-screenshots: ## regenerate the screenshots in docs/portal (needs Chromium)
-	$(GO) test -C test ./platform -run 'TestPages|TestRoles|TestHistoryFindsTradeByPlayerName' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal
+	$(GO) test -C test ./platform -run 'TestBrowserPages|TestBrowserRoles|TestBrowserHistoryFindsTradeByPlayerName' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal
 
 .PHONY: generate
 generate: ## generate code from the .proto files

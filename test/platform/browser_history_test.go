@@ -11,7 +11,7 @@ import (
 
 // Support staff can find a trade from the player's name alone. In this scenario, a player reports
 // that a sword has been missing since yesterday.
-func TestHistoryFindsTradeByPlayerName(t *testing.T) {
+func TestBrowserHistoryFindsTradeByPlayerName(t *testing.T) {
 	w := newSite(t, false)
 	heroes := ids(10)
 	w.characters(heroes...)

@@ -23,7 +23,7 @@ func (p *page) allow() {
 }
 
 // While the log is unavailable, a transaction's page keeps its content and keeps polling.
-func TestTransactionPageSurvivesOutage(t *testing.T) {
+func TestBrowserTransactionPageSurvivesOutage(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a platform and a browser for one rare case")
 	}
@@ -54,7 +54,7 @@ func TestTransactionPageSurvivesOutage(t *testing.T) {
 }
 
 // Data that cannot be refreshed is marked as stale.
-func TestStatusIsMarkedStaleDuringOutage(t *testing.T) {
+func TestBrowserStatusIsMarkedStaleDuringOutage(t *testing.T) {
 	w := newSite(t, false)
 	p := w.open(t)
 	for hash, text := range map[string]string{"#/concerns": "player_username", "#/storage": "main"} {
@@ -77,7 +77,7 @@ func TestStatusIsMarkedStaleDuringOutage(t *testing.T) {
 
 // An instance's history can be long, so it is read once, and again only on request. The test makes
 // timers fire immediately, to expose any polling.
-func TestHistoryIsReadOnce(t *testing.T) {
+func TestBrowserHistoryIsReadOnce(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a platform and a browser for one rare case")
 	}

@@ -13,7 +13,7 @@ import (
 
 // Records that share a Kafka offset are shown as separate rows, and the j key selects them one at a
 // time.
-func TestMessagesThatShareAnOffset(t *testing.T) {
+func TestBrowserMessagesThatShareAnOffset(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a platform and a browser for one rare case")
 	}

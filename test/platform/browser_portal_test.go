@@ -16,7 +16,7 @@ import (
 )
 
 // Every page shows its data, is accessible in light and dark mode, and has working buttons.
-func TestPages(t *testing.T) {
+func TestBrowserPages(t *testing.T) {
 	w := newSite(t, false)
 	heroes := ids(12)
 	w.characters(heroes...)
@@ -212,7 +212,7 @@ func TestPages(t *testing.T) {
 }
 
 // The list renders only its visible rows, and a filter applies to all transactions, not only to the listed ones.
-func TestListFiltersAllTransactions(t *testing.T) {
+func TestBrowserListFiltersAllTransactions(t *testing.T) {
 	w := newSite(t, false)
 	heroes := ids(4)
 	w.characters(heroes...)
@@ -228,7 +228,7 @@ func TestListFiltersAllTransactions(t *testing.T) {
 }
 
 // Every page can be used with the keyboard.
-func TestKeyboard(t *testing.T) {
+func TestBrowserKeyboard(t *testing.T) {
 	w := newSite(t, false)
 	heroes := ids(4)
 	w.characters(heroes...)
@@ -278,9 +278,9 @@ func TestKeyboard(t *testing.T) {
 }
 
 // The theme follows the system until the user chooses one, which is then remembered.
-func TestTheme(t *testing.T) {
+func TestBrowserTheme(t *testing.T) {
 	if testing.Short() {
-		t.Skip("with -short, TestPages covers both themes")
+		t.Skip("with -short, TestBrowserPages covers both themes")
 	}
 	w := newSite(t, false)
 	p := w.open(t)
@@ -302,7 +302,7 @@ func TestTheme(t *testing.T) {
 
 // A viewer can see everything but change nothing, either through the buttons or through the API. An
 // operator must give a reason for each action.
-func TestRoles(t *testing.T) {
+func TestBrowserRoles(t *testing.T) {
 	w := newSite(t, true)
 	heroes := ids(2)
 	w.characters(heroes...)

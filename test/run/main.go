@@ -1,6 +1,7 @@
-// Command run is the test runner for "make test" and "make test-all".
+// Command run is the test runner for "make test", "make check" and "make test-all".
 //
-//	make test                   before each push: every package once
+//	make test                   the quick tests
+//	make check                  what "make test" leaves out, the race detector and Apache Kafka
 //	make test-all               the full suite, slice by slice
 //	make test-all SLICE=NAME    one slice
 //	make test-all SLICE=list    names of the slices
@@ -55,7 +56,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	r := &runner{packages: packages, running: map[versions]*servers{}, start: time.Now(), out: os.Stdout, strict: len(args) > 0 || os.Getenv("CI") != ""}
+	r := &runner{packages: packages, running: map[versions]*servers{}, start: time.Now(), out: os.Stdout, strict: !todo[0].routine() || os.Getenv("CI") != ""}
 	if r.strict {
 		r.env = append(r.env, "CI=true")
 	}
@@ -65,7 +66,7 @@ func run(ctx context.Context, args []string) error {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(calls)
 		for _, c := range s.calls {
-			g.Go(func() error { return r.test(ctx, c, width) })
+			g.Go(func() error { return r.test(ctx, c, width, s.name == push.name) })
 		}
 		err := g.Wait()
 		r.stopServers()
@@ -105,7 +106,8 @@ type timing struct {
 	took time.Duration
 }
 
-func (r *runner) test(ctx context.Context, c call, width int) error {
+// test runs a call. If coarse is true, its timers may fire slightly late; see runCoarsely.
+func (r *runner) test(ctx context.Context, c call, width int, coarse bool) error {
 	addresses, err := r.startServers(ctx, c)
 	if errors.Is(err, errNoKafka) && !r.strict {
 		r.say("SKIPPED, NOT TESTED: %v\n", err)
@@ -126,7 +128,11 @@ func (r *runner) test(ctx context.Context, c call, width int) error {
 	read := make(chan error, 1)
 	go func() { read <- r.read(out, c) }()
 	begun := time.Now()
-	err = cmd.Run()
+	if coarse {
+		err = runCoarsely(cmd)
+	} else {
+		err = cmd.Run()
+	}
 	_ = in.Close()
 	if state := cmd.ProcessState; state != nil {
 		r.say("-- %s: %.0fs, with %.0fs of CPU\n", c.title(), time.Since(begun).Seconds(), (state.UserTime() + state.SystemTime()).Seconds())

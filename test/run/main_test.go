@@ -57,15 +57,15 @@ func TestPackagesComeFirst(t *testing.T) {
 	}
 }
 
-// Every package must be tested by the slice "push", which contributors run before pushing, and also
-// by at least one slice of the full suite, which runs the tests that -short skips.
+// Every test must be run by push or check, as continuous integration does, and also by at least one
+// slice of the full suite, which runs the tests that -short skips.
 func TestSlicesCoverEveryPackage(t *testing.T) {
 	t.Chdir("../..")
 	want, err := packages()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tier := range [][]slice{{push}, all} {
+	for _, tier := range [][]slice{{push, check}, all} {
 		got := map[string][]string{} // the -run and -skip flags of each package's calls
 		for _, s := range tier {
 			for _, c := range s.calls {
@@ -94,13 +94,10 @@ func TestPushTestsEachPackageOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	seen := map[string]bool{}
-	for _, c := range push.calls {
+	for i, c := range slices.Concat(push.calls, check.calls) {
 		tested := slices.DeleteFunc(c.command(names, 1), func(word string) bool { return !strings.HasPrefix(word, module) })
 		if len(tested) == 0 {
 			t.Errorf("%s tests no package", c.title())
-		}
-		if c.kafka {
-			continue
 		}
 		binaries := map[string]bool{}
 		for _, name := range tested {
@@ -108,7 +105,7 @@ func TestPushTestsEachPackageOnce(t *testing.T) {
 				t.Errorf("%s has two packages named %s, which go test -o rejects; give one its own call", c.title(), path.Base(name))
 			}
 			binaries[path.Base(name)] = true
-			if seen[name] {
+			if seen[name] && i < len(push.calls) {
 				t.Errorf("%s tests %s again", c.title(), name)
 			}
 			seen[name] = true

@@ -46,52 +46,69 @@ var platformPackages = []string{
 	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/control/configset", "internal/portal/...",
 }
 
-// push is the slice that contributors run before each push, with small workloads (-short). Long
-// calls come first and short ones last, to keep the cores busy until the end. A call tests one
-// package at a time on two cores, so each package that takes long has its own. The first calls
-// include some that start no platform, because even an idle platform uses CPU time.
-var push = slice{"push", "every package once", once(
-	short("test/platform"),
-	short("internal/cli"),
+// push and check together test every package with small workloads (-short). Long calls come first
+// and short ones last, to keep the cores busy until the end. A call tests one package at a time on
+// two cores, so each package that takes long has its own. The first calls include some that start
+// no platform, because even an idle platform uses CPU time.
+//
+// push is "make test". It has the tests that need no other program than PostgreSQL and its tools.
+var push = slice{"push", "the quick tests", once(
+	short("test/platform").skip(browserTests),
 	short("internal/storage/pg"),
-	// The engine starts no goroutines, so it needs no race detector.
-	short("internal/engine/..."),
+	short("internal/cli"),
 	short("internal/storage/..."),
+	short("internal/engine/..."),
 	short("internal/control/..."),
-	short("internal/tool/..."),
-	short("test/integration"),
-	short("pkg/platform/...", "pkg/storage/..."),
 	short("examples/rpg/..."),
-	call{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
-	call{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
-	short("pkg/edge"),
-	short("test/guide"),
-	short("test/isolation"),
-	short("test/..."),
+	short("pkg/platform/...", "pkg/storage/..."),
+	short("pkg/edge/..."),
+	short("internal/processor", "internal/kafka/...", "internal/admin"),
 	short("examples/shop/..."),
-	short("examples/..."),
-	shortRace("internal/processor"),
-	short("internal/dev/..."),
-	short("internal/kafka/...", "internal/admin"),
-	// The tests of these packages need no servers, and so are fast even with the race detector.
-	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel"),
-	shortRace("internal/portal/...", "pkg/txn", "internal/protocol", "internal/protocol/txnlimit", "internal/protocol/txnclient", "internal/txnlog"),
-	short("internal/edge/..."),
-	short("internal/flows/...", "internal/txnlog/..."),
-	short("internal/base/..."),
+	short("test/guide").skip(consoleTests),
+	short("internal/tool/scaffold").skip(projectTests),
+	short("internal/tool/...", "internal/dev/..."),
+	short("internal/edge/...", "internal/flows/...", "internal/txnlog/..."),
+	short("test/...").without(checkedSuites...),
 	short("internal/..."),
 	short("..."),
 )}
 
-// once makes each call leave out the packages that an earlier call tests on the embedded broker.
-// Calls on Apache Kafka repeat tests on purpose.
+// check is "make check", apart from lint, generated code and TypeScript. It has the tests that push
+// leaves out, and repeats some of the others with the race detector or on Apache Kafka.
+var check = slice{"check", "programs, browsers, random workloads, the race detector and Apache Kafka", []call{
+	short("test/integration"),
+	short(checkedSuites...).without("test/integration"),
+	shortRace("internal/processor"),
+	short("test/platform").only(browserTests),
+	short("test/guide").only(consoleTests),
+	short("internal/tool/scaffold").only(projectTests),
+	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
+	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
+	// The tests of these packages need no servers, and so are fast even with the race detector. The
+	// engine starts no goroutines, so it needs none.
+	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel"),
+	shortRace("internal/portal/...", "pkg/txn", "internal/protocol", "internal/protocol/txnlimit", "internal/protocol/txnclient", "internal/txnlog"),
+}}
+
+// checkedSuites lists the packages that push leaves to check. They run other programs, or random
+// workloads on live platforms.
+var checkedSuites = []string{
+	"test/integration", "test/isolation", "test/differential", "test/faults", "test/access", "test/browser", "test/openapiclient",
+}
+
+// The tests of other packages that push leaves to check.
+const (
+	browserTests = "^TestBrowser"                        // they run Chromium
+	consoleTests = "^Test(Console|Shop|ReadmeCommands)$" // they build and run the examples
+	projectTests = "^TestNew$"                           // it builds a new project
+)
+
+// once makes each call leave out the packages that an earlier call tests.
 func once(calls ...call) []call {
 	var taken []string
 	for i, c := range calls {
-		if !c.kafka {
-			calls[i].but = slices.Clone(taken)
-			taken = append(taken, c.packages...)
-		}
+		calls[i] = c.without(taken...)
+		taken = append(taken, c.packages...)
 	}
 	return calls
 }
@@ -104,6 +121,24 @@ func shortRace(packages ...string) call {
 	return call{packages: packages, flags: []string{"-race", "-short"}, env: lessGC, keep: true}
 }
 
+// without returns c without the packages that match the patterns.
+func (c call) without(patterns ...string) call {
+	c.but = slices.Concat(c.but, patterns)
+	return c
+}
+
+// only returns c with just the tests that match a regular expression.
+func (c call) only(tests string) call {
+	c.choice = []string{"-run", tests}
+	return c
+}
+
+// skip returns c without the tests that match a regular expression.
+func (c call) skip(tests string) call {
+	c.choice = []string{"-skip", tests}
+	return c
+}
+
 // lessGC makes the garbage collector run less often, which speeds up the linker and the tests at
 // the cost of memory.
 var lessGC = []string{"GOGC=400"}
@@ -114,7 +149,10 @@ var all = []slice{
 	{"race-core", "functions, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/engine/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "pkg/service", "internal/edge/...")},
 	{"race-platform", "command line and portal, with the race detector", raced(platformPackages...)},
-	{"race-nodes", "platforms that run in the process of the test, with the race detector", raced("test/platform")},
+	{"race-nodes", "platforms that run in the process of the test, with the race detector", []call{
+		{packages: []string{"test/platform"}, choice: []string{"-skip", browserTests}, flags: []string{"-race"}},
+		{packages: []string{"test/platform"}, choice: []string{"-run", browserTests}, flags: []string{"-race"}},
+	}},
 	{"race-other", "the other packages of the main module, with the race detector", []call{{
 		packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages),
 		flags: []string{"-race"},
@@ -129,7 +167,7 @@ var all = []slice{
 		flags:    []string{"-race"}, kafka: true,
 	}, {packages: []string{"test/isolation/..."}, flags: []string{"-race"}, kafka: true}}},
 	{"kafka-nodes", "platforms that run in the process of the test, on Apache Kafka", []call{
-		{packages: []string{"test/platform"}, flags: []string{"-race"}, kafka: true},
+		{packages: []string{"test/platform"}, choice: []string{"-skip", browserTests}, flags: []string{"-race"}, kafka: true},
 	}},
 	{"kafka-programs", "the example programs, on Apache Kafka", []call{
 		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^Test(Embedded|Drill)"}, flags: []string{"-race"}, kafka: true, alone: true},
@@ -192,7 +230,7 @@ func (c call) title() string {
 	return strings.Join(words, " ")
 }
 
-// choose returns the named slices. "all" selects every slice, and an empty list selects push.
+// choose returns the named slices. "all" selects the full suite, and an empty list selects push.
 func choose(names []string) (chosen []slice, err error) {
 	if len(names) == 0 {
 		return []slice{push}, nil
@@ -202,6 +240,8 @@ func choose(names []string) (chosen []slice, err error) {
 		switch {
 		case name == "all":
 			chosen = append(chosen, all...)
+		case name == check.name:
+			chosen = append(chosen, check)
 		case i >= 0:
 			chosen = append(chosen, all[i])
 		default:
@@ -211,13 +251,16 @@ func choose(names []string) (chosen []slice, err error) {
 	return chosen, nil
 }
 
+// routine reports whether s is push or check, rather than a part of the full suite.
+func (s slice) routine() bool { return s.name == push.name || s.name == check.name }
+
 // width returns how many calls run concurrently, and how many packages each call tests
 // concurrently. Tests spend most of their time waiting, so the product of the two may exceed the
-// number of cores. It is still limited, because even an idle platform uses about 5% of a core.
+// number of cores. It is still limited, because even an idle platform uses 5 to 10% of a core: the
+// more platforms wait for their turn, the more CPU time the same tests take.
 func (s slice) width() (calls, packages int) {
-	if s.name == push.name {
-		// With six calls, tests timed out on a slow machine with two cores.
-		return 4, max(runtime.GOMAXPROCS(0)/2, 1)
+	if s.routine() {
+		return 3, max(runtime.GOMAXPROCS(0)/2, 1)
 	}
 	if slices.ContainsFunc(s.calls, func(c call) bool { return c.alone }) {
 		return 1, 3
@@ -250,6 +293,9 @@ func (c call) command(packages []string, width int) []string {
 // binaryDir returns the directory for the call's test binaries, relative to c.dir().
 func (c call) binaryDir() string {
 	dir := path.Join("build/test/packages", strings.ReplaceAll(c.packages[0], "...", "all"))
+	if slices.Contains(c.flags, "-race") {
+		dir += "-race"
+	}
 	if c.dir() != "." {
 		return path.Join("..", dir)
 	}

@@ -130,8 +130,7 @@ func (r *runner) startPostgres(ctx context.Context, s *servers, version string) 
 
 // startKafka sets s.kafka. If version is not empty, the broker must report that version.
 func (r *runner) startKafka(ctx context.Context, s *servers, version string) (err error) {
-	// Tests leave their topics on the shared broker. The kafka-programs slice creates about 6,500
-	// partitions, which fill the default heap.
+	// Tests delete their topics, but those that run at the same time can still fill the default heap.
 	cfg := devbroker.KafkaConfig{Version: version, HeapMB: 1536}
 	if s.kafka, err = devbroker.StartKafka(ctx, cfg); err != nil || version == "" {
 		return err
