@@ -31,12 +31,11 @@ func TestNodesServeDisjointConcerns(t *testing.T) {
 	if _, err := c.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
 		t.Fatal(err)
 	}
-	// The player processor owns four partitions: two of player, and two of the index Concern for
-	// usernames.
+	// Each processor owns four partitions: two of its Concern, and two of that Concern's index.
 	for name, n := range map[string]struct {
 		node *node.Node
 		want int
-	}{"players": {players, 4}, "characters": {characters, 2}} {
+	}{"players": {players, 4}, "characters": {characters, 4}} {
 		if s, ok := n.node.ProcessorStatus(); !ok || s.Partitions != n.want {
 			t.Errorf("the processor of %s has %d partitions, want %d", name, s.Partitions, n.want)
 		}
