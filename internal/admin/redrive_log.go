@@ -51,7 +51,7 @@ type deadLetter struct {
 func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLetter {
 	r := &deadLetter{concern: concern, offset: offset, message: q, age: protocol.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
 	if q.GetTxn() != nil {
-		r.visit = &rkcyv1.Visit{Txn: q.GetTxn(), Attempt: 1}
+		r.visit = r.unstarted(q.GetTxn(), nil)
 		r.checkVisit()
 	} else if q.GetSource() == "" {
 		r.decode()
@@ -74,6 +74,11 @@ func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLett
 	return r
 }
 
+// unstarted returns a visit of t that has made no progress. Its target only makes it valid; a redrive chooses another.
+func (r *deadLetter) unstarted(t *rkcyv1.Transaction, hints []*rkcyv1.Step) *rkcyv1.Visit {
+	return &rkcyv1.Visit{Txn: t, Attempt: 1, Hints: hints, Target: protocol.Place(r.concern, "unstarted")}
+}
+
 func (r *deadLetter) checkVisit() {
 	if err := protocol.CheckWire(r.visit.GetTxn()); err != nil && !failpoint.Off(failpoint.WireCheck) {
 		r.decodeErr = err
@@ -94,7 +99,7 @@ func (r *deadLetter) decode() {
 		if r.message.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNREADABLE {
 			// A redrive restarts this transaction from the beginning, so keep only the transaction and drop the progress
 			// that the visit records.
-			r.visit = &rkcyv1.Visit{Txn: k.Visit.GetTxn(), Attempt: 1}
+			r.visit = r.unstarted(k.Visit.GetTxn(), k.Visit.GetHints())
 		}
 		r.checkVisit()
 		return

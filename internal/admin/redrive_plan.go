@@ -168,14 +168,8 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
 	t.Accepted = true
 	t.ReplyTo = &rkcyv1.ReplyTo{} // no edge is waiting for the response, but it can be looked up by ID
-	// Generated keys derive from the ID, so the new transaction generates different keys. Drop the hints that name the
-	// old keys.
-	t.HotHints = 0
-	if t.Hints = slices.DeleteFunc(t.Hints, (*rkcyv1.Step).GetNewKey); len(t.GetHints()) == 0 && t.GetCall().GetFunction() != "" {
-		t.Hints = []*rkcyv1.Step{protocol.Home(t, p.router)}
-	}
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1, CheckIdempotency: t.GetIdempotency() != nil}
-	concern, key := p.destination(v)
+	v := protocol.FirstVisit(t, "", p.router)
+	concern, key := protocol.Destination(v, p.router)
 	topic, partition, err := p.router.Route(concern, key)
 	if err != nil {
 		return nil, txn.AsError(err)
@@ -183,7 +177,7 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	if v.GetCheckIdempotency() {
 		t.Idempotency.Coordinator, t.Idempotency.Redrive = &rkcyv1.Participant{Topic: topic, Partition: partition}, p.nextAttempt(r)
 	}
-	for _, s := range protocol.Named(t, nil) {
+	for _, s := range protocol.Named(t, r.message.GetCalls()) {
 		if _, _, err := p.router.Route(s.GetConcern(), s.GetKey()); err != nil {
 			return nil, txn.AsError(err)
 		}
@@ -196,14 +190,6 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 		records: []record.Record{p.withSequence(r, record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
 		id:      id, isNew: true,
 	}, nil
-}
-
-// destination returns the Concern and the routing key of the partition that must process a visit.
-func (p redrivePlanner) destination(v *rkcyv1.Visit) (concern, key string) {
-	if v.GetCheckIdempotency() {
-		return p.router.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
-	}
-	return protocol.Instance(v)
 }
 
 // resend sends a previously unreadable record, unchanged, to the partition that now owns its key.
@@ -221,7 +207,7 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 	switch {
 	case r.visit != nil:
 		out.id = txn.ID(r.visit.GetTxn().GetId())
-		concern, key = p.destination(r.visit)
+		concern, key = protocol.Destination(r.visit, p.router)
 	case r.other.GetOutcome() != nil:
 		key = protocol.CoordinatorKey(r.other.GetOutcome().GetKey())
 	default: // a marker, cancel or retry, which is safe to apply twice

@@ -31,7 +31,7 @@ func testPlan() redrivePlanner {
 	return redrivePlanner{router: topology.NewRouter(testConfig()), now: deadLetterTime.Add(time.Hour), timeout: time.Minute}
 }
 
-// transaction returns a transaction whose function is expected to call the given instances, each written as "concern/key".
+// transaction returns a transaction whose function calls the given instances, each written as "concern/key".
 // The first argument delays its submit time by that many milliseconds.
 func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	id := txn.NewID()
@@ -40,11 +40,19 @@ func transaction(after int64, on ...string) *rkcyv1.Transaction {
 		ReplyTo: &rkcyv1.ReplyTo{Partition: 2, Edge: 7}, Headers: map[string]string{"traceparent": "x"},
 		Call: &rkcyv1.Step{Function: "Append", Payload: []byte(strings.Join(on, " "))},
 	}
-	for _, at := range on {
-		concern, key, _ := strings.Cut(at, "/")
-		t.Hints = append(t.Hints, &rkcyv1.Step{Concern: concern, Key: key, Command: "Append"})
-	}
 	return t
+}
+
+// callsOf returns the calls that the function of a result of transaction makes.
+func callsOf(t *rkcyv1.Transaction) (calls []*rkcyv1.Step) {
+	if t.GetCall().GetFunction() == "" {
+		return nil
+	}
+	for at := range strings.FieldsSeq(string(t.GetCall().GetPayload())) {
+		concern, key, _ := strings.Cut(at, "/")
+		calls = append(calls, &rkcyv1.Step{Concern: concern, Key: key, Command: "Append"})
+	}
+	return calls
 }
 
 func marshal(t testing.TB, m proto.Message) []byte {
@@ -61,7 +69,7 @@ func visitRecord(t *testing.T, v *rkcyv1.Visit) []byte {
 }
 
 func abortedLetter(t *rkcyv1.Transaction) *rkcyv1.DeadLetter {
-	return &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(), TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked"}
+	return &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(), TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked", Calls: callsOf(t)}
 }
 
 func unreadableLetter(key string, value []byte) *rkcyv1.DeadLetter {
@@ -88,10 +96,10 @@ func TestRedrivenIDDependsOnLocation(t *testing.T) {
 
 func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 	p := testPlan()
-	was := transaction(5, "alpha/generated", "alpha/a", "beta/b")
-	was.Hints[0].NewKey = true // the new ID generates another key
+	was := transaction(5, "alpha/a", "beta/b")
 	caller := txn.Caller{ID: "jwt:alice", Name: "alice", Tenant: "north", EndUser: true}
 	protocol.SetCaller(was, caller)
+	before := proto.Clone(was)
 	for name, q := range map[string]*rkcyv1.DeadLetter{
 		"a step that panicked":          abortedLetter(was),
 		"a visit that could not be run": {Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: deadLetterTime.UnixMilli(), Value: visitRecord(t, &rkcyv1.Visit{Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}}})},
@@ -105,8 +113,8 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 		if !s.isNew || s.id != want || len(s.records) != 1 {
 			t.Fatalf("%s: %+v", name, s)
 		}
-		topic, partition, _ := p.router.Route("alpha", "a")
-		if at := s.records[0]; at.Topic != topic || at.Partition != partition || string(at.Key) != "a" {
+		topic, partition, _ := p.router.Route(p.router.IdempotencyCoordinator(), want.String())
+		if at := s.records[0]; at.Topic != topic || at.Partition != partition || string(at.Key) != want.String() {
 			t.Errorf("%s: goes to %+v", name, at)
 		}
 		pr := &rkcyv1.ProcessRecord{}
@@ -123,11 +131,11 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 		}
 		if v.GetAttempt() != 1 || v.GetVisit() != 0 || len(v.GetParticipants()) > 0 || txn.ID(got.GetId()) != want || got.GetSubmitTimeMs() != was.GetSubmitTimeMs() ||
 			got.GetDeadlineMs() != p.now.Add(time.Minute).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() || got.GetNotBeforeMs() != 0 || !got.GetAccepted() ||
-			got.GetIdempotency() != nil || len(got.GetHints()) != 2 || !proto.Equal(got.GetCall(), was.GetCall()) || got.GetReplyTo().GetEdge() != 0 {
+			got.GetIdempotency() != nil || !proto.Equal(got.GetCall(), was.GetCall()) || got.GetReplyTo().GetEdge() != 0 {
 			t.Errorf("%s: %v", name, v)
 		}
 	}
-	if len(was.GetHints()) != 3 {
+	if !proto.Equal(was, before) {
 		t.Error("the record itself was changed")
 	}
 }
@@ -270,7 +278,7 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 		want []record.TopicPartition
 		id   txn.ID
 	}{
-		"a visit":                         {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Steps: own.GetHints(), Target: own.GetHints()[1]})), one("beta", "b"), txn.ID(own.GetId())},
+		"a visit":                         {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Steps: callsOf(own), Target: callsOf(own)[1]})), one("beta", "b"), txn.ID(own.GetId())},
 		"an idempotency check":            {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
 		"a marker":                        {unreadableLetter("m", marker), []record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
@@ -485,16 +493,6 @@ func TestRedriveRejectsRecordAboveMessageLimit(t *testing.T) {
 	}
 }
 
-// A function whose only hint was a generated key starts in the partition that its new ID selects.
-func TestRedriveWithoutHintsStartsAtHome(t *testing.T) {
-	was := transaction(0, "alpha/generated")
-	was.Hints[0].NewKey = true
-	s, err := testPlan().prepare(newDeadLetter("alpha", 1, abortedLetter(was)))
-	if err != nil || string(s.records[0].Key) != s.id.String() || protocol.CheckVisit(visitIn(t, s.records[0])) != nil {
-		t.Errorf("%+v, %v", s, err)
-	}
-}
-
 func visitIn(t *testing.T, r record.Record) *rkcyv1.Visit {
 	t.Helper()
 	m := &rkcyv1.ProcessRecord{}
@@ -504,7 +502,7 @@ func visitIn(t *testing.T, r record.Record) *rkcyv1.Visit {
 	return m.GetVisit()
 }
 
-func TestRedriveOrdersByCallsThatWereNotPredicted(t *testing.T) {
+func TestRedriveOrdersByCallsOfFunction(t *testing.T) {
 	letter := abortedLetter(transaction(0, "alpha/a"))
 	letter.Calls = []*rkcyv1.Step{{Concern: "beta", Key: "b", Command: "Append"}}
 	older, newer := newDeadLetter("alpha", 1, letter), newDeadLetter("beta", 1, abortedLetter(transaction(1, "beta/b")))

@@ -185,7 +185,7 @@ func connectClient(ctx context.Context, log kafka.Config, published *rkcyv1.Plat
 	router := topology.NewRouter(published)
 	session, err := submit.Open(submit.Config{
 		Log: log, ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: published.GetEdgeSlots(), Logger: log.Logger,
-		Client: txnclient.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout, Logger: log.Logger}, //nolint:gosec // the ID is not a secret
+		Client: txnclient.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {
 		return nil, nil, err

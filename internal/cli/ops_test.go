@@ -143,7 +143,7 @@ func (s servers) submit(t *testing.T, wait time.Duration, step txn.Step) string 
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txnclient.New(txnclient.Config{Functions: app().FunctionSet(), Router: topology.NewRouter(version.GetConfig()), Sender: producer})
+	client, err := txnclient.New(txnclient.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -86,6 +86,11 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 	switch decision := p.locks.Ask(v, key, write); {
 	case decision == locktable.Granted:
 		x.visit(p, v)
+	case write && x.fillsEdge(p, v, key):
+		x.env.stats.Shed++
+		x.reject(p, v, protocol.StepError(txn.Errorf(errcode.ResourceExhausted,
+			"%d transactions of this edge are waiting to write %s %q, which is the limit for one instance; try again later",
+			x.env.cfg.EdgeWaiters, p.concern.Name(), key), protocol.Target(v)))
 	case decision == locktable.Die:
 		x.env.stats.Restarts++
 		x.release(v, false)
@@ -93,7 +98,7 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 		if target := protocol.Target(v); write && hasRead(v, target) { // take the exclusive lock first next time
 			hint := protocol.Hint(target)
 			hint.Access = rkcyv1.Access_ACCESS_WRITE
-			restart.Hints = append(restart.Hints, hint)
+			restart.Upgrades = append(restart.Upgrades, hint)
 		}
 		// The transaction has died and released its locks. Queue its restart placeholder, and check at once
 		// whether its turn has come: it may have been blocked only by the locks that were just released.
@@ -110,10 +115,19 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, key string, write 
 	}
 }
 
+// fillsEdge reports whether the edge of v already waits for as many writers of an instance as it may. Unlike other
+// limits, this one applies to transactions that hold locks too, because they reach a hot instance last.
+func (x *executor) fillsEdge(p *partition, v *rkcyv1.Visit, key string) bool {
+	limit, edge := x.env.cfg.EdgeWaiters, v.GetTxn().GetReplyTo().GetEdge()
+	return limit > 0 && !protocol.IsAccepted(v) && !protocol.HasEffects(v) && p.locks.HasWaiters(key, limit, func(w *locktable.Waiter) bool {
+		return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !protocol.IsAccepted(w.Visit)
+	})
+}
+
 // hasRead reports whether a call on the instance of target has already run without a hint that the transaction writes
-// that instance. It returns false if v has no room for another hint.
+// that instance. It returns false if v has no room for another upgrade.
 func hasRead(v *rkcyv1.Visit, target *rkcyv1.Step) bool {
-	return !protocol.ExpectsWrite(v, target) && len(v.GetHints()) < maxHints &&
+	return !protocol.ExpectsWrite(v, target) && len(v.GetUpgrades()) < maxUpgrades &&
 		slices.ContainsFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetResult() != nil && protocol.SameInstance(s, target) })
 }
 

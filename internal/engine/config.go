@@ -73,6 +73,9 @@ type Config struct {
 	// IdempotencyFilterBytes is the size of a partition's filter of idempotency keys. The default is
 	// defaults.IdempotencyFilterBytes.
 	IdempotencyFilterBytes int64
+	// EdgeWaiters limits the transactions of one edge that wait to write one instance, so that a hot instance cannot
+	// fill that edge. 0 means no limit.
+	EdgeWaiters int
 	// If StrictReplay is true, a transaction function is suspended and replayed whenever it needs a result, and the
 	// first replay that differs fails the transaction. Tests use it to find functions that are not deterministic.
 	StrictReplay bool

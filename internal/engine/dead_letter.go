@@ -49,6 +49,11 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.offset, Reason: reason, TxnId: v.GetTxn().GetId(),
 		Key: []byte(key), TimeMs: o.env.nowMs, Calls: protocol.Outline(v.GetSteps()),
 	}
+	for _, h := range v.GetHints() { // redrives are ordered by their instances
+		if indexOfInstance(v.GetSteps(), h) < 0 {
+			letter.Calls = append(letter.Calls, h)
+		}
+	}
 	switch {
 	case protocol.Undoing(v), protocol.IsIrreversible(v):
 		letter.Disposition = rkcyv1.Disposition_DISPOSITION_UNFINISHED

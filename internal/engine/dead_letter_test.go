@@ -50,7 +50,7 @@ func TestDeadLetterKeepsTransaction(t *testing.T) {
 	if id, err := protocol.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id || q.GetTxn().GetCall().GetFunction() != scriptName || len(q.GetTxn().GetCall().GetPayload()) == 0 {
 		t.Errorf("the record has %v", q.GetTxn())
 	}
-	if err := protocol.CheckVisit(&rkcyv1.Visit{Txn: q.GetTxn(), Attempt: 1}); err != nil {
+	if err := protocol.CheckVisit(protocol.FirstVisit(q.GetTxn(), "", x)); err != nil {
 		t.Errorf("the transaction cannot be redriven: %v", err)
 	}
 	x.wantPaths(s, 0, "alpha/k0", "alpha/k1")

@@ -121,10 +121,7 @@ func (d *decoder) checkVisit(m *message) error {
 // checkPartition returns an error if a visit has arrived at a partition that does not own its instance.
 func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 	router := d.env.cfg.Router
-	concern, key := protocol.Instance(v)
-	if v.GetCheckIdempotency() {
-		concern, key = router.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
-	}
+	concern, key := protocol.Destination(v, router)
 	if concern != p.concern.Name() {
 		return fmt.Errorf("a visit to %s %q arrived on a topic of %s", concern, key, p.concern.Name())
 	}

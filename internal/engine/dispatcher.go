@@ -112,8 +112,11 @@ func (d *dispatcher) process(m *message) {
 		d.out.observeReadEpoch(m.readEpoch())
 	}
 	wait := d.out.mustPause() || len(p.deferred) > 0
+	// Attempts are counted by transaction id, and a request that dies with its edge comes back under another id. While
+	// the engine looks for the cause of crashes, a request must therefore be in the log before it runs.
+	suspected := d.executor.crashes.recording && m.visit != nil
 	switch {
-	case isDirect(&m.record) && !isRelayed(&m.record) && (wait || d.wouldOvertake(m) && !d.env.cfg.overtakingOff):
+	case isDirect(&m.record) && !isRelayed(&m.record) && (wait || suspected || d.wouldOvertake(m) && !d.env.cfg.overtakingOff):
 		d.divertToLog(m)
 	case wait && m.err == nil, !d.apply(m):
 		d.deferMessage(m)

@@ -47,6 +47,7 @@ type environment struct {
 	stats  Stats
 	// visited holds the instances that transactions visit most. It does not affect the output.
 	visited hotkeys.Sketch
+	heat    heat
 
 	// nowMs is the time of the current Step, in Unix ms.
 	nowMs int64

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -93,16 +94,16 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 	call.NotBefore, call.Precondition = r.notBefore, r.require
 	t := x.build(s.id, call, cmp.Or(r.timeout, time.Hour))
 	x.edge.txns[s.id], t.Accepted = s, r.accepted
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	if r.key != "" {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: r.key, Fingerprint: []byte(r.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
 			Redrive: r.redrive,
 		}
-		v.CheckIdempotency = true
+		x.deliver(protocol.FirstVisit(t, "", x))
+		return s
 	}
-	x.deliver(v)
+	x.deliver(startNearFirstCall(t, x.functions, x))
 	return s
 }
 
@@ -113,16 +114,30 @@ func (x *table) build(id txn.ID, call txn.Step, timeout time.Duration) *rkcyv1.T
 		x.t.Fatal(err)
 	}
 	t.ReplyTo = &rkcyv1.ReplyTo{}
-	x.functions.Predict(t, x)
 	return t
+}
+
+// startNearFirstCall returns the first visit of t. A function starts where a partition key would put it: in the
+// partition of the first call of a saga, or of the lowest of the instances that a transaction calls before it needs a
+// result. The function runs once more to find that partition.
+func startNearFirstCall(t *rkcyv1.Transaction, functions function.Set, router protocol.Router) *rkcyv1.Visit {
+	v := protocol.FirstVisit(t, "", router)
+	var calls []*rkcyv1.Step
+	if protocol.IsSaga(t) {
+		calls = functions.RunSaga(v).Calls
+	} else if t.GetCall().GetFunction() != "" {
+		calls = functions.Run(v, nil).Calls
+		slices.SortFunc(calls, protocol.CompareInstances)
+	}
+	if i := slices.IndexFunc(calls, func(s *rkcyv1.Step) bool { return s.GetCommand() != "" }); i >= 0 {
+		v.Target = protocol.Place(calls[i].GetConcern(), calls[i].GetKey())
+	}
+	return v
 }
 
 // deliver appends a visit to the log as a new request of an edge.
 func (x *table) deliver(v *rkcyv1.Visit) {
-	concern, key := protocol.Instance(v)
-	if v.GetCheckIdempotency() {
-		concern, key = x.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
-	}
+	concern, key := protocol.Destination(v, x)
 	topic, partition, _ := x.Route(concern, key)
 	x.sequence++
 	x.brokers.append([]record.Record{{
@@ -595,16 +610,15 @@ func FuzzEngine(f *testing.F) {
 			f.Fatal(err)
 		}
 		t.ReplyTo = &rkcyv1.ReplyTo{}
-		scriptFunctions().Predict(t, fixedRoute{})
 		return t
 	}
 	good := seed(false, "alpha/k0 create", "beta/k0 Append")
-	other := proto.CloneOf(good)
+	other, at := proto.CloneOf(good), protocol.Place("alpha", "k0")
 	other.Mode = 99
 	for _, r := range []*rkcyv1.ProcessRecord{
-		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: good, Attempt: 1}}},
-		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: seed(false, "alpha/k0 create"), Attempt: 1}}},
-		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: seed(true, "alpha/k0 create", "alpha/k0 Refuse"), Attempt: 1}}},
+		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: good, Attempt: 1, Target: at}}},
+		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: seed(false, "alpha/k0 create"), Attempt: 1, Target: at}}},
+		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: seed(true, "alpha/k0 create", "alpha/k0 Refuse"), Attempt: 1, Target: at}}},
 		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: other, Attempt: 1, Participants: []*rkcyv1.Participant{{Partition: -1}}}}},
 		{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1}}},
 		{},

@@ -93,8 +93,17 @@ func wantFunctionError(t *testing.T, s *simTxn, code errcode.Code, text string) 
 	}
 }
 
+// cache reads instances, so that they are in memory.
+func (x *table) cache(instances ...string) {
+	for _, at := range instances {
+		x.send(time.Hour, at+" Look")
+	}
+	x.rest()
+}
+
 func TestLocalFunctionRunsOnceWithoutLocks(t *testing.T) {
 	x := newTable(t)
+	x.cache("alpha/k0", "alpha/k1")
 	runs := 0
 	s := x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
 		runs++
@@ -105,7 +114,7 @@ func TestLocalFunctionRunsOnceWithoutLocks(t *testing.T) {
 		}
 		return result, err
 	})
-	runs = 0 // the edge has predicted the calls
+	runs = 0 // the table has run it to find its first instance
 	x.work("alpha")
 	wantCode(t, s, 0)
 	if stats := x.stats("alpha"); runs != 1 || stats.Replays+stats.Hops+stats.LocalVisits != 0 || stats.Changes != 2 {
@@ -259,6 +268,8 @@ func TestRunIsDiscardedOnlyAFewTimes(t *testing.T) {
 	for i := range maxReloads + 1 {
 		calls = append(calls, fmt.Sprintf("alpha/k%d create", 5+i))
 	}
+	x.cache("alpha/k0")
+	x.database.late = true
 	s := x.submitFunc(request{}, lines(calls...))
 	for range maxReloads {
 		if x.work("alpha"); x.part("alpha").locks.Slots() > 0 || len(x.part("alpha").loads.waiters) != 1 {
@@ -352,6 +363,7 @@ func (d *pairedWatchdog) End(handle uint64) {
 
 func TestWatchdogSeesFunctionBetweenItsCalls(t *testing.T) {
 	x := newTable(t)
+	x.cache("alpha/k0")
 	d := &pairedWatchdog{steppedWatchdog: steppedWatchdog{x: x}, t: t}
 	x.engines["alpha"].engine.env.cfg.Watchdog = d
 	f := x.function(lines("alpha/k0 Append", "alpha/k0 Look"))
@@ -552,6 +564,40 @@ func TestLethalFunctionIsDeadLettered(t *testing.T) {
 	}
 }
 
+// A request that an edge passes to the processor in its own process leaves no record if it kills that process. Its client
+// then retries under another transaction id.
+func TestLethalDirectRequestIsDeadLettered(t *testing.T) {
+	x := newTable(t)
+	x.makeLethal(true)
+	f := x.function(func(tx txn.Tx) (proto.Message, error) { return nil, x.kill(tx.ID()) })
+	w, kills := x.engines["alpha"], 0
+	topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey("k"))
+	var s *simTxn
+	for range 20 {
+		s = &simTxn{id: x.nextID()}
+		x.clock, x.sequence = x.clock+1, x.sequence+1
+		retry := x.build(s.id, f.Step, time.Hour)
+		retry.Idempotency = &rkcyv1.Idempotency{Key: "k", Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
+		x.edge.txns[s.id] = s
+		x.cluster.adopt(w, true)
+		w.direct = []record.Record{{
+			Topic: topic, Partition: partition, Offset: directOffset, Writer: tableEdge, Sequence: x.sequence,
+			Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: protocol.FirstVisit(retry, "", x)}}),
+		}}
+		x.edge.lanes[record.TopicPartition{Topic: topic, Partition: partition}] = &simLane{}
+		x.work("alpha")
+	}
+	x.cluster.adopt(w, true)
+	x.rest()
+	for _, n := range x.lethal.kills {
+		kills += n
+	}
+	if letters := x.deadLetters("alpha"); len(letters) != 1 || kills != recordAfterCrashes+maxVisitAttempts {
+		t.Fatalf("%d dead letters after %d crashes", len(letters), kills)
+	}
+	wantCode(t, s, errcode.Internal)
+}
+
 // An owner is not stable while a visit that may have crashed its predecessor waits for the database.
 func TestSlowLoadKeepsCrashCount(t *testing.T) {
 	for _, delayed := range []bool{false, true} {
@@ -586,11 +632,30 @@ func TestExplainedTransactionIsRolledBack(t *testing.T) {
 	x.edge.txns[s.id] = s
 	explained := x.build(s.id, function.List(parseLine(s.id, "alpha/k0 Append").Step, parseLine(s.id, "beta/k0 Append").Step).Step, time.Hour)
 	explained.Explain = true
-	x.deliver(&rkcyv1.Visit{Txn: explained, Attempt: 1})
+	x.deliver(protocol.FirstVisit(explained, "", x))
 	x.rest()
 	wantCode(t, s, errcode.Aborted)
 	if calls, err := protocol.ResponseCalls(explained, s.response); err != nil || len(calls) != 2 || calls[1].GetResult() == nil {
 		t.Errorf("calls %v (%v), want two with results", calls, err)
+	}
+	if results := (&rkcyv1.ResultList{}); proto.Unmarshal(s.response.GetValue(), results) != nil || len(results.GetResults()) != 2 {
+		t.Errorf("the response of the function is %v, want two results", results)
+	}
+	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
+	x.wantFree()
+}
+
+func TestExplainedSagaStopsBeforeFirstStep(t *testing.T) {
+	x := newTable(t)
+	s := &simTxn{id: x.nextID()}
+	x.edge.txns[s.id] = s
+	explained := x.build(s.id, script(s.id, true, "alpha/k0 Append", "beta/k0 Append"), time.Hour)
+	explained.Explain = true
+	x.deliver(protocol.FirstVisit(explained, "", x))
+	x.rest()
+	wantCode(t, s, errcode.Aborted)
+	if calls, err := protocol.ResponseCalls(explained, s.response); err != nil || len(calls) == 0 || calls[0].GetResult() != nil {
+		t.Errorf("calls %v (%v), want some without results", calls, err)
 	}
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	x.wantFree()
@@ -602,7 +667,7 @@ func TestSecretSeedsEveryReplayAndStaysOutOfResponses(t *testing.T) {
 	for _, own := range [][]byte{secret, []byte("another secret..")} {
 		x := newTable(t)
 		f := x.function(func(tx txn.Tx) (proto.Message, error) {
-			if _, err := lines("alpha/k0 Append")(tx); err != nil { // skips the edge's run, which has no secret here
+			if _, err := lines("alpha/k0 Append")(tx); err != nil {
 				return nil, err
 			}
 			seen[tx.Rand().Uint64()]++
@@ -611,7 +676,7 @@ func TestSecretSeedsEveryReplayAndStaysOutOfResponses(t *testing.T) {
 		s := &simTxn{id: x.nextID()}
 		started := x.build(s.id, f.Step, time.Hour)
 		x.edge.txns[s.id], started.Secret = s, own
-		x.deliver(&rkcyv1.Visit{Txn: started, Attempt: 1})
+		x.deliver(protocol.FirstVisit(started, "", x))
 		x.work("alpha")
 		x.takeOver("beta")
 		x.engines["beta"].engine.env.cfg.History = true

@@ -160,7 +160,11 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	p.keys.running.Begin(runningRecord(v), digest)
 	// Reserve room for the state record, which flush writes even if the batch is full.
 	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) + fieldOverhead + statelog.RecordOverhead
-	return &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt()}
+	first := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
+	if protocol.Target(first) == nil {
+		first.Target = protocol.Place(protocol.Destination(v, k.env.cfg.Router))
+	}
+	return first
 }
 
 // runningRecord returns the idempotency record of the unfinished transaction of v.
@@ -240,7 +244,7 @@ func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
 		k.respondError(v, errCancelled(v))
 		return
 	}
-	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), CheckIdempotency: true, Tries: v.GetTries() + 1}
+	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Target: v.GetTarget(), CheckIdempotency: true, Tries: v.GetTries() + 1}
 	k.out.suspend(p, &timers.Timer{Visit: again, DueMs: k.env.retryTime(again.GetTries())})
 }
 

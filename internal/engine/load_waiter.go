@@ -199,10 +199,8 @@ func (lw *loadWaiters) await(p *partition, v *rkcyv1.Visit, fetches []*fetch, ne
 		}
 		return
 	}
-	_, key := protocol.Instance(v)
-	if v.GetCheckIdempotency() {
-		key = protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
-	} else if v != lw.received {
+	_, key := protocol.Destination(v, lw.env.cfg.Router)
+	if !v.GetCheckIdempotency() && v != lw.received {
 		lw.out.saveProgress(p, v)
 	}
 	w := &loadWaiter{part: p, visit: v, sequence: p.nextSequence(), origin: lw.out.origin.Suspended(), retained: needed, pending: len(fetches)}

@@ -18,6 +18,8 @@ const (
 	refreshPause = time.Second
 	// maxPrefetches is the number of queued fetches above which the loader adds none that no visit waits for.
 	maxPrefetches = 10_000
+	// maxPrefetchedSteps limits the queued steps of a saga that are prefetched.
+	maxPrefetchedSteps = 256
 )
 
 // instanceRef names an instance, or an idempotency key, in a partition that the engine owns.
@@ -198,14 +200,14 @@ func upcoming(v *rkcyv1.Visit) [2][]*rkcyv1.Step {
 	case len(v.GetSteps()) > 0:
 		return [2][]*rkcyv1.Step{v.GetSteps()}
 	case saga != nil && protocol.Undoing(v):
-		return [2][]*rkcyv1.Step{v.GetHints()}
+		return [2][]*rkcyv1.Step{v.GetUpgrades()}
 	case saga != nil:
 		queued := saga.GetSteps()[saga.GetPosition():]
-		return [2][]*rkcyv1.Step{v.GetHints(), queued[:min(len(queued), maxHints)]}
+		return [2][]*rkcyv1.Step{v.GetUpgrades(), queued[:min(len(queued), maxPrefetchedSteps)]}
 	case v.GetTxn().GetCall().GetFunction() == "":
 		return [2][]*rkcyv1.Step{{v.GetTxn().GetCall()}}
 	}
-	return [2][]*rkcyv1.Step{v.GetHints(), v.GetTxn().GetHints()}
+	return [2][]*rkcyv1.Step{v.GetUpgrades(), v.GetHints()}
 }
 
 // hasTarget reports whether a visit to p can run without a load.

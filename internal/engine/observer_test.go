@@ -21,7 +21,7 @@ func (x *table) sendTraced(headers map[string]string) {
 	t := x.build(s.id, script(s.id, false, "alpha/k0 Append", "beta/k0 Append"), time.Hour)
 	t.Headers = headers
 	x.edge.txns[s.id] = s
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
+	v := protocol.FirstVisit(t, "", x)
 	concern, key := protocol.Instance(v)
 	topic, partition, _ := x.Route(concern, key)
 	r := record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}

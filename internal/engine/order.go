@@ -7,6 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -15,14 +16,68 @@ import (
 // visits each worker once, does not hold locks while it waits, and reaches the hot instances in the last visit,
 // which takes no lock. See docs/design/visit-order.md.
 
-// hintsOf returns the hints of an isolated transaction, and the index of the first hot one. The steps of a saga
-// have a fixed order, so it returns no hints for a saga.
+// maxHints is the largest number of hints of a transaction.
+const maxHints = 64
+
+// hintsOf returns the hints of a transaction, and the index of the first hot one. The steps of a saga have a fixed
+// order, so it has no hints.
 func hintsOf(v *rkcyv1.Visit) (hints []*rkcyv1.Step, hot int) {
-	t := v.GetTxn()
-	if protocol.IsSaga(t) {
-		return nil, 0
+	return v.GetHints(), max(len(v.GetHints())-int(v.GetHotHints()), 0)
+}
+
+// learn takes the hints of a transaction from its first run, unless that has ended the transaction. It reports whether
+// the run should be discarded, so that the attempt can start at a better instance. The run holds no locks yet.
+func (r *run) learn(out function.Outcome) (discard bool) {
+	v, heat := r.v, &r.x.env.heat
+	if r.resumed || len(v.GetHints()) > 0 || protocol.IsSaga(v.GetTxn()) {
+		return false
 	}
-	return t.GetHints(), max(len(t.GetHints())-int(t.GetHotHints()), 0)
+	if r.unit.GetFunction() == "" {
+		heat.count(r.unit)
+		return false
+	}
+	// A call that follows a result is no hint: a transaction that started there would have to come back for that result.
+	var room [8]*rkcyv1.Step
+	calls := room[:0]
+	for _, s := range v.GetSteps() {
+		if s.GetOwner() == "" && len(calls) < out.Independent {
+			calls = append(calls, s)
+		}
+	}
+	slices.SortFunc(calls, func(a, b *rkcyv1.Step) int { // the first call on each instance is a write, if there is one
+		return cmp.Or(protocol.CompareInstances(a, b), cmp.Compare(a.GetAccess(), b.GetAccess()))
+	})
+	calls = slices.CompactFunc(calls, protocol.SameInstance)
+	calls = calls[:min(len(calls), maxHints)]
+	for _, s := range calls {
+		heat.count(s)
+	}
+	if out.State != function.Suspended || len(calls) == 0 {
+		return false
+	}
+	v.Hints = make([]*rkcyv1.Step, len(calls))
+	for i, s := range calls {
+		v.Hints[i] = protocol.Hint(s)
+	}
+	v.HotHints = heat.order(v.GetHints())
+	return r.isBadStart()
+}
+
+// isBadStart reports whether a suspended first run has achieved nothing, would hold locks while it waits for a hint in
+// this engine, or would lock a hot instance while it visits a colder one.
+func (r *run) isBadStart() bool {
+	hints, hot := hintsOf(r.v)
+	outstanding := false
+	for i, h := range hints {
+		switch e := r.find(h); {
+		case e == nil: // Config.StrictReplay has deferred the call
+		case e.blocked && e.part != nil && e.part.isBusy(r.v, h), e.committed != nil && i >= hot && outstanding:
+			return true
+		case e.blocked:
+			outstanding = true
+		}
+	}
+	return len(r.opened) == 0
 }
 
 func indexOfInstance(steps []*rkcyv1.Step, s *rkcyv1.Step) int {

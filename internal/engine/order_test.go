@@ -1,16 +1,18 @@
 package engine
 
 import (
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// sendHinted submits a script that appends to each instance, with hints in the same order. The last hot of them
-// are hot. If key is not empty, the transaction first visits alpha, which coordinates idempotency keys.
-func (x *table) sendHinted(key string, hot uint32, instances ...string) *simTxn {
+// sendHinted submits a script that appends to each instance, as if its first run had found them as hints in that order.
+// The last hot of them are hot.
+func (x *table) sendHinted(hot uint32, instances ...string) *simTxn {
 	s := &simTxn{id: x.nextID()}
 	x.clock++
 	var lines []string
@@ -21,12 +23,8 @@ func (x *table) sendHinted(key string, hot uint32, instances ...string) *simTxn 
 		lines = append([]string{at + " Append"}, lines...) // the function calls the hottest instance first
 	}
 	t := x.build(s.id, script(s.id, false, lines...), time.Hour)
-	t.Hints, t.HotHints, x.edge.txns[s.id] = hints, hot, s
-	if key != "" {
-		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(key))
-		t.Idempotency = &rkcyv1.Idempotency{Key: key, Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
-	}
-	x.deliver(&rkcyv1.Visit{Txn: t, Attempt: 1, CheckIdempotency: key != ""})
+	x.edge.txns[s.id] = s
+	x.deliver(&rkcyv1.Visit{Txn: t, Attempt: 1, Hints: hints, HotHints: hot})
 	return s
 }
 
@@ -52,25 +50,81 @@ func (x *table) finishWithout(key string, all ...*simTxn) Stats {
 
 func TestCoordinatorDoesNotLockItsHotInstance(t *testing.T) {
 	x := newTable(t)
-	x.finishWithout("k0", x.sendHinted("key", 1, "beta/k0", "alpha/k0"))
+	x.engines["alpha"].engine.heatUp("alpha", "k0", minWrites)
+	x.finishWithout("k0", x.submitAs(keyed, "alpha/k0 Append", "beta/k0 Append"))
 }
 
 func TestCoordinatorStartsWithItsColdInstance(t *testing.T) {
 	x := newTable(t)
-	if s := x.finishWithout("", x.sendHinted("key", 0, "beta/k0", "alpha/k0")); s.Hops != 1 {
+	if s := x.finishWithout("", x.submitAs(keyed, "beta/k0 Append", "alpha/k0 Append")); s.Hops != 1 {
 		t.Errorf("%d hops, want 1", s.Hops)
+	}
+}
+
+// Starting at the second instance would take two more hops, because its call needs the result of the first.
+func TestHotInstanceIsLockedIfItsResultIsNeeded(t *testing.T) {
+	x := newTable(t)
+	x.engines["alpha"].engine.heatUp("alpha", "k0", minWrites)
+	if s := x.finishWithout("", x.submitAs(keyed, "alpha/k0 Append", "beta/k0 Append <0")); s.Hops != 1 {
+		t.Errorf("%d hops, want 1", s.Hops)
+	}
+}
+
+func TestFirstRunSetsHints(t *testing.T) {
+	x := newTable(t)
+	x.submitAs(keyed, "beta/k2 Look", "beta/k1 Look", "beta/k0 Look", "beta/k1 Append", "beta/k3 Append <0")
+	x.work("alpha")
+	v := x.lastVisit("beta")
+	var got []string
+	for _, h := range v.GetHints() {
+		got = append(got, h.GetKey()+" "+h.GetAccess().String()+string(h.GetPayload()))
+	}
+	if want := "k0 ACCESS_READ, k1 ACCESS_WRITE, k2 ACCESS_READ"; strings.Join(got, ", ") != want || len(v.GetSteps()) > 0 {
+		t.Errorf("the hints are %q, want %q and no calls in %v", got, want, v)
+	}
+	var many []string
+	for i := range 2 * maxHints {
+		many = append(many, "beta/"+strings.Repeat("k", i+1)+" Look")
+	}
+	x.submitAs(request{key: "other"}, many...)
+	if x.work("alpha"); len(x.lastVisit("beta").GetHints()) != maxHints {
+		t.Errorf("got %d hints, want %d", len(x.lastVisit("beta").GetHints()), maxHints)
+	}
+}
+
+// An edge does not know the instances of a function, so the engine keeps one instance from filling it.
+func TestHotInstanceCannotFillEdge(t *testing.T) {
+	for name, lines := range map[string][]string{"without locks": {"beta/k0 Append"}, "with a lock": {"alpha/k1 Look", "beta/k0 Append"}} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			x.engines["beta"].engine.env.cfg.EdgeWaiters = 3
+			holder := x.sendHinted(0, "beta/k0", "alpha/k0")
+			x.work("beta")
+			visit := x.hide("alpha")
+			var all []*simTxn
+			for range 5 {
+				all = append(all, x.send(time.Hour, append(lines, "beta/k1 Look")...))
+			}
+			others := []*simTxn{x.submitAs(request{accepted: true}, lines...), x.send(time.Hour, "beta/k0 Look")}
+			x.rest()
+			for _, s := range all[3:] {
+				wantCode(t, s, errcode.ResourceExhausted)
+			}
+			x.show(visit)
+			x.finishWithout("", slices.Concat(all[:3], others, []*simTxn{holder})...)
+		})
 	}
 }
 
 func TestHotInstanceIsPostponedForAnotherWorker(t *testing.T) {
 	x := newTable(t)
-	x.finishWithout("k0", x.sendHinted("", 1, "alpha/k1", "beta/k0", "alpha/k0"))
+	x.finishWithout("k0", x.sendHinted(1, "alpha/k1", "beta/k0", "alpha/k0"))
 }
 
 func TestFirstVisitWaitsForBusyInstanceWithoutLocks(t *testing.T) {
 	x := newTable(t)
-	holder := x.sendHinted("", 0, "alpha/k1", "beta/k0")
-	if s := x.finishWithout("k0", holder, x.sendHinted("", 0, "alpha/k0", "alpha/k1")); s.Restarts != 0 || s.LockWaits != 1 {
+	holder := x.sendHinted(0, "alpha/k1", "beta/k0")
+	if s := x.finishWithout("k0", holder, x.send(time.Hour, "alpha/k0 Append", "alpha/k1 Append")); s.Restarts != 0 || s.LockWaits != 1 {
 		t.Errorf("%d restarts and %d waits, want 0 and 1", s.Restarts, s.LockWaits)
 	}
 }
@@ -78,10 +132,10 @@ func TestFirstVisitWaitsForBusyInstanceWithoutLocks(t *testing.T) {
 // A transaction that has waited for its hot instance must not lock it and then wait for a colder one.
 func TestWaiterLeavesHotInstanceIfColdOneIsBusy(t *testing.T) {
 	x := newTable(t)
-	first := x.sendHinted("", 0, "alpha/k0", "beta/k0")
-	waiter := x.sendHinted("", 1, "alpha/k1", "alpha/k0")
+	first := x.sendHinted(0, "alpha/k0", "beta/k0")
+	waiter := x.sendHinted(1, "alpha/k1", "alpha/k0")
 	x.work("alpha")
-	second := x.sendHinted("", 0, "alpha/k1", "beta/k1")
+	second := x.sendHinted(0, "alpha/k1", "beta/k1")
 	x.work("beta")
 	x.finishWithout("k0", first, waiter, second)
 }
@@ -93,7 +147,7 @@ func TestQueuesDrainWhenBothSidesAreHot(t *testing.T) {
 	var all []*simTxn
 	for i := range 120 {
 		cold := i % 3
-		all = append(all, x.sendHinted("", 1, order[cold], order[cold+1+i/3%(3-cold)]))
+		all = append(all, x.sendHinted(1, order[cold], order[cold+1+i/3%(3-cold)]))
 	}
 	for range len(all) {
 		x.work("alpha")

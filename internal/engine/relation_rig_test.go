@@ -227,6 +227,7 @@ func (k *relationRig) work(concern string, crash bool) bool {
 	e.beginLoaded(k.now, inputs, testDatabase{rows: k.database, down: k.unavailable})
 	for _, in := range inputs {
 		e.dispatcher.process(in)
+		e.resumeLoaded(testDatabase{rows: k.database, down: k.unavailable})
 	}
 	e.tick()
 	b := e.finish(true)
@@ -387,8 +388,7 @@ func (k *relationRig) submitCall(call txn.Step) txn.ID {
 	t, err := protocol.NewTransaction(id, call, k.now, k.now.Add(time.Hour))
 	k.must(err)
 	t.ReplyTo = &rkcyv1.ReplyTo{}
-	k.functions.Predict(t, k)
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
+	v := startNearFirstCall(t, k.functions, k)
 	concern, key := protocol.Instance(v)
 	raw, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 	k.must(err)

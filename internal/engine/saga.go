@@ -96,6 +96,10 @@ func (d *sagaDriver) queue(p *partition, v *rkcyv1.Visit, calls []*rkcyv1.Step) 
 		return
 	}
 	protocol.Append(v, calls)
+	if v.GetTxn().GetExplain() {
+		d.executor.endExplained(p, v, nil)
+		return
+	}
 	d.executor.forward(p, v)
 }
 

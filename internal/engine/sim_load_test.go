@@ -86,13 +86,27 @@ func (e *Engine) beginLoaded(now time.Time, inputs []*message, db Database) {
 	e.env.nowMs = now.UnixMilli()
 	e.keys.evict()
 	e.prefetch(inputs)
+	e.runLoads(db)
+	e.begin(now, e.env.configSet)
+}
+
+// runLoads runs the requested loads, and reports whether there were any.
+func (e *Engine) runLoads(db Database) (loaded bool) {
 	for loads := e.Loads(); len(loads) > 0; loads = e.Loads() {
 		for _, load := range loads {
 			load.Run(db)
 			e.endLoad(load)
 		}
+		loaded = true
 	}
-	e.begin(now, e.env.configSet)
+	return loaded
+}
+
+// resumeLoaded continues the visits that have missed the cache, with a database that responds within the batch.
+func (e *Engine) resumeLoaded(db Database) {
+	for e.runLoads(db) {
+		e.executor.drain()
+	}
 }
 
 // read does what Step does before it processes its input, and plays the part of the database.

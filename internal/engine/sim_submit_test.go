@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -25,11 +24,11 @@ func (ed *simEdge) submit() {
 		x.id[i] = byte(ed.sim.rng.Uint32())
 	}
 	if l := ed.sim.ledger; l != nil {
-		ed.send(x, l.invent(x), ed.sim.functions)
+		ed.send(x, l.invent(x))
 		return
 	}
 	if p := ed.sim.programs; p != nil {
-		ed.send(x, p.invent(x), p.versions[p.version()])
+		ed.send(x, p.invent(x))
 		return
 	}
 	if len(ed.keyed) > 0 && ed.sim.rng.IntN(6) == 0 {
@@ -45,7 +44,7 @@ func (ed *simEdge) submit() {
 	} else if !ed.inventBulk(x) {
 		ed.invent(x)
 	}
-	ed.send(x, script(x.id, x.saga, x.lines()...), ed.sim.functions)
+	ed.send(x, script(x.id, x.saga, x.lines()...))
 }
 
 // invent generates the steps and options of a transaction.
@@ -89,7 +88,7 @@ func (ed *simEdge) invent(x *simTxn) {
 			x.skips[i] = simSkip{ed.sim.rng.IntN(i), ed.sim.rng.IntN(2) == 0}
 		}
 	}
-	// Any order of visits must work, so sometimes reverse the predicted order.
+	// Any order of visits must work, so sometimes start with hints in reverse order.
 	x.reversed = len(x.inputs)+len(x.skips) == 0 && ed.sim.rng.IntN(2) == 0
 	if ed.sim.rng.IntN(5) == 0 && !ed.plain {
 		x.key, x.print = ed.newKey(), "a"
@@ -124,7 +123,7 @@ func (x *simTxn) lines() (lines []string) {
 }
 
 // send builds a transaction and appends its first record.
-func (ed *simEdge) send(x *simTxn, call txn.Step, functions function.Set) {
+func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	timeout := time.Duration(1+ed.sim.rng.IntN(3000)) * time.Millisecond
 	if ed.sim.rng.IntN(12) == 0 && !ed.plain {
 		x.notBefore = ed.now().Add(time.Duration(ed.sim.rng.Int64N(int64(timeout/time.Millisecond))) * time.Millisecond)
@@ -139,22 +138,24 @@ func (ed *simEdge) send(x *simTxn, call txn.Step, functions function.Set) {
 	t, err := protocol.NewTransaction(x.id, call, ed.now(), ed.now().Add(timeout))
 	ed.sim.must(err)
 	t.ReplyTo, x.payload = &rkcyv1.ReplyTo{}, t.GetCall().GetPayload()
-	functions.Predict(t, ed.sim)
-	if x.reversed {
-		slices.Reverse(t.Hints)
-	}
-	if ed.sim.relays.on { // any number must work, even one that exceeds the number of hints
-		t.HotHints = uint32(x.id[2] % 4)
-	}
 	x.accepted = x.id[1]%8 == 0 && !ed.plain
 	t.Accepted = x.accepted && !ed.sim.bugs.acceptedOff
 	ed.txns[x.id] = x
 	ed.order = append(ed.order, x)
-	first := &rkcyv1.Visit{Txn: t, Attempt: 1, ReadEpoch: ed.knownReadEpoch}
+	first := protocol.FirstVisit(t, []string{"", "", "1", "2"}[x.id[3]%4], ed.sim)
+	first.ReadEpoch, first.CheckIdempotency = ed.knownReadEpoch, x.key != ""
+	if x.key != "" && x.id[3]%4 < 2 {
+		first.Target = nil
+	} else if x.key == "" && x.reversed && !x.saga && len(x.steps) > 1 {
+		for _, s := range slices.Backward(x.steps) {
+			first.Hints = append(first.Hints, &rkcyv1.Step{Concern: s.Concern, Key: s.Key, Command: s.Command, Access: s.Access})
+		}
+		first.Target, first.HotHints = nil, uint32(x.id[2]%4) // any number must work, even one that exceeds the number of hints
+	}
 	concern, key := protocol.Instance(first)
 	if x.key != "" {
 		ed.keyed = append(ed.keyed, x)
-		first.CheckIdempotency, concern, key = true, ed.sim.IdempotencyCoordinator(), protocol.CoordinatorKey(x.key)
+		concern, key = ed.sim.IdempotencyCoordinator(), protocol.CoordinatorKey(x.key)
 	}
 	topic, partition, _ := ed.sim.Route(concern, key)
 	if x.key != "" {

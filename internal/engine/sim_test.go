@@ -214,6 +214,8 @@ type simDatabase struct {
 	unreadable string
 	// If held is true, no load starts or ends.
 	held bool
+	// If late is true, a load that a run of a table requests ends in the next batch, instead of at once.
+	late bool
 	// If fast is true, each load ends in the batch in which it starts.
 	fast   bool
 	writer simWriter
@@ -321,7 +323,7 @@ type simTxn struct {
 	saga      bool
 	accepted  bool
 	skips     map[int]simSkip // by step
-	reversed  bool            // the hints are in the reverse of the predicted order
+	reversed  bool            // the first visit has hints, in the reverse order of the steps
 	notBefore time.Time
 	key       string // idempotency key
 	print     string
@@ -493,6 +495,11 @@ func (cl *simCluster) newEngine() *Engine {
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
 	})
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
+	if cl.sim.relays.on {                                                           // engines need not agree on what is hot
+		for range 2 {
+			e.heatUp(simConcerns[cl.sim.rng.IntN(2)], cl.sim.key(cl.sim.rng.IntN(3)), minWrites/2)
+		}
+	}
 	if cl.sim.programs != nil {
 		cl.sim.programs.install(e)
 	}
@@ -732,6 +739,9 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-cl.sim.rng.IntN(200))
 		}
 		e.dispatcher.process(in)
+		if db := cl.sim.database; cl.sim.table && !db.held && !db.late {
+			e.resumeLoaded(testDatabase{rows: db.rows, unreadable: db.unreadable, lookUp: func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }})
+		}
 		if in.submission != nil && !in.declined {
 			w.taken = append(w.taken, in.submission)
 		}

@@ -135,7 +135,7 @@ func (p *simPrograms) stable(r *programRun, kind string, n int, value string) st
 // invent sets the options of a transaction, and returns its call.
 func (p *simPrograms) invent(x *simTxn) txn.Step {
 	ed, rng := &p.sim.edge, p.sim.rng
-	if x.reversed = rng.IntN(4) == 0; rng.IntN(6) == 0 && p.recoverAt == 0 {
+	if rng.IntN(6) == 0 && p.recoverAt == 0 {
 		x.key, x.print = ed.newKey(), "a"
 	}
 	switch n := rng.IntN(10); {

@@ -184,7 +184,7 @@ func errTooLarge(what string, n, limit int) *txn.Error {
 // in a saga.
 func sizeOfVisit(v *rkcyv1.Visit) int {
 	n := sizeOfCalls(v) + protocol.StepSize(v.GetTarget())
-	for _, s := range slices.Concat(v.GetConstraints(), v.GetHints()) {
+	for _, s := range slices.Concat(v.GetConstraints(), v.GetHints(), v.GetUpgrades()) {
 		n += protocol.StepSize(s)
 	}
 	for _, at := range v.GetParticipants() {
@@ -213,9 +213,6 @@ func sizeOfCalls(v *rkcyv1.Visit) int {
 	}
 	if protocol.Undoing(v) {
 		n += proto.Size(v.GetSaga().GetUndo())
-	}
-	for _, s := range t.GetHints() {
-		n += protocol.StepSize(s)
 	}
 	for _, s := range v.GetSteps() {
 		n += protocol.StepSize(s)

@@ -78,9 +78,8 @@ func (s *stepper) request(command string, keys ...string) record.Record {
 		s.tb.Fatal(err)
 	}
 	t.ReplyTo = &rkcyv1.ReplyTo{}
-	s.env.cfg.Functions.Predict(t, fixedRoute{})
 	s.requests++
-	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: t, Attempt: 1}}}
+	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: protocol.FirstVisit(t, "", fixedRoute{})}}
 	return record.Record{Topic: s.tp.Topic, Key: []byte(keys[0]), Value: serialized(proto.Marshal(visit)), Writer: 1<<40 | 1, Sequence: s.requests}
 }
 

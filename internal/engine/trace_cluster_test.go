@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -98,6 +99,9 @@ func newTraceCluster(t *testing.T) *traceCluster {
 
 // Route implements protocol.Router.
 func (c *traceCluster) Route(_, key string) (topic string, partition int32, err error) {
+	if tagged, ok := strings.CutPrefix(key, protocol.CoordinatorKey("{")); ok { // the name of a character is its partition key
+		key = strings.TrimSuffix(tagged, "}")
+	}
 	partition, ok := c.routes[key]
 	if !ok {
 		return "", 0, fmt.Errorf("key %q has no partition; list it in the cluster command", key)

@@ -98,6 +98,9 @@ func describeVisit(v *rkcyv1.Visit) string {
 	if v.GetCheckIdempotency() {
 		return fmt.Sprintf("%s checks key %s", name, v.GetTxn().GetIdempotency().GetKey())
 	}
+	if !protocol.UsesInstance(v) && v.GetSaga() == nil {
+		return name + " starts"
+	}
 	_, key := protocol.Instance(v)
 	text := fmt.Sprintf("%s visits %s", name, key)
 	separator := ", has locks in"

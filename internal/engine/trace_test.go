@@ -77,19 +77,21 @@ func (c *traceCluster) submit(d *datadriven.TestData) {
 	t, err := protocol.NewTransaction(id, call, c.now, c.now.Add(time.Minute))
 	c.check(err)
 	t.ReplyTo = &rkcyv1.ReplyTo{}
-	c.functions.Predict(t, c)
 	c.reads[id] = call.Function == ""
 
-	visit := &rkcyv1.Visit{Txn: t, Attempt: 1}
-	_, routingKey := protocol.Instance(visit)
-	var key string
-	if visit.CheckIdempotency = d.MaybeScanArgs(c.t, "key", &key); visit.GetCheckIdempotency() {
-		routingKey = protocol.CoordinatorKey(key)
+	var key, from string
+	if d.MaybeScanArgs(c.t, "key", &key) {
+		t.Idempotency = &rkcyv1.Idempotency{Key: key, Fingerprint: []byte(request)}
+	} else {
+		d.MaybeScanArgs(c.t, "from", &from)
+		d.MaybeScanArgs(c.t, "near", &from)
 	}
+	visit := protocol.FirstVisit(t, from, c)
+	_, routingKey := protocol.Destination(visit, c)
 	topic, partition, err := c.Route(traceConcern, routingKey)
 	c.check(err)
 	if visit.GetCheckIdempotency() {
-		t.Idempotency = &rkcyv1.Idempotency{Key: key, Fingerprint: []byte(request), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
+		t.Idempotency.Coordinator = &rkcyv1.Participant{Topic: topic, Partition: partition}
 	}
 
 	c.requests[partition]++

@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -46,34 +47,35 @@ func (benchPlatform) Load(_ string, keys []string) engine.Rows {
 
 func (benchPlatform) LoadKeys([]string, time.Duration) engine.KeyLookup { return engine.KeyLookup{} }
 
-// benchTrades returns the first visits of n trades with idempotency keys. If hot is true, one side of each trade
-// follows a Zipf distribution.
-func benchTrades(b *testing.B, functions function.Set, n int, hot bool, now time.Time) (trades []record.Record) {
+// benchTrades returns the first visits of n trades with idempotency keys. hot is the number of sides of each trade that
+// follow a Zipf distribution.
+func benchTrades(b testing.TB, functions function.Set, n, hot int, now time.Time) (trades []record.Record) {
 	random := rand.New(rand.NewPCG(1, 2))
 	zipf, sequences := rand.NewZipf(random, 1.5, 1, benchCharacters-1), map[int32]uint64{}
-	for range n {
+	for i := range n {
 		from := random.Uint64N(benchCharacters)
-		if hot {
+		if hot > 0 {
 			from = zipf.Uint64()
 		}
 		to := (from + 1 + random.Uint64N(benchCharacters-1)) % benchCharacters
+		if hot > 1 {
+			for to = from; to == from; {
+				to = zipf.Uint64()
+			}
+		}
 		in, _ := structpb.NewStruct(map[string]any{"from": strconv.FormatUint(from, 10), "to": strconv.FormatUint(to, 10), "gold": 1}) // the types are valid
-		id := txn.NewID()
+		id := txn.ID{6: 0x70, 8: 0x80}                                                                                                 // a UUIDv7 that repeats in every run
+		binary.BigEndian.PutUint32(id[2:], 1)
+		binary.BigEndian.PutUint32(id[12:], uint32(i)) //nolint:gosec // the value is small
 		t, err := protocol.NewTransaction(id, txn.Invoke[*traceReceipt](*functions.Find("Trade"), in).Step, now, now.Add(time.Minute))
 		if err != nil {
 			b.Fatal(err)
-		}
-		functions.Predict(t, benchPlatform{})
-		if hot && from < 16 {
-			if t.HotHints = 1; t.GetHints()[0].GetCommand() == "Debit" {
-				t.Hints[0], t.Hints[1] = t.GetHints()[1], t.GetHints()[0]
-			}
 		}
 		key := protocol.CoordinatorKey(id.String())
 		topic, partition, _ := benchPlatform{}.Route(traceConcern, key)
 		t.ReplyTo = &rkcyv1.ReplyTo{}
 		t.Idempotency = &rkcyv1.Idempotency{Key: id.String(), Fingerprint: make([]byte, 32), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
-		value, err := wire.AppendFirstVisit(nil, t, 0)
+		value, err := wire.AppendVisit(nil, protocol.FirstVisit(t, "", benchPlatform{}))
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -86,14 +88,34 @@ func benchTrades(b *testing.B, functions function.Set, n int, hot bool, now time
 // BenchmarkTrade measures the work of the engines for a trade, including the encoding of their journals. The engines
 // take turns, so the batches per 1,000 trades show how much the callers wait for locks.
 func BenchmarkTrade(b *testing.B) {
-	for _, hot := range []bool{false, true} {
+	for hot := range 2 {
 		for workers := int32(1); workers <= 2; workers++ {
-			b.Run(fmt.Sprintf("hot=%v/workers=%d", hot, workers), func(b *testing.B) { benchmarkTrade(b, workers, hot) })
+			b.Run(fmt.Sprintf("hot=%v/workers=%d", hot > 0, workers), func(b *testing.B) {
+				b.ReportAllocs()
+				total, batches := runTrades(b, b.N, workers, hot, b.ResetTimer)
+				b.ReportMetric(float64(total.Hops)/float64(b.N), "hops/op")
+				b.ReportMetric(float64(total.Restarts)/float64(b.N), "restarts/op")
+				b.ReportMetric(1000*float64(batches)/float64(b.N), "batches/1000op")
+			})
 		}
 	}
 }
 
-func benchmarkTrade(b *testing.B, workers int32, hot bool) {
+// The batches measure the time that the trades take. Their limit is what engines need if they are told the hints and
+// their heat in advance.
+func TestHotKeysOnTwoWorkers(t *testing.T) {
+	for hot, most := range map[int][4]uint64{1: {6800, 600, 1450, 230}, 2: {9200, 1450, 4200, 2100}} {
+		s, batches := runTrades(t, 6000, 2, hot, func() {})
+		for i, got := range []uint64{s.Hops, s.Restarts, s.LockWaits, batches} {
+			if got > most[i] {
+				t.Errorf("%d hot sides: %d %s, want at most %d", hot, got, []string{"hops", "restarts", "lock waits", "batches"}[i], most[i])
+			}
+		}
+	}
+}
+
+// runTrades runs n trades, and returns the engines' statistics and the number of batches. It calls ready after the setup.
+func runTrades(b testing.TB, n int, workers int32, hot int, ready func()) (total engine.Stats, batches uint64) {
 	commands, err := engine.NewCommandSet(traceDefinition())
 	if err != nil {
 		b.Fatal(err)
@@ -122,16 +144,14 @@ func benchmarkTrade(b *testing.B, workers int32, hot bool) {
 		}
 	}
 	now := time.Now()
-	clock, trades := func() time.Time { return now }, benchTrades(b, functions, b.N, hot, now)
+	clock, trades := func() time.Time { return now }, benchTrades(b, functions, n, hot, now)
 	var journal []byte
-	b.ReportAllocs()
-	b.ResetTimer()
-	batches := 0
-	for sent, ended := 0, 0; ended < b.N; batches++ {
-		next := min(ended+benchCallers, b.N)
+	ready()
+	for sent, ended := 0, 0; ended < n; batches++ {
+		next := min(ended+benchCallers, n)
 		send(trades[sent:next])
 		sent = next
-		i := batches % len(engines)
+		i := batches % uint64(len(engines))
 		e := engines[i]
 		e.Step(engine.Input{Now: clock, Records: inputs[i]})
 		for loads := e.Loads(); len(loads) > 0; loads = e.Loads() {
@@ -148,14 +168,11 @@ func benchmarkTrade(b *testing.B, workers int32, hot bool) {
 		e.Committed()
 		send(batch.Messages)
 	}
-	var total engine.Stats
 	for _, e := range engines {
 		total = total.Add(e.Status().Stats)
 	}
 	if total.Aborted > 0 {
 		b.Fatalf("%d trades were aborted", total.Aborted)
 	}
-	b.ReportMetric(float64(total.Hops)/float64(b.N), "hops/op")
-	b.ReportMetric(float64(total.Restarts)/float64(b.N), "restarts/op")
-	b.ReportMetric(1000*float64(batches)/float64(b.N), "batches/1000op")
+	return total, batches
 }

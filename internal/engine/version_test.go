@@ -42,7 +42,7 @@ func TestNewerTransactionIsRejected(t *testing.T) {
 	x.wantFree()
 	for _, q := range x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
 		r := &rkcyv1.ProcessRecord{}
-		if err := proto.Unmarshal(q.GetValue(), r); err != nil || len(r.GetVisit().GetTxn().GetHints()) != 2 {
+		if err := proto.Unmarshal(q.GetValue(), r); err != nil || r.GetVisit().GetTxn().GetCall().GetFunction() == "" {
 			t.Errorf("%v %v", r, err)
 		}
 	}

@@ -18,8 +18,8 @@ const (
 	// maxUpgradeTries replaces maxMismatches for accepted work. Its further attempts are delayed, so that it
 	// outlasts a rolling upgrade of a few minutes.
 	maxUpgradeTries = 25
-	// maxHints limits the hints that a visit learns, and the queued steps of a saga that are prefetched.
-	maxHints = 256
+	// maxUpgrades limits Visit.upgrades.
+	maxUpgrades = 256
 )
 
 // visit continues a transaction whose visit is due, and is not blocked by a lock.
@@ -72,6 +72,12 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	x.crashes.endAttempt(out.State != function.Suspended)
 	if out.State == function.Suspended && r.canReload() {
 		x.reload(r)
+		return
+	}
+	if r.learn(out) {
+		r.discard()
+		v.Target = nil
+		x.start(p, v)
 		return
 	}
 	x.env.countVisits(r)
@@ -162,10 +168,13 @@ func (x *executor) reload(r *run) {
 			fetches = append(fetches, x.loader.request(e.part, e.key))
 		}
 	}
-	v := r.v
-	v.Steps, v.Constraints, v.Reloads = nil, nil, v.GetReloads()+1
-	x.loads.await(r.p, v, fetches, needed)
+	r.discard()
+	r.v.Reloads++
+	x.loads.await(r.p, r.v, fetches, needed)
 }
+
+// discard removes the calls of a run from its visit. No earlier visit of the attempt may have made calls.
+func (r *run) discard() { r.v.Steps, r.v.Constraints = nil, nil }
 
 // lock locks an instance that a run has opened, and stores its write intent.
 func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
@@ -186,12 +195,12 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 // any request that a client sends after receiving the response follows them.
 func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 	p, v, cfg := r.p, r.v, &x.env.cfg
-	err := cfg.checkResult(v, result)
-	if err == nil && v.GetTxn().GetExplain() && r.unit.GetAccess() != rkcyv1.Access_ACCESS_READ {
-		err = txn.Errorf(errcode.Aborted, "the transaction was rolled back, because it was only explained").With(errdetail.Plan, "explained")
-	}
-	if err != nil {
+	if err := cfg.checkResult(v, result); err != nil {
 		x.reject(p, v, err)
+		return
+	}
+	if v.GetTxn().GetExplain() && r.unit.GetAccess() != rkcyv1.Access_ACCESS_READ {
+		x.endExplained(p, v, result.GetValue())
 		return
 	}
 	x.env.countCommit(r)
@@ -214,6 +223,15 @@ func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 		return
 	}
 	x.end(p, v, protocol.Success(v, result))
+}
+
+// endExplained aborts a transaction that is only explained, before its first effect. value is what it would return.
+func (x *executor) endExplained(p *partition, v *rkcyv1.Visit, value []byte) {
+	x.release(v, false)
+	r := protocol.Failure(v, txn.Errorf(errcode.Aborted, "the transaction was rolled back, because it was only explained").
+		With(errdetail.Plan, "explained"))
+	r.Value = value
+	x.abort(p, v, r)
 }
 
 // fail aborts a unit whose command or function has returned an error. A saga may handle the error.

@@ -57,8 +57,8 @@ func (n *Node) sessionConfig(router *topology.Router) submit.Config {
 	return submit.Config{
 		Log: n.cfg.log(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetEdgeSlots(), Logger: n.cfg.Logger,
 		Client: txnclient.Config{
-			Router: router, Functions: types.Functions, Describe: types.Describe,
-			RecordBytes: router.RecordBytes, EdgeID: n.edgeID, Logger: n.cfg.Logger, Now: n.cfg.Now,
+			Router: router, Describe: types.Describe,
+			RecordBytes: router.RecordBytes, EdgeID: n.edgeID, Now: n.cfg.Now,
 		},
 	}
 }
@@ -69,7 +69,7 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 	cfg := n.sessionConfig(router)
 	cfg.Owners = &submit.Owners{Local: n.processors.submit, Peers: n.peers}
 	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
-	cfg.Client.MaxPerInstance, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight())/4, quantity.Duration(e.GetDefaultTimeout())
+	cfg.Client.MaxPerInstance, cfg.Client.DefaultTimeout = txnclient.InstanceShare(int(e.GetMaxInFlight())), quantity.Duration(e.GetDefaultTimeout())
 	return submit.Open(cfg)
 }
 

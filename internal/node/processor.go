@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -190,6 +191,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 	fence := &registry.RepartitionFence{Log: r.cfg.log(), Names: names, State: m.State}
 	cfg := processor.Config{
 		Functions:      r.cfg.Application.FunctionSet(),
+		EdgeWaiters:    txnclient.InstanceShare(int(r.cfg.Platform.GetEdge().GetMaxInFlight())),
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
 		SlotTopic:      m.SlotTopic,

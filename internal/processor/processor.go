@@ -77,6 +77,8 @@ type Config struct {
 	Concerns []Served
 	// Functions holds the application's functions.
 	Functions function.Set
+	// EdgeWaiters is engine.Config.EdgeWaiters.
+	EdgeWaiters int
 	// Journal returns the partition of the journal topic that the owner of a Concern's partition may commit to. It
 	// is required. Workers that get the same result are safe, but slower.
 	Journal func(concern string, partition int32) record.TopicPartition

@@ -127,7 +127,7 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 		t.Fatal(err)
 	}
 	t.Cleanup(aggregator.Close)
-	r.client, err = txnclient.New(txnclient.Config{Router: r, Functions: r.functions, Sender: aggregator, EdgeID: rigEdge})
+	r.client, err = txnclient.New(txnclient.Config{Router: r, Sender: aggregator, EdgeID: rigEdge})
 	if err != nil {
 		t.Fatal(err)
 	}

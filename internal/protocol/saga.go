@@ -291,7 +291,7 @@ func moveTo(v *rkcyv1.Visit, position uint32) {
 	v.Target = Placement(v)
 	v.Visit++
 	v.Saga.Position, v.Saga.Cause = position, ""
-	v.Steps, v.Constraints, v.Participants, v.Hints = nil, nil, nil, nil
+	v.Steps, v.Constraints, v.Participants, v.Upgrades = nil, nil, nil, nil
 	v.Tries, v.Mismatches, v.Reloads = 0, 0, 0
 }
 

@@ -18,7 +18,7 @@ import (
 // sagaAfter returns a saga of four queued steps, of which the given number have succeeded.
 func sagaAfter(t testing.TB, done int) *rkcyv1.Visit {
 	t.Helper()
-	v := &rkcyv1.Visit{Txn: goodVisit().GetTxn(), Attempt: 1, Saga: &rkcyv1.Saga{}}
+	v := &rkcyv1.Visit{Txn: goodVisit().GetTxn(), Attempt: 1, Saga: &rkcyv1.Saga{}, Target: Place("a", "1")}
 	v.Txn.Mode = rkcyv1.Mode_MODE_SAGA
 	Append(v, []*rkcyv1.Step{
 		{Concern: "thing", Key: "b", Command: "take", Payload: []byte("payload"), Compensation: "give"},
@@ -78,7 +78,7 @@ func TestCheckVisitOfSagas(t *testing.T) {
 	undo := &rkcyv1.Error{Code: errcode.NotFound}
 	for name, spoil := range map[string]func(*rkcyv1.Visit){
 		"isolated":                  func(v *rkcyv1.Visit) { v.Txn.Mode = rkcyv1.Mode_MODE_ISOLATED },
-		"command":                   func(v *rkcyv1.Visit) { v.Txn.Call = v.GetTxn().GetHints()[0] },
+		"command":                   func(v *rkcyv1.Visit) { v.Txn.Call = goodVisit().GetHints()[0] },
 		"huge position":             func(v *rkcyv1.Visit) { v.Saga.Position = 1 << 31 },
 		"completed without result":  func(v *rkcyv1.Visit) { v.Saga.Steps[0].Result = nil },
 		"step without key":          func(v *rkcyv1.Visit) { v.Saga.Steps[3].Key = "" },

@@ -19,8 +19,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// NewTransaction returns the transaction that runs s. If s calls a function, the transaction also needs hints;
-// see function.Set.Predict.
+// NewTransaction returns the transaction that runs s.
 //
 // The now and deadline arguments are truncated to milliseconds. The caller computes the deadline as if the
 // transaction started immediately; a delay is added to it. Errors have errcode.InvalidArgument.
@@ -160,10 +159,10 @@ func Calls(v *rkcyv1.Visit) []*rkcyv1.Step {
 	return v.GetSteps()
 }
 
-// Named returns the steps that name the instances a transaction is known to involve: its single command, its
-// hints, the given calls, and the calls within those. An instance may occur more than once. t may be nil.
+// Named returns the steps that name the instances a transaction is known to involve: its single command,
+// the given calls, and the calls within those. An instance may occur more than once. t may be nil.
 func Named(t *rkcyv1.Transaction, calls []*rkcyv1.Step) []*rkcyv1.Step {
-	all := append([]*rkcyv1.Step{t.GetCall()}, t.GetHints()...)
+	all := []*rkcyv1.Step{t.GetCall()}
 	for _, s := range calls {
 		all = append(append(all, s), s.GetCalls()...)
 	}
@@ -172,7 +171,7 @@ func Named(t *rkcyv1.Transaction, calls []*rkcyv1.Step) []*rkcyv1.Step {
 
 // NamedBy is like Named for everything that a visit carries, including the current step of a saga.
 func NamedBy(v *rkcyv1.Visit) []*rkcyv1.Step {
-	return Named(v.GetTxn(), slices.Concat(v.GetSaga().GetSteps(), v.GetSteps(), v.GetConstraints(), v.GetHints()))
+	return Named(v.GetTxn(), slices.Concat(v.GetSaga().GetSteps(), v.GetSteps(), v.GetConstraints(), v.GetHints(), v.GetUpgrades()))
 }
 
 // Outline returns copies of calls without their payloads, values and error messages.

@@ -22,7 +22,7 @@ import (
 // saga keeps its completed steps, which the result shares with v.
 func Restart(v *rkcyv1.Visit) *rkcyv1.Visit {
 	if IsSaga(v.GetTxn()) && !HasEffects(v) && Unit(v).GetFunction() == "" {
-		return &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt() + 1}
+		return &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt() + 1, Target: Placement(v)}
 	}
 	next := Resumable(v)
 	if next.Attempt++; next.GetSaga() != nil {
@@ -38,19 +38,18 @@ func Restart(v *rkcyv1.Visit) *rkcyv1.Visit {
 func Resumable(v *rkcyv1.Visit) *rkcyv1.Visit {
 	out := &rkcyv1.Visit{
 		Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Saga: v.GetSaga(),
-		Hints: v.GetHints(), Reloads: v.GetReloads(), Mismatches: v.GetMismatches(),
+		Hints: v.GetHints(), HotHints: v.GetHotHints(), Upgrades: v.GetUpgrades(), Reloads: v.GetReloads(), Mismatches: v.GetMismatches(),
 	}
 	if v.GetSaga() != nil {
 		out.Target, out.Tries = Placement(v), v.GetTries()
+	} else if len(v.GetHints()) == 0 && v.GetTxn().GetCall().GetFunction() != "" {
+		out.Target = Placement(v)
 	}
 	return out
 }
 
 // Placement returns a target that keeps a transaction in the partition of v, without using an instance.
-func Placement(v *rkcyv1.Visit) *rkcyv1.Step {
-	concern, key := Instance(v)
-	return &rkcyv1.Step{Concern: concern, Key: key, Access: rkcyv1.Access_ACCESS_NONE}
-}
+func Placement(v *rkcyv1.Visit) *rkcyv1.Step { return Place(Instance(v)) }
 
 // IsParticipant reports whether the transaction of v holds a lock in the given partition.
 func IsParticipant(v *rkcyv1.Visit, topic string, partition int32) bool {

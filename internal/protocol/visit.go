@@ -95,7 +95,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 				p.GetTopic(), p.GetPartition())
 		}
 	}
-	for _, steps := range [][]*rkcyv1.Step{t.GetHints(), v.GetHints(), v.GetSteps(), v.GetConstraints()} {
+	for _, steps := range [][]*rkcyv1.Step{v.GetHints(), v.GetUpgrades(), v.GetSteps(), v.GetConstraints()} {
 		for i, s := range steps {
 			if err := checkInstance(s); err != nil {
 				return fmt.Errorf("step %d: %w", i+1, err)
@@ -104,6 +104,9 @@ func CheckVisit(v *rkcyv1.Visit) error {
 	}
 	if err := checkSaga(v); err != nil {
 		return err
+	}
+	if v.GetCheckIdempotency() && Target(v) == nil {
+		return nil
 	}
 	if err := checkInstance(Target(v)); err != nil {
 		return fmt.Errorf("target of the visit: %w", err)
@@ -162,9 +165,10 @@ func IsCommand(v *rkcyv1.Visit) bool {
 }
 
 // Target returns a step that names the instance that v visits. For a function, it is the first call that the
-// function makes or is expected to make on that instance.
+// function makes or is expected to make on that instance. It is nil if the function is to start in the coordinator
+// partition of its idempotency key.
 func Target(v *rkcyv1.Visit) *rkcyv1.Step {
-	switch hints := v.GetTxn().GetHints(); {
+	switch hints := v.GetHints(); {
 	case IsCommand(v):
 		return Unit(v)
 	case v.GetTarget() == nil && len(hints) > 0:
@@ -181,13 +185,45 @@ func Instance(v *rkcyv1.Visit) (concern, key string) {
 
 // UsesInstance reports whether v needs its instance. Otherwise the instance only selects a partition.
 func UsesInstance(v *rkcyv1.Visit) bool {
-	return IsCommand(v) || Target(v).GetAccess() != rkcyv1.Access_ACCESS_NONE && (!IsSaga(v.GetTxn()) || sagaStep(v) != nil)
+	s := Target(v)
+	return IsCommand(v) || s != nil && s.GetAccess() != rkcyv1.Access_ACCESS_NONE && (!IsSaga(v.GetTxn()) || sagaStep(v) != nil)
 }
 
-// Home returns the target for a transaction that has no instance to visit. The target only selects a partition, based
-// on the transaction's id.
+// Destination returns the Concern and the routing key of the partition that must process v.
+func Destination(v *rkcyv1.Visit, router Router) (concern, key string) {
+	if v.GetCheckIdempotency() {
+		return router.IdempotencyCoordinator(), CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
+	}
+	return Instance(v)
+}
+
+// FirstVisit returns the visit that starts t. The instances of a function are unknown until it has run, so it starts
+// with the given partition key. If that is empty or cannot be routed, it starts in the coordinator partition of its
+// idempotency key, or else at Home.
+func FirstVisit(t *rkcyv1.Transaction, partitionKey string, router Router) *rkcyv1.Visit {
+	v := &rkcyv1.Visit{Txn: t, Attempt: 1, CheckIdempotency: t.GetIdempotency() != nil}
+	if t.GetCall().GetFunction() == "" {
+		return v
+	}
+	if partitionKey != "" && !strings.Contains(partitionKey, "}") {
+		if key := CoordinatorKey("{" + partitionKey + "}"); txnlimit.CheckKey(key) == nil { // routed like a tag
+			v.Target = Place(router.IdempotencyCoordinator(), key)
+		}
+	}
+	if v.GetTarget() == nil && !v.GetCheckIdempotency() {
+		v.Target = Home(t, router)
+	}
+	return v
+}
+
+// Place returns a target that selects the partition of a key, but uses no instance.
+func Place(concern, key string) *rkcyv1.Step {
+	return &rkcyv1.Step{Concern: concern, Key: key, Access: rkcyv1.Access_ACCESS_NONE}
+}
+
+// Home returns a target that selects a partition by the transaction's id.
 func Home(t *rkcyv1.Transaction, router Router) *rkcyv1.Step {
-	return &rkcyv1.Step{Concern: router.IdempotencyCoordinator(), Key: txn.ID(t.GetId()).String(), Access: rkcyv1.Access_ACCESS_NONE}
+	return Place(router.IdempotencyCoordinator(), txn.ID(t.GetId()).String())
 }
 
 // Hint returns a copy of s without its payload and result, for use as a hint or a target.
@@ -206,13 +242,13 @@ func CompareInstances(a, b *rkcyv1.Step) int {
 	return cmp.Or(strings.Compare(a.GetConcern(), b.GetConcern()), strings.Compare(a.GetKey(), b.GetKey()))
 }
 
-// ExpectsWrite reports whether a hint says that the function of v writes the instance of s. The instance is
+// ExpectsWrite reports whether earlier runs show that the function of v writes the instance of s. The instance is
 // then locked exclusively from the start, because transactions that upgrade shared locks abort each other.
 func ExpectsWrite(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 	writes := func(hint *rkcyv1.Step) bool {
 		return hint.GetAccess() == rkcyv1.Access_ACCESS_WRITE && SameInstance(hint, s)
 	}
-	return slices.ContainsFunc(v.GetHints(), writes) || !IsSaga(v.GetTxn()) && slices.ContainsFunc(v.GetTxn().GetHints(), writes)
+	return slices.ContainsFunc(v.GetHints(), writes) || slices.ContainsFunc(v.GetUpgrades(), writes)
 }
 
 // CheckPrecondition returns an error if the precondition of s does not hold. version is the current

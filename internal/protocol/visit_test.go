@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -100,8 +101,9 @@ func goodVisit() *rkcyv1.Visit {
 		Attempt: 1, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "a"}}, Target: &rkcyv1.Step{Concern: "b", Key: "1"},
 		Steps: []*rkcyv1.Step{{Concern: "a", Key: "1", Command: "Do", Result: &rkcyv1.StepResult{}}, {Concern: "b", Key: "1", Command: "Do"}},
 		Txn: &rkcyv1.Transaction{
-			Id: make([]byte, 16), ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Function: "f"}, Hints: []*rkcyv1.Step{{Concern: "a", Key: "1", Command: "Do"}},
+			Id: make([]byte, 16), ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Function: "f"},
 		},
+		Hints: []*rkcyv1.Step{{Concern: "a", Key: "1", Command: "Do"}},
 	}
 }
 
@@ -116,11 +118,11 @@ func TestCheckVisit(t *testing.T) {
 		"call with a result":        func(v *rkcyv1.Visit) { v.Txn.Call.Result = &rkcyv1.StepResult{} },
 		"call that waits":           func(v *rkcyv1.Visit) { v.Txn.Call.Wait = &rkcyv1.Wait{} },
 		"too many steps":            func(v *rkcyv1.Visit) { v.Steps = slices.Repeat(v.GetSteps(), txnlimit.MaxSteps) },
-		"no target":                 func(v *rkcyv1.Visit) { v.Target, v.Txn.Hints = nil, nil },
+		"no target":                 func(v *rkcyv1.Visit) { v.Target, v.Hints = nil, nil },
 		"attempt 0":                 func(v *rkcyv1.Visit) { v.Attempt = 0 },
 		"unknown mode":              func(v *rkcyv1.Visit) { v.Txn.Mode = 99 },
 		"step without key":          func(v *rkcyv1.Visit) { v.Steps[1].Key = "" },
-		"hint without Concern":      func(v *rkcyv1.Visit) { v.Txn.Hints[0].Concern = "" },
+		"hint without Concern":      func(v *rkcyv1.Visit) { v.Hints[0].Concern = "" },
 		"empty constraint":          func(v *rkcyv1.Visit) { v.Constraints = []*rkcyv1.Step{{}} },
 		"idempotency without a key": func(v *rkcyv1.Visit) { v.Visit, v.CheckIdempotency = 0, true },
 		"bad reply partition":       func(v *rkcyv1.Visit) { v.Txn.ReplyTo.Partition = -1 },
@@ -130,6 +132,36 @@ func TestCheckVisit(t *testing.T) {
 		v := goodVisit()
 		if spoil(v); CheckVisit(v) == nil {
 			t.Errorf("%s: accepted", name)
+		}
+	}
+}
+
+type coordinatedBy string
+
+func (coordinatedBy) Route(concern, _ string) (string, int32, error) { return concern, 0, nil }
+
+func (c coordinatedBy) IdempotencyCoordinator() string { return string(c) }
+
+// A partition key selects where a function starts, but never the coordinator partition of its idempotency key.
+func TestFirstVisitStartsWithPartitionKey(t *testing.T) {
+	const partitions = 1 << 20
+	for value, usable := range map[string]bool{
+		"eu": true, "7": true, "a/b%2F": true, "": false, "a}b": false, "\x00": false, "\xff": false, strings.Repeat("k", txnlimit.MaxKeyBytes): false,
+	} {
+		for _, key := range []*rkcyv1.Idempotency{nil, {Key: "k"}} {
+			own := goodVisit().GetTxn()
+			own.Idempotency = key
+			v := FirstVisit(own, value, coordinatedBy("a"))
+			if err := CheckVisit(v); err != nil || UsesInstance(v) {
+				t.Errorf("%q: %v, %v", value, v, err)
+			}
+			_, start := Instance(v)
+			if near := record.NoPartitionKey.Partition(start, partitions) == record.WholeKey.Partition(value, partitions); value != "" && near != usable {
+				t.Errorf("%q: the function starts at %q", value, start)
+			}
+			if _, to := Destination(v, coordinatedBy("a")); key != nil && to != CoordinatorKey("k") {
+				t.Errorf("%q: the key is checked at %q", value, to)
+			}
 		}
 	}
 }

@@ -27,7 +27,7 @@ const MaxTimeout = 24 * time.Hour
 
 // WithExplain returns a context in which Run describes a transaction instead of committing it. The
 // transaction runs and is rolled back. Its calls and their results are returned as an Error with
-// errcode.Aborted and the detail errdetail.Plan set to "explained". A saga does not run, so its description
+// errcode.Aborted and the detail errdetail.Plan set to "explained". A saga runs no step, so its description
 // ends at the first result that it needs.
 //
 // Read-only transactions return their results, because the caller may need them to build its next transaction. Run

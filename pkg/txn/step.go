@@ -53,6 +53,8 @@ type Step struct {
 	NotBefore time.Time
 	// AsCaller restricts a command to the rights of the transaction's caller; see TypedStep.AsCaller.
 	AsCaller bool
+	// PartitionKey selects the worker on which a function starts; see TypedStep.Near.
+	PartitionKey string
 	// Final marks the last transaction of an edge's method; see TypedStep.Final.
 	Final bool
 }
@@ -156,6 +158,14 @@ func (s TypedStep[R]) AsCaller() TypedStep[R] {
 // runs under the client's deadline.
 func (s TypedStep[R]) Final() TypedStep[R] {
 	s.Step.Final = true
+	return s
+}
+
+// Near returns a copy of s whose function starts on the worker of the instances with the given partition key, such as a
+// realm. It affects only speed, and has no effect on a command or within a saga. The option partition_key of an rpc
+// generates this call.
+func (s TypedStep[R]) Near(partitionKey string) TypedStep[R] {
+	s.PartitionKey = partitionKey
 	return s
 }
 

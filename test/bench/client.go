@@ -116,7 +116,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 		return nil, err
 	}
 	c.client, err = txnclient.New(txnclient.Config{
-		Router: router, Functions: application().FunctionSet(), Sender: c.producer, ReplyPartition: slot.Partition, EdgeID: c.edge, Logger: logger,
+		Router: router, Sender: c.producer, ReplyPartition: slot.Partition, EdgeID: c.edge,
 	})
 	if err != nil {
 		return nil, err

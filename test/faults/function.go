@@ -55,6 +55,8 @@ type transfer struct {
 	Gate, Dir string
 	// Fail makes the saga fail after its pause.
 	Fail bool
+	// Fatal makes the transaction function end its process before its first call, as a stack overflow would.
+	Fatal bool
 	// Purchase, if set, makes the request one for the purchase saga, which uses only Op, From and To besides.
 	Purchase *purchase
 }
@@ -113,6 +115,9 @@ func (r release) functions() []txn.Function {
 
 // transfer is the transaction function. The second release reads both accounts first, and adds an entry to a list.
 func (r release) transfer(tx txn.Tx, t transfer) (receipt, error) {
+	if t.Fatal {
+		os.Exit(3)
+	}
 	steps := []step{enterStep(left, t.From, t.Op, -t.Amount), enterStep(right, t.To, t.Op, t.Amount)}
 	if r == secondRelease {
 		steps = []step{

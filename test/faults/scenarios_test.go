@@ -31,6 +31,7 @@ func scenarios() []scenario {
 		{"poison", poison},
 		{"blocked", blocked},
 		{"lethal", lethal},
+		{"fatal-request", fatalRequest},
 		{"duplicates", duplicates},
 		{"overload", overload},
 		{"clocks", clocks},

@@ -18,7 +18,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -142,9 +141,8 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	id := txn.NewID()
 	made, err := protocol.NewTransaction(id, listOf(o.steps).Step, time.Now(), time.Now().Add(time.Minute))
 	must(err)
-	function.Set{}.Predict(made, router)
 	made.ReplyTo, made.Wire = &rkcyv1.ReplyTo{}, protocol.WireVersion+1
-	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: made, Attempt: 1}}})
+	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: made, Attempt: 1, Target: protocol.Place(left, key(0))}}})
 	must(err)
 	topic, partition, err := router.Route(left, key(0))
 	must(err)

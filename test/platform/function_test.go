@@ -17,7 +17,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -26,7 +25,7 @@ import (
 
 const year = 365 * 24 * time.Hour
 
-// charge takes funds from c2. No prediction names that instance when a saga calls the function.
+// charge takes funds from c2. No step of a saga that calls the function names that instance.
 var charge = txn.NewFunction("test.Charge", func(tx txn.Tx, in *rpgv1.Funds) (*rpgv1.Funds, error) {
 	return rpgv1.Characters(tx).DebitFunds("c2", in).Get()
 })
@@ -61,8 +60,7 @@ func (w *scene) subscribe() string {
 	}
 	router := topology.NewRouter(w.published)
 	t.Accepted, t.ReplyTo = true, &rkcyv1.ReplyTo{}
-	function.Set(nil).Predict(t, router)
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
+	v := protocol.FirstVisit(t, "", router)
 	topic, partition, _ := router.Route(protocol.Instance(v))
 	value, _ := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 	producer, err := kafka.NewProducer(w.stream)

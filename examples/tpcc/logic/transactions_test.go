@@ -200,3 +200,9 @@ func TestTransactionsAreShort(t *testing.T) {
 		}
 	}
 }
+
+func TestFunctionStartsNearItsWarehouse(t *testing.T) {
+	if got := pb.TpccNewOrder(&pb.NewOrderRequest{Warehouse: 7}).PartitionKey; got != "7" {
+		t.Errorf("the partition key is %q, want 7", got)
+	}
+}

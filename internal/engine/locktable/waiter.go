@@ -143,6 +143,20 @@ func (t *Table) WaiterBytesOn(key string) int64 {
 	return 0
 }
 
+// HasWaiters reports whether at least n of the waiters and placeholders of an instance match.
+func (t *Table) HasWaiters(key string, n int, match func(*Waiter) bool) bool {
+	s := t.slots[key]
+	if s == nil || len(s.queue.waiters) < n {
+		return false
+	}
+	for _, w := range s.queue.waiters {
+		if match(w.Value) {
+			n--
+		}
+	}
+	return n <= 0
+}
+
 // forget deletes the state record of a waiter and stops counting its size.
 func (t *Table) forget(s *Slot, w *Waiter) {
 	t.waiterBytes -= w.bytes

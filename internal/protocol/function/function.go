@@ -111,6 +111,8 @@ type Outcome struct {
 	Stack []byte
 	// Calls lists the new calls of a run without a Host.
 	Calls []*rkcyv1.Step
+	// Independent is the number of calls that the function has made before it first asked for a result.
+	Independent int
 }
 
 // Run runs the function that v's unit calls (see protocol.Unit), and replays the calls recorded in v. It passes new
@@ -153,40 +155,6 @@ func (s Set) RunSaga(v *rkcyv1.Visit) Outcome {
 	return out
 }
 
-// maxHints is the maximum number of hints in a new transaction.
-const maxHints = 64
-
-// Predict runs the function of a new transaction without any instance, and sets the transaction's hints from
-// the calls that it makes. It does nothing for a single command. The outcome is never Waiting or Diverged.
-func (s Set) Predict(t *rkcyv1.Transaction, router protocol.Router) (out Outcome) {
-	name := t.GetCall().GetFunction()
-	if name == "" {
-		return Outcome{State: Suspended, Calls: []*rkcyv1.Step{t.GetCall()}}
-	}
-	if f := s.Find(name); f == nil { // a processor may have it
-		out.State = Suspended
-	} else {
-		out = s.run(&tx{txn: t, call: t.GetCall(), nowMs: t.GetEffectiveTimeMs(), saga: protocol.IsSaga(t), version: f.Version, predicting: true})
-	}
-	var room [8]*rkcyv1.Step
-	calls := append(room[:0], out.Calls...)
-	if !protocol.IsSaga(t) {
-		slices.SortStableFunc(calls, protocol.CompareInstances)
-	}
-	t.Hints = make([]*rkcyv1.Step, 0, min(len(calls), maxHints))
-	for _, c := range calls {
-		if n := len(t.GetHints()); n > 0 && protocol.SameInstance(t.GetHints()[n-1], c) {
-			t.Hints[n-1].Access = min(t.GetHints()[n-1].GetAccess(), c.GetAccess())
-		} else if c.GetCommand() != "" && n < maxHints {
-			t.Hints = append(t.Hints, protocol.Hint(c))
-		}
-	}
-	if len(t.GetHints()) == 0 {
-		t.Hints = []*rkcyv1.Step{protocol.Home(t, router)}
-	}
-	return out
-}
-
 func (s Set) run(t *tx) (out Outcome) {
 	name := t.call.GetFunction()
 	f := s.Find(name)
@@ -217,7 +185,7 @@ func (s Set) run(t *tx) (out Outcome) {
 		if t.owner.shared.Load() {
 			out = Outcome{State: Invalid, Err: errShared()}
 		}
-		out.Calls = t.collected
+		out.Calls, out.Independent = t.collected, t.independent
 	}()
 	return t.outcome(f.Run(t, in))
 }

@@ -2,7 +2,6 @@ package function
 
 import (
 	"bytes"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -40,7 +39,7 @@ func (b body) function() txn.Function {
 	return txn.NewFunction("test.F", func(tx txn.Tx, in *number) (*number, error) { return in, b(tx) })
 }
 
-// world runs one transaction on counters that several workers own. It implements Host and protocol.Router.
+// world runs one transaction on counters that several workers own. It implements Host.
 type world struct {
 	t        *testing.T
 	f        txn.Function
@@ -66,10 +65,6 @@ func newWorld(t *testing.T, f txn.Function) *world {
 	}
 	return w
 }
-
-func (*world) Route(concern, _ string) (string, int32, error) { return concern, 0, nil }
-
-func (*world) IdempotencyCoordinator() string { return "counter" }
 
 func (w *world) set() Set { return Set{"test.F": &w.f} }
 
@@ -226,43 +221,17 @@ func TestHostStopsRun(t *testing.T) {
 	want(t, w.set().Run(w.visit, hostFunc(func(*rkcyv1.Step) error { return txn.Errorf(errcode.DataLoss, "lost") })), Invalid, "DATA_LOSS")
 }
 
-func TestPredictSetsHints(t *testing.T) {
-	var many []txn.TypedStep[*number]
-	for i := range 2 * maxHints {
-		many = append(many, add(fmt.Sprint(i), 1))
-	}
-	upToResult := body(func(tx txn.Tx) error {
-		_, err := txn.Call(tx, add("b", 1)).Get()
-		txn.Call(tx, add("a", 1))
+func TestIndependentCallsPrecedeFirstResult(t *testing.T) {
+	w := newWorld(t, body(func(tx txn.Tx) error {
+		first := txn.Call(tx, add("a", 1))
+		txn.Call(tx, add("b", 1))
+		_, err := first.Get()
+		txn.Call(tx, add("c", 1))
 		return err
-	})
-	describe := func(f txn.Function) (hints []string) {
-		w := newWorld(t, f)
-		w.set().Predict(w.visit.GetTxn(), w)
-		for _, h := range w.visit.GetTxn().GetHints() {
-			hints = append(hints, strings.Replace(h.GetKey(), txn.ID(w.visit.GetTxn().GetId()).String(), "id", 1)+" "+h.GetAccess().String()+string(h.GetPayload()))
-		}
-		if err := protocol.CheckVisit(w.visit); err != nil {
-			t.Error(err)
-		}
-		return hints
-	}
-	for name, c := range map[string]struct {
-		f    txn.Function
-		want string
-	}{
-		"sorted and merged": {calling(read("c"), read("b"), read("a"), add("b", 1)), "a ACCESS_READ, b ACCESS_WRITE, c ACCESS_READ"},
-		"up to a result":    {upToResult.function(), "b ACCESS_WRITE"},
-		"no calls":          {calling(), "id ACCESS_NONE"},
-		"saga":              {asSaga(calling(add("b", 1), add("a", 1))), "b ACCESS_WRITE, a ACCESS_WRITE"},
-		"saga that sleeps":  {saga(func(s txn.Saga) error { return s.Sleep(time.Hour) }), "id ACCESS_NONE"},
-	} {
-		if got := strings.Join(describe(c.f), ", "); got != c.want {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
-		}
-	}
-	if n := len(describe(calling(many...))); n != maxHints {
-		t.Errorf("got %d hints, want %d", n, maxHints)
+	}).function())
+	w.owner = func(string) string { return w.worker }
+	if out := w.run(); out.State != Returned || out.Independent != 2 {
+		t.Errorf("got %+v, want 2 independent calls", out)
 	}
 }
 

@@ -37,13 +37,11 @@ type tx struct {
 	txn *rkcyv1.Transaction
 	// call names the function, and holds its request and precondition.
 	call *rkcyv1.Step
-	// host is nil in a saga and in a prediction, whose new calls are added to collected instead.
+	// host is nil in a saga, whose new calls are added to collected instead.
 	host Host
 	// results is the host if it keeps decoded results, and otherwise nil.
-	results   resultHost
-	collected []*rkcyv1.Step
-	// predicting is set if no call will run, so that payloads need not be serialized.
-	predicting     bool
+	results        resultHost
+	collected      []*rkcyv1.Step
 	saga, readOnly bool
 	version        int
 	nowMs          int64
@@ -63,6 +61,9 @@ type tx struct {
 	}
 	// operations counts the calls, including those after the run has stopped.
 	operations int
+	// asked is set once the function has asked for a result. independent counts the calls before that.
+	asked       bool
+	independent int
 
 	// subject is the argument of About, or empty.
 	subject instance
@@ -236,10 +237,6 @@ func (t *tx) begin(s *txn.Step, wait *rkcyv1.Wait) *call {
 	if !t.count() {
 		return c
 	}
-	payload := s.Payload
-	if _, invalid := payload.(interface{ PayloadError() error }); t.predicting && !invalid {
-		s.Payload = nil
-	}
 	step := &rkcyv1.Step{}
 	if err := protocol.EncodeStep(step, s, t.saga); err != nil {
 		t.stop(Invalid, err)
@@ -247,7 +244,7 @@ func (t *tx) begin(s *txn.Step, wait *rkcyv1.Wait) *call {
 	}
 	step.Wait = wait
 	step.NewKey = t.isNewKey(step)
-	t.add(c, step, payload)
+	t.add(c, step, s.Payload)
 	return c
 }
 
@@ -283,6 +280,9 @@ func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
 	}
 	if t.stopped == nil {
 		c.step, t.calls = s, append(t.calls, c)
+		if !t.asked {
+			t.independent++
+		}
 	}
 }
 
@@ -411,6 +411,7 @@ func (c *call) Get() ([]byte, error) {
 		return nil, errShared()
 	}
 	t, result := c.tx, c.step.GetResult()
+	t.asked = true
 	if t.stopped != nil {
 		t.count()
 	} else if result == nil {

@@ -209,7 +209,6 @@ func TestGeneratedValuesAreStable(t *testing.T) {
 	}).function())
 	anna := txn.Caller{ID: "jwt:anna", Name: "anna", Tenant: "north", EndUser: true}
 	protocol.SetCaller(w.visit.GetTxn(), anna)
-	w.set().Predict(w.visit.GetTxn(), w)
 	w.finish()
 	w.visit = protocol.Restart(w.visit)
 	w.finish()

@@ -8,9 +8,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"hash/maphash"
-	"log/slog"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -20,7 +17,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
@@ -37,9 +33,6 @@ const secretBytes = 16
 type Config struct {
 	// Router maps instances to partitions. It is required.
 	Router protocol.Router
-	// Functions holds the application's functions, which the client runs without instances in order to learn where
-	// their transactions should start. A transaction whose function is missing starts in an arbitrary partition.
-	Functions function.Set
 	// Describe, if not nil, formats the payload and the result of a step for an explanation. It must mask
 	// sensitive fields.
 	Describe func(*rkcyv1.Step) (payload, result string)
@@ -53,9 +46,9 @@ type Config struct {
 	// MaxInFlight limits the number of transactions awaiting a response. Further transactions are
 	// rejected with errcode.ResourceExhausted. The default is 10,000.
 	MaxInFlight int
-	// MaxPerInstance limits the number of in-flight transactions that write the same instance, so
-	// that a hot instance cannot use up MaxInFlight. The default is a quarter of MaxInFlight, and
-	// the minimum is 16.
+	// MaxPerInstance limits the number of in-flight single commands that write the same instance, so that a hot
+	// instance cannot use up MaxInFlight. Only processors know the instances of a function, so they limit those. The
+	// default is InstanceShare(MaxInFlight).
 	MaxPerInstance int
 	// DefaultTimeout is the timeout of a transaction whose context has no deadline. The default is
 	// 30 s, and the maximum is txn.MaxTimeout.
@@ -63,7 +56,6 @@ type Config struct {
 	// RecordBytes returns the processors' current limit for a transaction with its results. A
 	// submitted transaction may have half that size. The default is txnlimit.MaxRecordBytes.
 	RecordBytes func() int
-	Logger      *slog.Logger
 	// OnResponse, if not nil, is called with the response to each transaction, even if its caller
 	// has stopped waiting. It must not block or modify the response.
 	OnResponse func(*rkcyv1.Response)
@@ -71,22 +63,20 @@ type Config struct {
 	Now func() time.Time
 }
 
+// InstanceShare returns how many of an edge's maxInFlight transactions may wait for one instance.
+func InstanceShare(maxInFlight int) int { return max(16, maxInFlight/4) }
+
 // WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
 	if c.MaxInFlight == 0 {
 		c.MaxInFlight = 10_000
 	}
-	if c.MaxPerInstance >= 0 { // a negative value is left for Validate to reject
-		c.MaxPerInstance = max(16, cmp.Or(c.MaxPerInstance, c.MaxInFlight/4))
-	}
+	c.MaxPerInstance = cmp.Or(c.MaxPerInstance, InstanceShare(c.MaxInFlight))
 	if c.DefaultTimeout == 0 {
 		c.DefaultTimeout = protocol.DefaultTimeout
 	}
 	if c.RecordBytes == nil {
 		c.RecordBytes = func() int { return txnlimit.MaxRecordBytes }
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	if c.Now == nil {
 		c.Now = time.Now
@@ -115,20 +105,14 @@ func (c Config) Validate() error {
 // Client submits transactions and delivers their responses to the waiting callers. It is safe for
 // concurrent use. Its owner must read the response partition and call Deliver.
 type Client struct {
-	cfg  Config
-	seed maphash.Seed
+	cfg Config
 
 	mu      sync.Mutex
 	waiting map[txn.ID]chan *rkcyv1.Response
-	writers map[uint64]int // number of in-flight writers, by instance hash
+	writers map[instance]int // number of in-flight commands that write each instance
 	closed  bool
 	// readEpoch is the highest read epoch seen in a response. New transactions are stamped with it.
 	readEpoch atomic.Uint64
-	// hung counts the predictions that have timed out and are still running.
-	hung atomic.Int32
-	// predictions holds unused values of type *prediction.
-	predictions sync.Pool
-	heat        heat
 }
 
 // New returns a client.
@@ -137,20 +121,17 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("transaction client: %w", err)
 	}
-	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, writers: map[uint64]int{}, seed: maphash.MakeSeed()}, nil
+	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, writers: map[instance]int{}}, nil
 }
 
-type instance struct {
-	concern, key string
-	hash         uint64
-}
+type instance struct{ concern, key string }
 
 // submission is a transaction that is ready to be submitted.
 type submission struct {
 	id    txn.ID
 	first firstRecord
-	// changes lists the instances that the transaction may write.
-	changes []instance
+	// writes is the instance that a single command writes. It is zero for any other transaction.
+	writes instance
 }
 
 // build builds a transaction. The waits argument is true if the caller will wait for the outcome.
@@ -191,24 +172,6 @@ func (c *Client) build(ctx context.Context, s txn.Step, waits bool) (context.Con
 		setSpanTxnID(ctx, id)
 	}
 	return ctx, cancel, t, err
-}
-
-// changedBy returns the instances that t is expected to write.
-func (c *Client) changedBy(t *rkcyv1.Transaction) []instance {
-	steps := t.GetHints()
-	if t.GetCall().GetFunction() == "" {
-		steps = []*rkcyv1.Step{t.GetCall()}
-	}
-	list := make([]instance, 0, len(steps))
-	for _, s := range steps {
-		if s.GetAccess() != rkcyv1.Access_ACCESS_WRITE {
-			continue
-		}
-		if i := (instance{s.GetConcern(), s.GetKey(), maphash.Comparable(c.seed, [2]string{s.GetConcern(), s.GetKey()})}); !slices.Contains(list, i) {
-			list = append(list, i)
-		}
-	}
-	return list
 }
 
 // send appends the record that starts the transaction.
@@ -292,22 +255,17 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 	if err != nil {
 		return nil, txn.ID{}, err
 	}
-	prediction, err := c.predict(ctx, t)
-	if err != nil {
-		return nil, txn.ID{}, err
-	}
 	id := txn.ID(t.GetId())
 	if explanation != nil {
-		result, err := c.explain(ctx, explanation, t, prediction)
+		result, err := c.explain(ctx, explanation, t, s.PartitionKey)
 		return result, id, err
 	}
 	t.Accepted = w.accept
-	c.heat.order(t)
 	var r *rkcyv1.Response
 	if request := txnctx.RequestOf(ctx); request != nil {
-		r, err = c.exchangeKeyed(ctx, request, t, w)
+		r, err = c.exchangeKeyed(ctx, request, &s, t, w)
 	} else {
-		r, err = c.exchange(ctx, t, w)
+		r, err = c.exchange(ctx, t, s.PartitionKey, w)
 	}
 	if err != nil || r == nil {
 		return nil, id, err
@@ -330,15 +288,17 @@ func resultOf(id txn.ID, r *rkcyv1.Response) (*txn.Result, error) {
 
 // exchange submits a transaction and returns its response, or nil if the wait specified by w ends
 // before the response arrives.
-func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
-	first, err := c.firstRecord(t)
+func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, partitionKey string, w waitMode) (*rkcyv1.Response, error) {
+	first, err := c.firstRecord(t, partitionKey)
 	if err != nil {
 		return nil, err
 	}
 	p := submission{id: txn.ID(t.GetId()), first: first}
 	var response <-chan *rkcyv1.Response
 	if !w.never {
-		p.changes = c.changedBy(t)
+		if call := t.GetCall(); call.GetAccess() == rkcyv1.Access_ACCESS_WRITE {
+			p.writes = instance{call.GetConcern(), call.GetKey()}
+		}
 		if response, err = c.enter(p); err != nil {
 			return nil, err
 		}
@@ -382,11 +342,10 @@ type firstRecord struct {
 
 // firstRecord encodes and routes the first visit of t. If t has an idempotency key, the record goes
 // to the key's coordinator partition.
-func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
-	concern, key := protocol.Instance(&rkcyv1.Visit{Txn: t})
-	if t.GetIdempotency() != nil {
-		concern, key = c.cfg.Router.IdempotencyCoordinator(), protocol.CoordinatorKey(t.GetIdempotency().GetKey())
-	}
+func (c *Client) firstRecord(t *rkcyv1.Transaction, partitionKey string) (r firstRecord, err error) {
+	v := protocol.FirstVisit(t, partitionKey, c.cfg.Router)
+	v.ReadEpoch = c.readEpoch.Load()
+	concern, key := protocol.Destination(v, c.cfg.Router)
 	r.key = key
 	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {
 		return r, err
@@ -395,10 +354,7 @@ func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 		t.Idempotency.Coordinator = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
 	}
 	size := 128 + len(t.GetRequest()) + len(t.GetCaller()) + len(t.GetCallerName()) + len(t.GetCallerTenant()) + protocol.StepSize(t.GetCall()) // estimate
-	for _, s := range t.GetHints() {
-		size += protocol.StepSize(s)
-	}
-	r.value, err = wire.AppendFirstVisit(make([]byte, 0, size), t, c.readEpoch.Load())
+	r.value, err = wire.AppendVisit(make([]byte, 0, size+protocol.StepSize(v.GetTarget())), v)
 	if err != nil {
 		return r, txn.Errorf(errcode.InvalidArgument, "transaction: %w", err)
 	}
@@ -434,14 +390,12 @@ func (c *Client) enter(p submission) (<-chan *rkcyv1.Response, error) {
 	if len(c.waiting) >= c.cfg.MaxInFlight {
 		return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
 	}
-	for _, i := range p.changes {
-		if n := c.writers[i.hash]; n >= c.cfg.MaxPerInstance {
+	if i := p.writes; i != (instance{}) {
+		if n := c.writers[i]; n >= c.cfg.MaxPerInstance {
 			return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight that write %s %q; nothing was submitted, try again later",
 				n, i.concern, i.key).With(errdetail.Concern, i.concern).With(errdetail.Key, i.key)
 		}
-	}
-	for _, i := range p.changes {
-		c.writers[i.hash]++
+		c.writers[i]++
 	}
 	response := make(chan *rkcyv1.Response, 1)
 	c.waiting[p.id] = response
@@ -452,10 +406,10 @@ func (c *Client) leave(p submission) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.waiting, p.id)
-	for _, i := range p.changes {
-		if c.writers[i.hash]--; c.writers[i.hash] == 0 {
-			delete(c.writers, i.hash)
-		}
+	if c.writers[p.writes] > 1 {
+		c.writers[p.writes]--
+	} else {
+		delete(c.writers, p.writes)
 	}
 }
 

@@ -32,7 +32,7 @@ func (l *fakeLog) Send(ctx context.Context, topic string, partition int32, key, 
 	if err := proto.Unmarshal(value, r); err != nil {
 		return err
 	}
-	if topic != "things" || partition != 1 || string(key) != "k" {
+	if topic != "things" || partition != 1 || string(key) != "k" && protocol.UsesInstance(r.GetVisit()) {
 		return errors.New("sent to the wrong place")
 	}
 	l.mu.Lock()
@@ -157,14 +157,27 @@ func TestClientLimitsWritersPerInstance(t *testing.T) {
 	<-sent
 }
 
+// The client needs no function, and starts one without an instance: with its partition key, if it has one.
+func TestFunctionStartsWithoutInstance(t *testing.T) {
+	log := &coordinatorLog{}
+	c, _ := newTestClient(t, func(cfg *Config) { cfg.Sender = log })
+	for i, near := range []string{"", "eu"} {
+		id, err := c.Submit(t.Context(), txn.Step{Function: "test.F", PartitionKey: near})
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := []string{id.String(), protocol.CoordinatorKey("{eu}")}[i]
+		if err := protocol.CheckVisit(log.visits[i]); err != nil || protocol.UsesInstance(log.visits[i]) || log.keys[i] != want {
+			t.Errorf("sent %v to %q, want %q: %v", log.visits[i], log.keys[i], want, err)
+		}
+	}
+}
+
 func TestClientRejectsInvalidTransactions(t *testing.T) {
 	c, log := newTestClient(t, func(cfg *Config) { cfg.RecordBytes = func() int { return 2000 } })
 	run := func(step txn.Step) error {
 		_, err := c.Run(t.Context(), step)
 		return err
-	}
-	if err := run(function.List().Step); txn.CodeOf(err) != errcode.InvalidArgument {
-		t.Errorf("no step: %v", err)
 	}
 	if err := run(txn.Step{Concern: "thing", Key: "k", Command: "Do", Payload: &rkcyv1.UpdatePayload{Value: make([]byte, 1000)}}); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("too large: %v", err)

@@ -1,11 +1,9 @@
 package txnclient
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -21,34 +18,31 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// explain runs a transaction without committing it, and adds its description to e. A saga does not run, so it is
-// described from its prediction. If the transaction is read-only, explain returns its result. Otherwise it returns
+// explain runs a transaction without committing it, and adds its description to e. A saga stops before its first
+// step. If the transaction is read-only, explain returns its result. Otherwise it returns
 // an error containing all descriptions collected so far, which stops the request.
-func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.Transaction, prediction function.Outcome) (*txn.Result, error) {
-	calls, ending := prediction.Calls, "a saga is not run, so the calls that follow the first result are unknown"
-	var r *rkcyv1.Response
-	var response function.Outcome
-	if !protocol.IsSaga(t) {
-		var err error
-		t.Explain = true
-		if r, err = c.exchange(ctx, t, waitMode{}); err != nil {
-			return nil, err
-		}
-		if calls, err = protocol.ResponseCalls(t, r); err != nil {
-			return nil, txn.Errorf(errcode.Internal, "%w", err)
-		}
-		switch failure := r.GetError(); {
-		case failure == nil:
-			ending, response.Result = "succeeds, and changes nothing", &rkcyv1.StepResult{Value: r.GetValue()}
-		case failure.GetDetails()[errdetail.Plan] != "":
-			if ending = "would commit; it was rolled back"; len(r.GetCalls()) == 0 && len(calls) == 1 {
-				calls[0].Result.Error = nil
-			}
-			if response = c.replay(t, calls); response.State == function.Diverged {
-				ending = "would commit only if its function is not replayed; it was rolled back"
-			}
-		default:
-			ending = fmt.Sprintf("fails with %s: %q", errcode.Name(failure.GetCode()), failure.GetMessage())
+func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.Transaction, partitionKey string) (*txn.Result, error) {
+	t.Explain = true
+	r, err := c.exchange(ctx, t, partitionKey, waitMode{})
+	if err != nil {
+		return nil, err
+	}
+	calls, err := protocol.ResponseCalls(t, r)
+	if err != nil {
+		return nil, txn.Errorf(errcode.Internal, "%w", err)
+	}
+	var ending string
+	response := &rkcyv1.StepResult{Value: r.GetValue()}
+	switch failure := r.GetError(); {
+	case failure == nil:
+		ending = "succeeds, and changes nothing"
+	case failure.GetDetails()[errdetail.Plan] == "":
+		ending, response = fmt.Sprintf("fails with %s: %q", errcode.Name(failure.GetCode()), failure.GetMessage()), nil
+	case protocol.IsSaga(t):
+		ending, response = "a saga is not run, so the calls that follow the first result are unknown", nil
+	default:
+		if ending = "would commit; it was rolled back"; len(r.GetCalls()) == 0 && len(calls) == 1 {
+			calls[0].Result.Error = nil
 		}
 	}
 	e.Lock()
@@ -57,25 +51,6 @@ func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.T
 		return nil, plansError(e)
 	}
 	return resultOf(txn.ID(t.GetId()), r)
-}
-
-// replay runs the function of a transaction against its calls, because a transaction that was rolled back has no
-// response. The outcome has neither a result nor an error if no response is to be shown.
-func (c *Client) replay(t *rkcyv1.Transaction, calls []*rkcyv1.Step) function.Outcome {
-	if t.GetCall().GetFunction() == "" || c.cfg.Describe == nil {
-		return function.Outcome{}
-	}
-	out := c.cfg.Functions.Run(&rkcyv1.Visit{Txn: t, Steps: calls}, nil)
-	switch hasValues := func(s *rkcyv1.Step) bool { return len(s.GetPayload())+len(s.GetResult().GetValue()) > 0 }; {
-	case out.State == function.Returned:
-	case !slices.ContainsFunc(calls, hasValues):
-		return function.Outcome{State: function.Invalid, Err: txn.Errorf(errcode.ResourceExhausted, "the calls have no values, which are omitted if they exceed the message limit")}
-	case c.cfg.Functions.Find(t.GetCall().GetFunction()) == nil:
-		return function.Outcome{State: function.Invalid, Err: txn.Errorf(errcode.Unimplemented, "the edge does not have the function")}
-	default: // the first run returned a response
-		out.State, out.Err = function.Diverged, cmp.Or(out.Err, txn.Errorf(errcode.Aborted, "a replay of the function makes other calls; make it deterministic"))
-	}
-	return out
 }
 
 // plansError returns an error that carries the plans in e. The caller holds e's lock.
@@ -103,9 +78,9 @@ func ExplainedBy(ctx context.Context, err error) error {
 	return plansError(e)
 }
 
-// describe returns a human-readable description of a transaction and its calls. response holds the response of
-// its function, or the reason why that is unknown.
-func (c *Client) describe(t *rkcyv1.Transaction, calls []*rkcyv1.Step, response function.Outcome) string {
+// describe returns a human-readable description of a transaction and its calls. response is the response of
+// its function, or nil.
+func (c *Client) describe(t *rkcyv1.Transaction, calls []*rkcyv1.Step, response *rkcyv1.StepResult) string {
 	var b strings.Builder
 	switch name := t.GetCall().GetFunction(); {
 	case protocol.IsSaga(t):
@@ -116,10 +91,8 @@ func (c *Client) describe(t *rkcyv1.Transaction, calls []*rkcyv1.Step, response 
 		b.WriteString("transaction of one command\n")
 	}
 	if call := proto.CloneOf(t.GetCall()); call.GetFunction() != "" && c.cfg.Describe != nil {
-		call.Result = response.Result
-		if c.describeValues(&b, "", "request", "response", call); response.Err != nil {
-			fmt.Fprintf(&b, "response: cannot be reproduced: %q\n", response.Err.Message)
-		}
+		call.Result = response
+		c.describeValues(&b, "", "request", "response", call)
 	}
 	for i, s := range calls {
 		fmt.Fprintf(&b, "%d. %s", i+1, protocol.Describe(s))

@@ -3,14 +3,12 @@ package txnclient
 import (
 	"context"
 	"errors"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -30,11 +28,11 @@ func explainedWith(t *testing.T, change func(*Config), step txn.Step, failure *t
 	t.Helper()
 	c, log := newTestClient(t, change)
 	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
-		if !v.GetTxn().GetExplain() || v.GetTxn().GetAccepted() || v.GetTxn().GetNotBeforeMs() != 0 || step.Saga {
+		if !v.GetTxn().GetExplain() || v.GetTxn().GetAccepted() || v.GetTxn().GetNotBeforeMs() != 0 {
 			t.Errorf("submitted a transaction that may commit, or is delayed: %v", v)
 		}
 		raw, err := proto.Marshal(&rkcyv1.StepList{Steps: calls})
-		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: failure.ToProto(), Calls: raw})
+		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: failure.ToProto(), Calls: raw, Value: []byte("v")})
 		return err
 	}
 	_, err := c.Submit(txn.WithExplain(t.Context()), step)
@@ -68,7 +66,8 @@ would commit; it was rolled back
 1. thing "k" take at things[1]: writes; fails with FAILED_PRECONDITION
 fails with FAILED_PRECONDITION: "too few"
 `},
-		{explained(t, function.SagaList(take.CompensatedBy("give").Step, txntest.Thing("pay", "a").WithoutCompensation().External(time.Minute).Step).Step, nil), `saga rkcy.SagaList
+		{explained(t, function.SagaList(take.CompensatedBy("give").Step, txntest.Thing("pay", "a").WithoutCompensation().External(time.Minute).Step).Step, errRolledBack,
+			&rkcyv1.Step{Concern: "thing", Key: "k", Command: "take", Compensation: "give"}, &rkcyv1.Step{Concern: "thing", Key: "a", Command: "pay", ExternalMs: 1}), `saga rkcy.SagaList
 1. thing "k" take at things[1]: writes; undone by give
 2. thing "a" pay at things[1]: makes an external call
 a saga is not run, so the calls that follow the first result are unknown
@@ -78,53 +77,16 @@ a saga is not run, so the calls that follow the first result are unknown
 			t.Errorf("got\n%swant\n%s", c.got, c.want)
 		}
 	}
-	c, _ := newTestClient(t, nil)
-	if _, err := txn.Do(txn.WithExplain(t.Context()), c, function.List()); txn.CodeOf(err) != errcode.InvalidArgument {
-		t.Errorf("a transaction without steps has a plan: %v", err)
-	}
 }
 
-func TestExplainSaysWhyResponseIsMissing(t *testing.T) {
-	take := txn.NewFunction("test.Take", func(tx txn.Tx, in *rkcyv1.Empty) (*rkcyv1.Empty, error) {
-		_, err := tx.Call(txntest.Thing("take", "k").Step).Get()
-		return in, err
-	})
-	call := func(key string, value []byte) *rkcyv1.Step {
-		s, step := &rkcyv1.Step{}, txntest.Thing("take", key).Step
-		if err := protocol.EncodeStep(s, &step, false); err != nil {
-			t.Fatal(err)
-		}
-		if s.Result = (&rkcyv1.StepResult{Value: value}); value == nil {
-			s.Payload = nil
-		}
-		return s
-	}
-	const commits, unsure = "would commit; it was rolled back\n", "would commit only if its function is not replayed; it was rolled back\n"
-	known, value := function.Set{take.Name: &take}, []byte("v")
-	for _, c := range []struct {
-		call             *rkcyv1.Step
-		response, ending string
-	}{
-		{call("k", value), "shown", commits},
-		{call("another", value), "cannot be reproduced: .*deterministic", unsure},
-		{call("another", nil), "cannot be reproduced: .*message limit", commits},
-	} {
+func TestExplainShowsResponseOfProcessor(t *testing.T) {
+	for failure, shown := range map[*txn.Error]bool{errRolledBack: true, txn.Errorf(errcode.NotFound, "no"): false} {
 		got := explainedWith(t, func(cfg *Config) {
-			cfg.Functions, cfg.Describe = known, func(s *rkcyv1.Step) (payload, result string) {
-				if s.GetResult() != nil {
-					result = "shown"
-				}
-				return "", result
-			}
-		}, txn.Invoke[*rkcyv1.Empty](take, &rkcyv1.Empty{}).Step, errRolledBack, c.call)
-		if !regexp.MustCompile("\nresponse: "+c.response).MatchString(got) || !strings.HasSuffix(got, c.ending) {
-			t.Errorf("got\n%swant the response %q and the ending %q", got, c.response, c.ending)
+			cfg.Describe = func(s *rkcyv1.Step) (payload, result string) { return "", string(s.GetResult().GetValue()) }
+		}, txn.Step{Function: "test.Take"}, failure)
+		if strings.Contains(got, "\nresponse: v\n") != shown {
+			t.Errorf("got\n%swant a response: %v", got, shown)
 		}
-	}
-	older, _ := newTestClient(t, func(cfg *Config) { cfg.Describe = func(*rkcyv1.Step) (_, _ string) { return "", "" } })
-	out := older.replay(&rkcyv1.Transaction{Call: &rkcyv1.Step{Function: take.Name}}, []*rkcyv1.Step{call("k", value)})
-	if out.State != function.Invalid || out.Err.Code != errcode.Unimplemented {
-		t.Errorf("an edge without the function got %+v, want it not to blame the function", out)
 	}
 }
 

@@ -21,17 +21,17 @@ const probePause = 50 * time.Millisecond
 // writes reports whether a transaction may have an effect.
 func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ }
 
-// exchangeKeyed submits a transaction whose request has an idempotency key, and returns its response, or nil if
+// exchangeKeyed submits t, the transaction of s, whose request has an idempotency key, and returns its response, or nil if
 // the wait specified by w ends first. It attaches an idempotency record to t, runs the request's write
 // transactions one at a time, and fails if a retry has diverged from the original request. See txnctx.Request for
 // the rules.
-func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
+func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *txn.Step, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
 	var err error
 	if !writes(t) {
 		if t.Idempotency, err = request.Read(t); err != nil {
 			return nil, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
 		}
-		return c.exchange(ctx, t, w)
+		return c.exchange(ctx, t, s.PartitionKey, w)
 	}
 	if !request.Lock(ctx) {
 		return nil, notSubmitted(ctx)
@@ -43,14 +43,14 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *
 	if err := c.verify(ctx, request, t); err != nil {
 		return nil, err
 	}
-	if t.Idempotency, err = request.Write(t); err != nil {
+	if t.Idempotency, err = request.Write(t, s.Final); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
 	}
 	record := t.GetIdempotency()
 	if original := request.Substituted(record); original != nil {
 		return nil, stop(request, errDiverged(original))
 	}
-	r, err := c.exchange(ctx, t, w)
+	r, err := c.exchange(ctx, t, s.PartitionKey, w)
 	switch {
 	case err != nil, protocol.MayRunAgain(r.GetError()):
 		request.Failed(record)
@@ -106,7 +106,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 	for {
 		id := txn.NewID()
 		probe.Id = id[:]
-		r, err := c.exchange(ctx, probe, waitMode{})
+		r, err := c.exchange(ctx, probe, "", waitMode{})
 		switch {
 		case ctx.Err() != nil:
 			return notSubmitted(ctx)

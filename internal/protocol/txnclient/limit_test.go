@@ -1,13 +1,11 @@
 package txnclient
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -18,7 +16,6 @@ import (
 func TestLimitsAreExact(t *testing.T) {
 	const most = 3000
 	c, log := newTestClient(t, func(cfg *Config) { cfg.RecordBytes = func() int { return 2 * most } })
-	unlimited, _ := newTestClient(t, nil)
 	step := txn.Step{Concern: "thing", Key: "k", Command: "Do"}
 	// ofBytes submits a transaction with a payload of n bytes.
 	ofBytes := func(n int) error {
@@ -36,10 +33,6 @@ func TestLimitsAreExact(t *testing.T) {
 		try   func(n int) error
 	}{
 		"bytes of a key": {txnlimit.MaxKeyBytes, func(n int) error { return txnlimit.CheckKey(strings.Repeat("k", n)) }},
-		"steps": {txnlimit.MaxSteps, func(n int) error {
-			_, err := unlimited.Submit(t.Context(), function.List(slices.Repeat([]txn.Step{step}, n)...).Step)
-			return err
-		}},
 		"bytes of an idempotency key": {txnlimit.MaxIdempotencyKeyBytes, func(n int) error {
 			_, err := txn.WithIdempotency(t.Context(), strings.Repeat("k", n), []byte("f"))
 			return err

@@ -445,11 +445,27 @@ func TestRetryWithFunctionOnAnotherInstanceStops(t *testing.T) {
 	k.want(2, 0)
 }
 
-// The edge cannot predict any instance of this function, so another argument may mean another instance.
-func TestRetryWithUnpredictableFunctionStops(t *testing.T) {
+// Only the argument of a function tells the edge which instances it calls.
+func TestRetryWithAnotherArgumentOfFunctionStops(t *testing.T) {
 	k := newBank(t)
 	k.body = func(txn.Tx, *account.Amount) (*account.Account, error) { return &account.Account{}, nil }
 	k.ok(k.call(k.request("K"), 2))
 	k.ok(k.call(k.request("K"), 2))
 	k.diverged(k.call(k.request("K"), 1))
+}
+
+// An upgrade can change the payload of a generated method, because edges drop the fields that they do not know.
+func TestRetryOfFinalFunctionGetsOriginalResponse(t *testing.T) {
+	k := newBank(t)
+	k.body = creditOf("a")
+	final := func(name string, n int64) (*account.Account, error) {
+		return txn.Do(k.request("K"), k, txn.Invoke[*account.Account](txn.Function{Name: name}, &account.Amount{Value: n}).Final())
+	}
+	k.ok(final("bank.Call", 1))
+	if got := k.ok(final("bank.Call", 2)); got.GetBalance() != 1 {
+		t.Errorf("the retry got %v", got)
+	}
+	k.diverged(final("bank.Other", 1))
+	k.diverged(k.call(k.request("K"), 2))
+	k.want(1, 0)
 }

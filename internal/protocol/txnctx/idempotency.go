@@ -40,7 +40,7 @@ type Request struct {
 	// mu guards the three maps.
 	mu       sync.Mutex
 	reads    map[uint64]int   // number of reads so far, by content hash
-	created  map[instance]int // aliases of created instances, from 1; see noteCreated
+	created  map[instance]int // aliases of created instances, from 1; see aliasOf
 	branches map[string]*Request
 
 	// turn is the semaphore that implements Lock and Unlock. It guards the remaining fields.
@@ -181,7 +181,7 @@ func (r *Request) record(t *rkcyv1.Transaction, suffix string) (*rkcyv1.Idempote
 func (r *Request) Read(t *rkcyv1.Transaction) (*rkcyv1.Idempotency, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, content, err := r.digest(t)
+	_, content, err := r.digest(t, false)
 	if err != nil {
 		return nil, err
 	}
@@ -212,10 +212,10 @@ func (r *Request) Lock(ctx context.Context) bool {
 func (r *Request) Unlock() { <-r.turn }
 
 // Write returns the idempotency record for t as the request's next write transaction. The record's key depends on
-// t's position among the request's writes, and its signature is a hash of t.
-func (r *Request) Write(t *rkcyv1.Transaction) (*rkcyv1.Idempotency, error) {
+// t's position among the request's writes, and its signature is a hash of t. final is true if t is the last one.
+func (r *Request) Write(t *rkcyv1.Transaction, final bool) (*rkcyv1.Idempotency, error) {
 	r.mu.Lock()
-	shape, content, err := r.digest(t)
+	shape, content, err := r.digest(t, final)
 	r.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -260,8 +260,7 @@ func (r *Request) Unverified() *rkcyv1.Idempotency { return r.unverified }
 
 // Matches reports whether a retry runs the same transaction as the original request. It compares the
 // signature in record, which comes from the retry, with the one in original, the stored response. They
-// match if they use the same commands and instances, even if their payloads differ. They also match if they
-// have the same content, because the calls that a function makes can change in an upgrade.
+// match if they have the same shape, even if their payloads differ, or if they have the same content.
 func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response) bool {
 	if !sameShape(record.GetSignature(), original.GetSignature()) && !sameContent(record.GetSignature(), original.GetSignature()) {
 		return false

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/proto"
@@ -13,8 +12,8 @@ import (
 )
 
 // A signature identifies a transaction, so that a retry can be compared with the original request.
-// It consists of two hashes of hashBytes each. The shape hash covers the function and the first commands and
-// instances that it calls. The content hash covers the call with its payload and precondition, and the
+// It consists of two hashes of hashBytes each. The shape hash covers the command and its instance, or the function.
+// The content hash covers the call with its payload and precondition, and the
 // start time, which may differ in a retry because of new timestamps or keys. The hashes need not be
 // cryptographic, since only the transactions of one request are compared.
 const hashBytes = 8
@@ -36,67 +35,61 @@ func sameContent(a, b []byte) bool {
 	return len(a) == 2*hashBytes && len(b) == len(a) && bytes.Equal(a[hashBytes:], b[hashBytes:])
 }
 
-// noteCreated assigns aliases to the instances that the given steps create. The handler of a retry may generate
-// other keys, so signatures use the alias instead of the key. An instance gets no alias if its transaction creates
-// several of its Concern, because nothing identifies it across retries, and a shared alias would let a retry
-// mistake one instance for another. Keys from txn.Tx.NewKey need no alias: a retry reads them from the original
-// response. The caller holds r.mu.
-func (r *Request) noteCreated(steps []*rkcyv1.Step) {
-	creates := func(s *rkcyv1.Step) bool { return s.GetCommand() == commandCreate && !s.GetNewKey() }
-	alias := len(r.created) + 1
-	for _, s := range steps {
-		at := instance{s.GetConcern(), s.GetKey()}
-		if !creates(s) || r.created[at] != 0 ||
-			slices.ContainsFunc(steps, func(o *rkcyv1.Step) bool { return creates(o) && o.GetConcern() == at.concern && o.GetKey() != at.key }) {
-			continue
-		}
+// aliasOf returns the alias of the instance of a call if the request creates that instance, and otherwise 0. The handler
+// of a retry may generate another key, so signatures use the alias instead. Keys from txn.Tx.NewKey need no alias: a
+// retry reads them from the original response. The caller holds r.mu.
+func (r *Request) aliasOf(call *rkcyv1.Step) int {
+	at := instance{call.GetConcern(), call.GetKey()}
+	if call.GetCommand() == commandCreate && r.created[at] == 0 {
 		if r.created == nil {
 			r.created = map[instance]int{}
 		}
-		r.created[at] = alias
+		r.created[at] = len(r.created) + 1
 	}
+	return r.created[at]
 }
 
-// digest returns the shape and content hashes of t. The caller holds r.mu.
-func (r *Request) digest(t *rkcyv1.Transaction) (shape, content uint64, err error) {
-	call, steps := t.GetCall(), t.GetHints()
-	if call.GetFunction() == "" {
-		steps = []*rkcyv1.Step{call}
-	}
-	r.noteCreated(steps)
-	var h xxhash.Digest
-	var scratch [256]byte
-	buf := scratch[:0]
-	for _, s := range steps { // sum the hashes, because the order of hints depends on generated keys
-		alias := r.created[instance{s.GetConcern(), s.GetKey()}]
-		b := binary.AppendVarint(appendField(appendField(buf, s.GetConcern()), s.GetCommand()), int64(alias))
-		if alias == 0 && s.GetCommand() != commandCreate && !s.GetNewKey() {
-			b = appendField(b, s.GetKey())
-		}
-		shape += xxhash.Sum64(b)
-	}
-	shape += xxhash.Sum64String(call.GetFunction())
+// digest returns the shape and content hashes of t. final is true if t is the last transaction of the request. The
+// caller holds r.mu.
+func (r *Request) digest(t *rkcyv1.Transaction, final bool) (shape, content uint64, err error) {
+	call := t.GetCall()
+	alias := r.aliasOf(call)
 	var precondition []byte
 	if call.GetPrecondition() != nil {
 		if precondition, err = proto.Marshal(call.GetPrecondition()); err != nil {
 			return 0, 0, err
 		}
 	}
+	var scratch [256]byte
+	name := scratch[:0]
 	for _, field := range []string{call.GetFunction(), call.GetConcern(), call.GetCommand()} {
-		buf = appendField(buf, field)
+		name = appendField(name, field)
 	}
-	if n := r.created[instance{call.GetConcern(), call.GetKey()}]; n > 0 && call.GetCommand() != commandCreate {
-		buf = binary.AppendVarint(buf, -int64(n))
+	withKey := func(alias int) []byte {
+		if alias > 0 {
+			return binary.AppendVarint(name, -int64(alias))
+		}
+		return appendField(name, call.GetKey())
+	}
+	// Only its payload tells which instances a function calls. The last transaction needs no such check: if the original
+	// request has ended with the same function, its response is also the response to the retry.
+	if call.GetFunction() != "" && !final {
+		shape = hash(name, call.GetPayload())
 	} else {
-		buf = appendField(buf, call.GetKey())
+		shape = hash(withKey(alias), nil)
 	}
+	if call.GetCommand() == commandCreate { // only its key tells two creates apart if a retry swaps them
+		alias = 0
+	}
+	return shape, hash(appendField(binary.AppendVarint(withKey(alias), t.GetNotBeforeMs()), precondition), call.GetPayload()), nil
+}
+
+func hash(head, tail []byte) uint64 {
+	var h xxhash.Digest
 	h.Reset()
-	_, _ = h.Write(appendField(binary.AppendVarint(buf, t.GetNotBeforeMs()), precondition))
-	_, _ = h.Write(call.GetPayload())
-	if content = h.Sum64(); len(steps) == 1 && steps[0].GetAccess() == rkcyv1.Access_ACCESS_NONE {
-		shape = content // no instance is known, so only the payload tells two calls apart
-	}
-	return shape, content, nil
+	_, _ = h.Write(head) // never fails
+	_, _ = h.Write(tail)
+	return h.Sum64()
 }
 
 func appendField[T string | []byte](to []byte, field T) []byte {

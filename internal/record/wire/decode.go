@@ -210,7 +210,7 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 	}{}
 	record, v := &all.record, &all.visit
 	record.Kind, all.kind.Visit = &all.kind, v
-	var steps []rkcyv1.Step
+	var steps, hints []rkcyv1.Step
 	var participants []rkcyv1.Participant
 	for r.rest = r.bytes; r.next(); {
 		switch r.tag {
@@ -233,6 +233,10 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 			v.ReadEpoch = r.number
 		case 11<<3 | sized:
 			r.err = step(r.bytes, ensure(&v.Target), names)
+		case 16<<3 | sized:
+			r.err = step(r.bytes, add(&r, &v.Hints, &hints), names)
+		case 17<<3 | varint:
+			v.HotHints = uint32(r.number)
 		default:
 			r.other(v)
 		}
@@ -241,7 +245,6 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 }
 
 func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
-	var hints []rkcyv1.Step
 	r := reader{rest: raw}
 	for r.next() {
 		switch r.tag {
@@ -257,8 +260,6 @@ func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
 			r.err = replyTo(r.bytes, ensure(&t.ReplyTo))
 		case 7<<3 | sized:
 			r.err = step(r.bytes, ensure(&t.Call), names)
-		case 8<<3 | sized:
-			r.err = step(r.bytes, add(&r, &t.Hints, &hints), names)
 		case 10<<3 | sized:
 			r.err = idempotency(r.bytes, t, names)
 		case 13<<3 | varint:
@@ -267,8 +268,6 @@ func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
 			t.Request = r.name(t, names)
 		case 15<<3 | sized:
 			t.Caller = r.text(t)
-		case 18<<3 | varint:
-			t.HotHints = uint32(r.number)
 		case 19<<3 | sized:
 			t.CallerName = r.text(t)
 		case 20<<3 | sized:

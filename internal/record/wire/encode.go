@@ -140,29 +140,11 @@ func AppendCalls(response []byte, calls []*rkcyv1.Step) ([]byte, error) {
 	return w.Bytes, w.err
 }
 
-// AppendFirstVisit appends the ProcessRecord that starts a transaction. If the transaction has an idempotency key,
-// the visit is flagged so that the processor checks and stores the key before it runs any step. Errors are the
-// same as proto.Marshal's.
-func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, readEpoch uint64) ([]byte, error) {
-	w := Writer{Bytes: to}
-	visit := w.Begin(1)
-	txn := w.Begin(1)
-	w.transaction(t)
-	w.End(txn)
-	w.Number(2, 1)
-	if t.Idempotency != nil {
-		w.Number(6, 1)
-	}
-	w.Number(10, readEpoch)
-	w.End(visit)
-	return w.Bytes, w.err
-}
-
 // AppendVisit appends the ProcessRecord that carries v. The bytes and errors are the same as proto.Marshal's.
 func AppendVisit(to []byte, v *rkcyv1.Visit) ([]byte, error) {
 	w := Writer{Bytes: to}
 	visit := w.Begin(1)
-	rare := v.Txn == nil || v.CheckIdempotency || v.Saga != nil || v.Tries != 0 || v.Mismatches != 0 || len(v.Constraints)+len(v.Hints) > 0
+	rare := v.Txn == nil || v.Saga != nil || v.Tries != 0 || v.Mismatches != 0 || len(v.Constraints)+len(v.Upgrades) > 0
 	if !w.unusual(v, rare) {
 		txn := w.Begin(1)
 		w.transaction(v.Txn)
@@ -173,11 +155,16 @@ func AppendVisit(to []byte, v *rkcyv1.Visit) ([]byte, error) {
 		for _, p := range v.Participants {
 			w.participant(5, p)
 		}
+		if v.CheckIdempotency {
+			w.Number(6, 1)
+		}
 		w.Number(10, v.ReadEpoch)
 		if v.Target != nil {
 			w.steps(11, v.Target)
 		}
 		w.Number(14, uint64(v.Reloads))
+		w.steps(16, v.Hints...)
+		w.Number(17, uint64(v.HotHints))
 	}
 	w.End(visit)
 	return w.Bytes, w.err
@@ -209,7 +196,6 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 	}
 	w.End(start)
 	w.steps(7, t.Call)
-	w.steps(8, t.Hints...)
 	if t.Idempotency != nil {
 		start := w.Begin(10)
 		w.idempotency(t.Idempotency)
@@ -221,7 +207,6 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 	if t.Accepted {
 		w.Number(16, 1)
 	}
-	w.Number(18, uint64(t.HotHints))
 	w.Text(19, t.CallerName)
 	w.Text(20, t.CallerTenant)
 	if t.EndUser {

@@ -21,12 +21,13 @@ func usual(size int) []proto.Message {
 		&rkcyv1.Response{TxnId: id, Value: value},
 		&rkcyv1.Transaction{
 			Id: id, ReplyTo: &rkcyv1.ReplyTo{Partition: -1}, Call: &rkcyv1.Step{Function: "f", Payload: value},
-			Hints: []*rkcyv1.Step{{Key: "k"}, {}}, Idempotency: &rkcyv1.Idempotency{Key: "k", Coordinator: &rkcyv1.Participant{}},
+			Idempotency: &rkcyv1.Idempotency{Key: "k", Coordinator: &rkcyv1.Participant{}},
 		},
 		&rkcyv1.StepList{Steps: []*rkcyv1.Step{{Key: "k", Result: &rkcyv1.StepResult{Value: value}}, {Result: &rkcyv1.StepResult{}}, {}}},
 		&rkcyv1.Visit{
 			Txn:   &rkcyv1.Transaction{Id: id, ReplyTo: &rkcyv1.ReplyTo{}, Call: &rkcyv1.Step{Function: "f"}},
 			Steps: []*rkcyv1.Step{{Key: "k", Result: &rkcyv1.StepResult{Value: value}}, {}}, Participants: []*rkcyv1.Participant{{Topic: "t"}, {}}, Target: &rkcyv1.Step{},
+			Hints: []*rkcyv1.Step{{Key: "k"}, {}},
 		},
 	}
 }
@@ -60,8 +61,9 @@ func checkEncode(t *testing.T, what string, m proto.Message) {
 		got, err = wire.AppendVisit([]byte("before"), v)
 		m = &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}
 	case *rkcyv1.Transaction:
-		got, err = wire.AppendFirstVisit([]byte("before"), v, 1<<40)
-		m = &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: v, Attempt: 1, CheckIdempotency: v.GetIdempotency() != nil, ReadEpoch: 1 << 40}}}
+		first := &rkcyv1.Visit{Txn: v, Attempt: 1, CheckIdempotency: v.GetIdempotency() != nil, ReadEpoch: 1 << 40}
+		got, err = wire.AppendVisit([]byte("before"), first)
+		m = &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: first}}
 	}
 	want, wantErr := proto.MarshalOptions{}.MarshalAppend([]byte("before"), m)
 	if (err != nil) != (wantErr != nil) {

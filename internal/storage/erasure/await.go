@@ -1,12 +1,15 @@
 package erasure
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -289,9 +292,16 @@ func (r Request) includes(concern, key string) bool {
 	return found && concern == r.Concern
 }
 
-// isNamedBy reports whether a transaction has called, or is expected to call, one of the instances.
+// isNamedBy reports whether a transaction has called, or is expected to call, one of the instances. A function
+// that has not run yet is expected to call the keys that are fields of its request.
 func (r Request) isNamedBy(v *rkcyv1.Visit) bool {
-	return slices.ContainsFunc(protocol.NamedBy(v), func(s *rkcyv1.Step) bool { return r.includes(s.GetConcern(), s.GetKey()) })
+	named := protocol.NamedBy(v)
+	if len(named) == 0 {
+		return slices.ContainsFunc(r.Keys, func(key string) bool {
+			return bytes.Contains(v.GetTxn().GetCall().GetPayload(), protowire.AppendString(nil, key))
+		})
+	}
+	return slices.ContainsFunc(named, func(s *rkcyv1.Step) bool { return r.includes(s.GetConcern(), s.GetKey()) })
 }
 
 // checkState returns an error if a state record of the given Concern names one of the instances.

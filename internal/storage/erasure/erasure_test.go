@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -64,18 +66,21 @@ func TestLiveStateBlocksErasure(t *testing.T) {
 		blocks bool
 	}{{"bob", true}, {"carl", false}} {
 		calls := []*rkcyv1.Step{{Concern: "player", Key: "ann", Command: "Do"}, {Concern: "character", Key: c.key, Command: "Do"}}
-		visit := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Hints: calls}}
+		visit := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Hints: calls}
+		request, _ := proto.Marshal(&rkcyv1.Step{Concern: "bobby", Key: c.key}) // the message is valid
+		delayed := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{Function: "f", Payload: request}}}
 		saga := func(v *rkcyv1.Visit) *rkcyv1.StateRecord {
 			v.Txn = &rkcyv1.Transaction{Id: id[:], Mode: rkcyv1.Mode_MODE_SAGA}
 			return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: v}}}
 		}
 		for name, s := range map[string]*rkcyv1.StateRecord{
-			"timer":          {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, DueMs: 1}}},
-			"completed step": saga(&rkcyv1.Visit{Saga: &rkcyv1.Saga{Steps: []*rkcyv1.Step{{Function: "f", Calls: calls}}}}),
-			"current step":   saga(&rkcyv1.Visit{Steps: calls}),
-			"stuck":          {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Stuck: true}}},
-			"waiter":         {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit}}},
-			"lock":           {Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: c.key}}},
+			"timer":            {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, DueMs: 1}}},
+			"delayed function": {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: delayed, DueMs: 1}}},
+			"completed step":   saga(&rkcyv1.Visit{Saga: &rkcyv1.Saga{Steps: []*rkcyv1.Step{{Function: "f", Calls: calls}}}}),
+			"current step":     saga(&rkcyv1.Visit{Steps: calls}),
+			"stuck":            {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Stuck: true}}},
+			"waiter":           {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit}}},
+			"lock":             {Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: c.key}}},
 		} {
 			if err := r.checkState("character", s); (err != nil) != c.blocks {
 				t.Errorf("%s on %s: error %v, want one: %v", name, c.key, err, c.blocks)

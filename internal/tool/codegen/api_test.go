@@ -260,6 +260,7 @@ func TestInvalidServiceOptionsAreRejected(t *testing.T) {
 	const get = `option (google.api.http) = {get: "/f"};`
 	for source, want := range map[string]string{
 		function("saga: true, read_only: true"):                                                      "a saga cannot be read-only",
+		function(`partition_key: "realm"`):                                                           `partition_key is "realm", but must name a string or integer field of shop.M`,
 		function("version: 1"):                                                                       "only a saga has a version",
 		function("saga: true, no_compensation: true"):                                                "a saga cannot be a step of another saga",
 		function("read_only: true, no_compensation: true"):                                           "a read-only function needs no compensation",

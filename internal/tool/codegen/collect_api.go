@@ -28,6 +28,8 @@ type rpcModel struct {
 	// compensation is the source text of the txn.TypedStep method call that declares the function's
 	// compensation, or "".
 	compensation string
+	// partitionKey is the request field that the function option names, or nil.
+	partitionKey *protogen.Field
 	// direct is set if the rpc has the crud or the forward option.
 	direct *directModel
 	// internal is true if clients cannot call the rpc.
@@ -123,6 +125,7 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 // function checks that the options of a function do not contradict each other.
 func (c *collector) function(r *rpcModel) {
 	o := r.function
+	c.functionPartitionKey(r)
 	declared := o.GetCompensation() != "" || o.GetNoCompensation()
 	switch {
 	case o.GetSaga() && o.GetReadOnly():

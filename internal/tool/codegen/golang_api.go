@@ -87,7 +87,7 @@ func (p *apiPrinter) functionStep(r *rpcModel) {
 	name, in := p.service.GoName+r.GoName, p.local("in")
 	p.doc(name+" returns a step that calls the function "+r.GoName+".", r.Comments.Leading)
 	p.P("func ", name, "(", in, " *", r.Input.GoIdent, ") ", txnPackage.Ident("TypedStep"), "[*", r.Output.GoIdent, "] {")
-	p.P("return ", txnPackage.Ident("Invoke"), "[*", r.Output.GoIdent, "](", p.declaration(r), ", ", in, ")", r.compensation)
+	p.P("return ", txnPackage.Ident("Invoke"), "[*", r.Output.GoIdent, "](", p.declaration(r), ", ", in, ")", r.compensation, p.near(r, in))
 	p.P("}")
 }
 

@@ -1,9 +1,13 @@
 package codegen
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"google.golang.org/protobuf/compiler/protogen"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
@@ -35,6 +39,44 @@ func (c *collector) partitionKey(m *concernModel) {
 		c.errorf(m.message.Desc, "option (rkcy.v1.concern).partition_key is %q, but must be the key %s or a part of it, because requests are routed by key; "+
 			"instead of a separate field, give the key two columns: column: [{name: %q, type: \"text\"}, {name: %q, type: %q}]", name, field, name, names[0], columns[0].typ())
 	}
+}
+
+// functionPartitionKey resolves the partition_key option of a function.
+func (c *collector) functionPartitionKey(r *rpcModel) {
+	name := r.function.GetPartitionKey()
+	if name == "" {
+		return
+	}
+	var names []string
+	for _, f := range r.Input.Fields {
+		switch f.Desc.Kind() {
+		case protoreflect.BoolKind, protoreflect.EnumKind, protoreflect.FloatKind, protoreflect.DoubleKind,
+			protoreflect.BytesKind, protoreflect.MessageKind, protoreflect.GroupKind:
+		default:
+			if f.Desc.IsList() {
+				continue
+			}
+			if string(f.Desc.Name()) == name {
+				r.partitionKey = f
+				return
+			}
+			names = append(names, string(f.Desc.Name()))
+		}
+	}
+	c.errorf(r.Desc, "partition_key is %q, but must name a string or integer field of %s that is not repeated; available fields: %s",
+		name, typeName(r.Input), cmp.Or(strings.Join(names, ", "), "none"))
+}
+
+// near returns the source text of the txn.TypedStep method call that passes the partition key in the request in, or "".
+func (p *apiPrinter) near(r *rpcModel, in string) string {
+	if r.partitionKey == nil {
+		return ""
+	}
+	value := in + "." + getter(r.partitionKey) + "()"
+	if r.partitionKey.Desc.Kind() != protoreflect.StringKind {
+		value = p.QualifiedGoIdent(protogen.GoImportPath("fmt").Ident("Sprint")) + "(" + value + ")"
+	}
+	return ".Near(" + value + ")"
 }
 
 // partitionPart returns the value of concern.Definition.PartitionKey for keys that join the named columns.

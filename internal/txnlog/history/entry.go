@@ -66,7 +66,7 @@ func words(text string) []string {
 const (
 	responseID, responseError, responseOriginal, responsePartition, responseTxn, responseEnded = 1, 3, 6, 7, 15, 16
 	responseCalls                                                                              = 17
-	txnCall, txnHints, txnRequest, txnCaller                                                   = 7, 8, 14, 15
+	txnCall, txnRequest, txnCaller                                                             = 7, 14, 15
 	stepConcern, stepKey, stepCommand                                                          = 1, 2, 3
 	stepFunction, stepCalls                                                                    = 6, 15
 )
@@ -101,7 +101,7 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 		case responseTxn:
 			err = fields(value, func(number protowire.Number, _, value []byte) error {
 				switch number {
-				case txnCall, txnHints:
+				case txnCall:
 					return step(value, add)
 				case txnRequest:
 					add(term(termRequest, bytes.ToLower(value)))

@@ -54,12 +54,12 @@ func ExampleRunner() {
 		fmt.Print(c.Concern, " ", c.Key, ": ", concerntest.Text(c.After))
 	}
 	// Output:
-	// account alice: {
-	//   "id": "alice",
-	//   "balance": "7"
-	// }
 	// account bob: {
 	//   "id": "bob",
 	//   "balance": "3"
+	// }
+	// account alice: {
+	//   "id": "alice",
+	//   "balance": "7"
 	// }
 }

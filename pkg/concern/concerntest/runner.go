@@ -109,7 +109,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 		Concerns: checked, Functions: functions, Observer: observer, Logger: slog.New(slog.NewTextHandler(output{t}, nil)),
 	})
 	if err == nil {
-		r.client, err = txnclient.New(txnclient.Config{Router: r.rehearsal, Functions: functions, Sender: sender{r}, Now: r.Now, OnResponse: r.responded})
+		r.client, err = txnclient.New(txnclient.Config{Router: r.rehearsal, Sender: sender{r}, Now: r.Now, OnResponse: r.responded})
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -1158,7 +1158,10 @@ type FunctionOptions struct {
 	// The function needs no compensation in a saga.
 	NoCompensation bool `protobuf:"varint,4,opt,name=no_compensation,json=noCompensation,proto3" json:"no_compensation,omitempty"`
 	// Version of a saga. Increase it when a change alters the calls that the saga makes.
-	Version       uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
+	// Name of the request's string or integer field that holds the partition key of the function's instances. The
+	// function starts on their worker, which saves a hop if several processors are active. It affects only speed.
+	PartitionKey  string `protobuf:"bytes,6,opt,name=partition_key,json=partitionKey,proto3" json:"partition_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1226,6 +1229,13 @@ func (x *FunctionOptions) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *FunctionOptions) GetPartitionKey() string {
+	if x != nil {
+		return x.PartitionKey
+	}
+	return ""
 }
 
 // EventOptions marks a message that handlers can publish to other programs.
@@ -1464,13 +1474,14 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\bExternal\x12\x16\n" +
 	"\x06within\x18\x01 \x01(\tR\x06within\x12\x18\n" +
 	"\atimeout\x18\x02 \x01(\tR\atimeout\x12\x1a\n" +
-	"\bparallel\x18\x03 \x01(\rR\bparallel\"\xa9\x01\n" +
+	"\bparallel\x18\x03 \x01(\rR\bparallel\"\xce\x01\n" +
 	"\x0fFunctionOptions\x12\x12\n" +
 	"\x04saga\x18\x01 \x01(\bR\x04saga\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\"\n" +
 	"\fcompensation\x18\x03 \x01(\tR\fcompensation\x12'\n" +
 	"\x0fno_compensation\x18\x04 \x01(\bR\x0enoCompensation\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\rR\aversion\"$\n" +
+	"\aversion\x18\x05 \x01(\rR\aversion\x12#\n" +
+	"\rpartition_key\x18\x06 \x01(\tR\fpartitionKey\"$\n" +
 	"\fEventOptions\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic*J\n" +
 	"\x04Crud\x12\x14\n" +

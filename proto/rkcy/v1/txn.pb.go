@@ -876,17 +876,13 @@ type Transaction struct {
 	ReplyTo         *ReplyTo `protobuf:"bytes,6,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
 	// The function or the single command to run.
 	Call *Step `protobuf:"bytes,7,opt,name=call,proto3" json:"call,omitempty"`
-	// The instances that the function is expected to call first, in the order in which to lock them.
-	// The steps have no payload. The first is the target of the first visit, and a processor loads the
-	// others along with it. A wrong hint affects only speed. Empty if "call" is a command.
-	Hints []*Step `protobuf:"bytes,8,rep,name=hints,proto3" json:"hints,omitempty"`
 	// Propagated metadata, such as the W3C trace context.
 	Headers     map[string]string `protobuf:"bytes,9,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Idempotency *Idempotency      `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
 	// Earliest time at which the first visit may run, in Unix ms; 0 for no delay.
 	NotBeforeMs int64 `protobuf:"varint,11,opt,name=not_before_ms,json=notBeforeMs,proto3" json:"not_before_ms,omitempty"`
 	// The direct response lists the calls. Unless it is read-only, the transaction aborts instead of
-	// committing.
+	// committing. A saga aborts before its first step.
 	Explain bool `protobuf:"varint,12,opt,name=explain,proto3" json:"explain,omitempty"`
 	// The lowest protocol version that supports every feature the transaction uses. 0 means 1.
 	Wire uint32 `protobuf:"varint,13,opt,name=wire,proto3" json:"wire,omitempty"`
@@ -904,9 +900,6 @@ type Transaction struct {
 	// Set by a processor once it has written a Pending record for the transaction. When the transaction
 	// ends, the processor must then write a Pending tombstone.
 	Pending bool `protobuf:"varint,17,opt,name=pending,proto3" json:"pending,omitempty"`
-	// The number of hints, at the end of the list, whose instances are written much more often than the
-	// others. They are visited last, in the listed order, so that they are rarely locked.
-	HotHints uint32 `protobuf:"varint,18,opt,name=hot_hints,json=hotHints,proto3" json:"hot_hints,omitempty"`
 	// Name of the authenticated caller, as it appears in owner fields; empty if the caller is not authenticated.
 	CallerName string `protobuf:"bytes,19,opt,name=caller_name,json=callerName,proto3" json:"caller_name,omitempty"`
 	// Tenant of the authenticated caller; empty if it has none.
@@ -1000,13 +993,6 @@ func (x *Transaction) GetCall() *Step {
 	return nil
 }
 
-func (x *Transaction) GetHints() []*Step {
-	if x != nil {
-		return x.Hints
-	}
-	return nil
-}
-
 func (x *Transaction) GetHeaders() map[string]string {
 	if x != nil {
 		return x.Headers
@@ -1070,13 +1056,6 @@ func (x *Transaction) GetPending() bool {
 	return false
 }
 
-func (x *Transaction) GetHotHints() uint32 {
-	if x != nil {
-		return x.HotHints
-	}
-	return 0
-}
-
 func (x *Transaction) GetCallerName() string {
 	if x != nil {
 		return x.CallerName
@@ -1114,7 +1093,7 @@ type Idempotency struct {
 	Fingerprint []byte `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	// The partition that stores the key's idempotency record.
 	Coordinator *Participant `protobuf:"bytes,3,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
-	// Hashes of the call and the hints of a transaction that writes. The coordinator
+	// Hashes of the call of a transaction that writes. The coordinator
 	// partition stores the signature in the idempotency record. On a retry, the client compares the
 	// two signatures to check that it has built the same transaction as the original.
 	Signature []byte `protobuf:"bytes,8,opt,name=signature,proto3" json:"signature,omitempty"`
@@ -1415,7 +1394,7 @@ func (x *Participant) GetPartition() int32 {
 
 // Visit carries a transaction to the partition of its next instance.
 //
-// The fields target, steps, constraints, participants, hints, reloaded and mismatches describe
+// The fields target, steps, constraints, participants, upgrades, reloads and mismatches describe
 // one atomic unit of work: an isolated transaction, or the current step of a saga.
 type Visit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1440,18 +1419,24 @@ type Visit struct {
 	Tries uint32 `protobuf:"varint,8,opt,name=tries,proto3" json:"tries,omitempty"`
 	// The highest read epoch that the sender had seen; see EpochReport.
 	ReadEpoch uint64 `protobuf:"varint,10,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
-	// The instance to visit, as a step without a payload. If unset, it is the first of txn.hints. It is
-	// ignored if the unit is a single command that has not run.
+	// The instance to visit, as a step without a payload. If unset, it is the first of the hints or, in the
+	// check of an idempotency key, the coordinator partition. It is ignored if the unit is a single command that has not run.
 	Target *Step `protobuf:"bytes,11,opt,name=target,proto3" json:"target,omitempty"`
 	// The steps that enforce unique values and references. They run after the function has returned.
 	Constraints []*Step `protobuf:"bytes,12,rep,name=constraints,proto3" json:"constraints,omitempty"`
-	// Like txn.hints, but learned from earlier runs. An instance with ACCESS_WRITE is locked
-	// exclusively even by a call that only reads it.
-	Hints []*Step `protobuf:"bytes,13,rep,name=hints,proto3" json:"hints,omitempty"`
+	// The instances that an earlier attempt has read and then written, as steps without a payload. They are locked
+	// exclusively even by a call that only reads them.
+	Upgrades []*Step `protobuf:"bytes,13,rep,name=upgrades,proto3" json:"upgrades,omitempty"`
 	// Number of times that the unit has started over in order to load instances without holding locks.
 	Reloads uint32 `protobuf:"varint,14,opt,name=reloads,proto3" json:"reloads,omitempty"`
 	// Number of attempts in which a replay of the function made different calls.
-	Mismatches    uint32 `protobuf:"varint,15,opt,name=mismatches,proto3" json:"mismatches,omitempty"`
+	Mismatches uint32 `protobuf:"varint,15,opt,name=mismatches,proto3" json:"mismatches,omitempty"`
+	// The instances that the function of an isolated transaction calls before it needs a result, in the order in which
+	// to lock them. The steps have no payload. The first run that cannot finish sets them. They affect only speed.
+	Hints []*Step `protobuf:"bytes,16,rep,name=hints,proto3" json:"hints,omitempty"`
+	// The number of hints, at the end of the list, whose instances are written much more often than the
+	// others. They are visited last, in the listed order, so that they are rarely locked.
+	HotHints      uint32 `protobuf:"varint,17,opt,name=hot_hints,json=hotHints,proto3" json:"hot_hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1563,9 +1548,9 @@ func (x *Visit) GetConstraints() []*Step {
 	return nil
 }
 
-func (x *Visit) GetHints() []*Step {
+func (x *Visit) GetUpgrades() []*Step {
 	if x != nil {
-		return x.Hints
+		return x.Upgrades
 	}
 	return nil
 }
@@ -1580,6 +1565,20 @@ func (x *Visit) GetReloads() uint32 {
 func (x *Visit) GetMismatches() uint32 {
 	if x != nil {
 		return x.Mismatches
+	}
+	return 0
+}
+
+func (x *Visit) GetHints() []*Step {
+	if x != nil {
+		return x.Hints
+	}
+	return nil
+}
+
+func (x *Visit) GetHotHints() uint32 {
+	if x != nil {
+		return x.HotHints
 	}
 	return 0
 }
@@ -4380,7 +4379,8 @@ type Response struct {
 	Edge uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
 	// Unset if the transaction committed.
 	Error *Error `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
-	// The message that the function or command returned, serialized. Set only if the transaction committed.
+	// The message that the function or command returned, serialized. Set only if the transaction committed, or
+	// would have without Transaction.explain.
 	Value []byte `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
 	// The number of the last attempt. It is always 1 for a saga.
 	Attempts uint32 `protobuf:"varint,5,opt,name=attempts,proto3" json:"attempts,omitempty"`
@@ -4709,7 +4709,7 @@ type DeadLetter struct {
 	// Name of the source, if the record came from one. key and value are then copied unchanged from
 	// the source's topic.
 	Source string `protobuf:"bytes,13,opt,name=source,proto3" json:"source,omitempty"`
-	// If a handler or function failed, the calls that its transaction had made, in the form of Step.calls.
+	// If a handler or function failed, the calls that its transaction had made or was known to make, in the form of Step.calls.
 	Calls []*Step `protobuf:"bytes,14,rep,name=calls,proto3" json:"calls,omitempty"`
 	// The content-type header of a source's record, which determines how value is decoded.
 	ContentType string `protobuf:"bytes,15,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
@@ -5148,7 +5148,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06absent\x18\x04 \x01(\bR\x06absent\";\n" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
-	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xa9\x06\n" +
+	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xe7\x05\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -5157,8 +5157,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x11effective_time_ms\x18\x04 \x01(\x03R\x0feffectiveTimeMs\x12!\n" +
 	"\x04mode\x18\x05 \x01(\x0e2\r.rkcy.v1.ModeR\x04mode\x12+\n" +
 	"\breply_to\x18\x06 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\x12!\n" +
-	"\x04call\x18\a \x01(\v2\r.rkcy.v1.StepR\x04call\x12#\n" +
-	"\x05hints\x18\b \x03(\v2\r.rkcy.v1.StepR\x05hints\x12;\n" +
+	"\x04call\x18\a \x01(\v2\r.rkcy.v1.StepR\x04call\x12;\n" +
 	"\aheaders\x18\t \x03(\v2!.rkcy.v1.Transaction.HeadersEntryR\aheaders\x126\n" +
 	"\vidempotency\x18\n" +
 	" \x01(\v2\x14.rkcy.v1.IdempotencyR\vidempotency\x12\"\n" +
@@ -5168,8 +5167,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\arequest\x18\x0e \x01(\tR\arequest\x12\x16\n" +
 	"\x06caller\x18\x0f \x01(\tR\x06caller\x12\x1a\n" +
 	"\baccepted\x18\x10 \x01(\bR\baccepted\x12\x18\n" +
-	"\apending\x18\x11 \x01(\bR\apending\x12\x1b\n" +
-	"\thot_hints\x18\x12 \x01(\rR\bhotHints\x12\x1f\n" +
+	"\apending\x18\x11 \x01(\bR\apending\x12\x1f\n" +
 	"\vcaller_name\x18\x13 \x01(\tR\n" +
 	"callerName\x12#\n" +
 	"\rcaller_tenant\x18\x14 \x01(\tR\fcallerTenant\x12\x19\n" +
@@ -5201,7 +5199,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"ownVersion\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xfa\x03\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xc2\x04\n" +
 	"\x05Visit\x12&\n" +
 	"\x03txn\x18\x01 \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
@@ -5215,12 +5213,14 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"read_epoch\x18\n" +
 	" \x01(\x04R\treadEpoch\x12%\n" +
 	"\x06target\x18\v \x01(\v2\r.rkcy.v1.StepR\x06target\x12/\n" +
-	"\vconstraints\x18\f \x03(\v2\r.rkcy.v1.StepR\vconstraints\x12#\n" +
-	"\x05hints\x18\r \x03(\v2\r.rkcy.v1.StepR\x05hints\x12\x18\n" +
+	"\vconstraints\x18\f \x03(\v2\r.rkcy.v1.StepR\vconstraints\x12)\n" +
+	"\bupgrades\x18\r \x03(\v2\r.rkcy.v1.StepR\bupgrades\x12\x18\n" +
 	"\areloads\x18\x0e \x01(\rR\areloads\x12\x1e\n" +
 	"\n" +
 	"mismatches\x18\x0f \x01(\rR\n" +
-	"mismatches\"\xd7\x02\n" +
+	"mismatches\x12#\n" +
+	"\x05hints\x18\x10 \x03(\v2\r.rkcy.v1.StepR\x05hints\x12\x1b\n" +
+	"\thot_hints\x18\x11 \x01(\rR\bhotHints\"\xd7\x02\n" +
 	"\x04Saga\x12#\n" +
 	"\x05steps\x18\x01 \x03(\v2\r.rkcy.v1.StepR\x05steps\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x18\n" +
@@ -5616,18 +5616,18 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	6,  // 12: rkcy.v1.Transaction.hints:type_name -> rkcy.v1.Step
-	59, // 13: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
-	13, // 14: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	16, // 15: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	14, // 16: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
-	5,  // 17: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	12, // 18: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	6,  // 19: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	16, // 20: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	18, // 21: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	6,  // 22: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	6,  // 23: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	59, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	13, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
+	16, // 14: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	14, // 15: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	5,  // 16: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	12, // 17: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	6,  // 18: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	16, // 19: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	18, // 20: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	6,  // 21: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	6,  // 22: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	6,  // 23: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
 	6,  // 24: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
 	6,  // 25: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
 	5,  // 26: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error

@@ -189,7 +189,7 @@ func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func()
 	if err != nil {
 		return nil, nil, err
 	}
-	client, err := txnclient.New(txnclient.Config{Router: s, Functions: functions(), Sender: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout, Logger: cfg.Stream.Logger})
+	client, err := txnclient.New(txnclient.Config{Router: s, Sender: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout})
 	if err != nil {
 		producer.Close()
 		return nil, nil, err

@@ -1108,15 +1108,15 @@ const file_tpcc_v1_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
 	"violations\x18\x02 \x01(\x03R\n" +
-	"violations2\x88\x05\n" +
-	"\x04Tpcc\x12Z\n" +
-	"\bNewOrder\x12\x18.tpcc.v1.NewOrderRequest\x1a\x19.tpcc.v1.NewOrderResponse\"\x19ʆ\x19\x00\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
-	"/v1/orders\x12Y\n" +
-	"\aPayment\x12\x17.tpcc.v1.PaymentRequest\x1a\x18.tpcc.v1.PaymentResponse\"\x1bʆ\x19\x00\x82\xd3\xe4\x93\x02\x11:\x01*\"\f/v1/payments\x12^\n" +
-	"\bDelivery\x12\x18.tpcc.v1.DeliveryRequest\x1a\x19.tpcc.v1.DeliveryResponse\"\x1dʆ\x19\x00\x82\xd3\xe4\x93\x02\x13:\x01*\"\x0e/v1/deliveries\x12f\n" +
-	"\vOrderStatus\x12\x19.tpcc.v1.CustomerSelector\x1a\x1c.tpcc.v1.OrderStatusResponse\"\x1eʆ\x19\x02\x10\x01\x82\xd3\xe4\x93\x02\x12\x12\x10/v1/order-status\x12d\n" +
+	"violations2\xbf\x05\n" +
+	"\x04Tpcc\x12e\n" +
+	"\bNewOrder\x12\x18.tpcc.v1.NewOrderRequest\x1a\x19.tpcc.v1.NewOrderResponse\"$ʆ\x19\v2\twarehouse\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
+	"/v1/orders\x12d\n" +
+	"\aPayment\x12\x17.tpcc.v1.PaymentRequest\x1a\x18.tpcc.v1.PaymentResponse\"&ʆ\x19\v2\twarehouse\x82\xd3\xe4\x93\x02\x11:\x01*\"\f/v1/payments\x12i\n" +
+	"\bDelivery\x12\x18.tpcc.v1.DeliveryRequest\x1a\x19.tpcc.v1.DeliveryResponse\"(ʆ\x19\v2\twarehouse\x82\xd3\xe4\x93\x02\x13:\x01*\"\x0e/v1/deliveries\x12q\n" +
+	"\vOrderStatus\x12\x19.tpcc.v1.CustomerSelector\x1a\x1c.tpcc.v1.OrderStatusResponse\")ʆ\x19\r\x10\x012\twarehouse\x82\xd3\xe4\x93\x02\x12\x12\x10/v1/order-status\x12o\n" +
 	"\n" +
-	"StockLevel\x12\x1a.tpcc.v1.StockLevelRequest\x1a\x1b.tpcc.v1.StockLevelResponse\"\x1dʆ\x19\x02\x10\x01\x82\xd3\xe4\x93\x02\x11\x12\x0f/v1/stock-level\x121\n" +
+	"StockLevel\x12\x1a.tpcc.v1.StockLevelRequest\x1a\x1b.tpcc.v1.StockLevelResponse\"(ʆ\x19\r\x10\x012\twarehouse\x82\xd3\xe4\x93\x02\x11\x12\x0f/v1/stock-level\x121\n" +
 	"\bPopulate\x12\r.tpcc.v1.Rows\x1a\x10.tpcc.v1.Nothing\"\x04ʆ\x19\x00\x120\n" +
 	"\aMeasure\x12\x10.tpcc.v1.Nothing\x1a\x0e.tpcc.v1.Scale\"\x03\x90\x02\x01\x126\n" +
 	"\x05Audit\x12\x10.tpcc.v1.Nothing\x1a\x16.tpcc.v1.AuditResponse\"\x03\x90\x02\x01BGZEgithub.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1;tpccv1b\x06proto3"

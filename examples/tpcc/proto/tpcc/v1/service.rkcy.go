@@ -6,6 +6,7 @@ package tpccv1
 import (
 	context "context"
 	_ "embed"
+	fmt "fmt"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	grpc "google.golang.org/grpc"
@@ -15,35 +16,35 @@ import (
 //
 // Enters an order. If an item does not exist, it fails with NOT_FOUND and changes nothing.
 func TpccNewOrder(in *NewOrderRequest) txn.TypedStep[*NewOrderResponse] {
-	return txn.Invoke[*NewOrderResponse](txn.Function{Name: "tpcc.v1.Tpcc.NewOrder"}, in)
+	return txn.Invoke[*NewOrderResponse](txn.Function{Name: "tpcc.v1.Tpcc.NewOrder"}, in).Near(fmt.Sprint(in.GetWarehouse()))
 }
 
 // TpccPayment returns a step that calls the function Payment.
 //
 // Records a customer's payment.
 func TpccPayment(in *PaymentRequest) txn.TypedStep[*PaymentResponse] {
-	return txn.Invoke[*PaymentResponse](txn.Function{Name: "tpcc.v1.Tpcc.Payment"}, in)
+	return txn.Invoke[*PaymentResponse](txn.Function{Name: "tpcc.v1.Tpcc.Payment"}, in).Near(fmt.Sprint(in.GetWarehouse()))
 }
 
 // TpccDelivery returns a step that calls the function Delivery.
 //
 // Delivers the oldest open order of each district of a warehouse.
 func TpccDelivery(in *DeliveryRequest) txn.TypedStep[*DeliveryResponse] {
-	return txn.Invoke[*DeliveryResponse](txn.Function{Name: "tpcc.v1.Tpcc.Delivery"}, in)
+	return txn.Invoke[*DeliveryResponse](txn.Function{Name: "tpcc.v1.Tpcc.Delivery"}, in).Near(fmt.Sprint(in.GetWarehouse()))
 }
 
 // TpccOrderStatus returns a step that calls the function OrderStatus.
 //
 // Returns a customer's latest order.
 func TpccOrderStatus(in *CustomerSelector) txn.TypedStep[*OrderStatusResponse] {
-	return txn.Invoke[*OrderStatusResponse](txn.Function{Name: "tpcc.v1.Tpcc.OrderStatus", ReadOnly: true}, in)
+	return txn.Invoke[*OrderStatusResponse](txn.Function{Name: "tpcc.v1.Tpcc.OrderStatus", ReadOnly: true}, in).Near(fmt.Sprint(in.GetWarehouse()))
 }
 
 // TpccStockLevel returns a step that calls the function StockLevel.
 //
 // Counts the items of a district's last 20 orders whose stock is low.
 func TpccStockLevel(in *StockLevelRequest) txn.TypedStep[*StockLevelResponse] {
-	return txn.Invoke[*StockLevelResponse](txn.Function{Name: "tpcc.v1.Tpcc.StockLevel", ReadOnly: true}, in)
+	return txn.Invoke[*StockLevelResponse](txn.Function{Name: "tpcc.v1.Tpcc.StockLevel", ReadOnly: true}, in).Near(fmt.Sprint(in.GetWarehouse()))
 }
 
 // TpccPopulate returns a step that calls the function Populate.

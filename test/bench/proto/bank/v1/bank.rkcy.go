@@ -5,6 +5,7 @@ package bankv1
 
 import (
 	context "context"
+	fmt "fmt"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	handler "github.com/rocketcycle/rocketcycle/pkg/concern/handler"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
@@ -344,7 +345,7 @@ func BankTransfer(in *TransferRequest) txn.TypedStep[*Account] {
 //
 // Moves money between two wallets, and returns the receiving one.
 func BankPay(in *PayRequest) txn.TypedStep[*Wallet] {
-	return txn.Invoke[*Wallet](txn.Function{Name: "bank.v1.Bank.Pay"}, in)
+	return txn.Invoke[*Wallet](txn.Function{Name: "bank.v1.Bank.Pay"}, in).Near(fmt.Sprint(in.GetRealm()))
 }
 
 // BankHandler implements Bank. Its methods are called concurrently. A method that takes

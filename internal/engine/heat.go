@@ -1,0 +1,58 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/hotkeys"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// minWrites is the number of writes that an engine must have seen before it considers any instance hot.
+	minWrites = 256
+	// minHotCount is the lowest count of a hot instance. Lower counts occur by chance when keys are uniform.
+	minHotCount = 8
+)
+
+// heat learns which instances are written most often, from the transactions that start in the engine. Functions start
+// in any partition, so those are a sample that includes the instances of other engines.
+type heat struct{ writes hotkeys.Sketch }
+
+// count counts a call if it writes an instance that may exist.
+func (h *heat) count(s *rkcyv1.Step) {
+	if s.GetAccess() == rkcyv1.Access_ACCESS_WRITE && !s.GetNewKey() {
+		h.writes.Add(hotkeys.Key{Space: s.GetConcern(), Name: s.GetKey()})
+	}
+}
+
+// order moves the hot hints to the end, the hottest last, and returns their number. A hint is hot if its instance is
+// written at least 1.5 times as often as that of the coldest hint. Among instances that are equally popular, the order
+// with the fewest hops is better.
+func (h *heat) order(hints []*rkcyv1.Step) (hot uint32) {
+	if len(hints) < 2 || h.writes.Total() < minWrites {
+		return 0
+	}
+	type counted struct {
+		hint  *rkcyv1.Step
+		count int
+	}
+	all := make([]counted, 0, 8)
+	for _, s := range hints {
+		all = append(all, counted{s, h.writes.Count(hotkeys.Key{Space: s.GetConcern(), Name: s.GetKey()})})
+	}
+	byCount := func(a, b counted) int { return cmp.Compare(a.count, b.count) }
+	threshold := max(minHotCount, slices.MinFunc(all, byCount).count*3/2)
+	for i := range all {
+		if all[i].count < threshold {
+			all[i].count = 0 // keep the order
+		} else {
+			hot++
+		}
+	}
+	slices.SortStableFunc(all, byCount)
+	for i, c := range all {
+		hints[i] = c.hint
+	}
+	return hot
+}
