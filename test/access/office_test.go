@@ -389,7 +389,9 @@ func readHasNoStatus(t *testing.T, w *world) {
 	if st.Err() != nil || id == "" {
 		t.Fatalf("%v; want a transaction ID in %q", st.Err(), &c.received)
 	}
-	if c, st := w.grpc(t, w.other, adminv1.TransactionService_GetTransaction_FullMethodName, &adminv1.GetTransactionRequest{Id: id}); st.Code() != codes.NotFound {
-		t.Errorf("%v, %v; want NOT_FOUND", c.messages, st.Err())
+	as := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+w.other.token)
+	got, err := adminv1.NewTransactionServiceClient(w.Conn()).WaitTransaction(as, &adminv1.WaitTransactionRequest{Id: id})
+	if want := (&adminv1.TransactionStatus{Id: id, State: adminv1.TransactionStatus_STATE_UNKNOWN}); err != nil || !proto.Equal(got, want) {
+		t.Errorf("%v, %v; want %v", got, err, want)
 	}
 }

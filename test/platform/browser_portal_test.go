@@ -169,6 +169,7 @@ func TestBrowserPages(t *testing.T) {
 
 	p.visit("#/messages?since=")
 	p.button("main", "Show the last hour") // load older records, because nothing is being written right now
+	p.button("main", "state")              // hide the checkpoints, which would push the new record out of view
 	p.await("records are shown", "document.querySelectorAll('.vrow b').length > 3")
 	if _, err := w.game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
 		t.Fatal(err)
