@@ -73,7 +73,7 @@ func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
-	for _, command := range []string{"db eject", "db resume", "db status", "db migrate", "erase player p1 --dry-run"} {
+	for _, command := range []string{"db eject", "db resume", "db status", "db migrate", "instance erase player p1 --dry-run"} {
 		args := append(strings.Fields(command), "--set", "storage.targets.main.dsn=postgres://x@127.0.0.1:1/y")
 		if r := s.want(t, 4, []string{"127.0.0.1:1"}, args...); strings.Contains(r.err, "--force") {
 			t.Errorf("%s suggests --force, which skips only the checks of the log: %s", command, r.err)

@@ -129,7 +129,7 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUD
 		if err != nil {
 			t.Fatal(err)
 		}
-		expect(doctor(s, empty), "storage target main", c.want, `run "recover`)
+		expect(doctor(s, empty), "storage target main", c.want, `run "log recover`)
 	}
 
 	// A deleted topic of the log cannot be recreated.

@@ -58,7 +58,11 @@ func mergeModes(modes []mode) *cobra.Command {
 			return err
 		}
 		m.cmd.Annotations[cobra.CommandDisplayNameAnnotation] = cmd.CommandPath() // for error messages
-		return m.cmd.RunE(cmd, args)
+		err = m.cmd.RunE(cmd, args)
+		if m.flag == "" && err != nil && strings.HasPrefix(err.Error(), "--state:") {
+			return usagef("%w; other states require %s", err, strings.Join(modesWith(modes[1:], "state"), " or "))
+		}
+		return err
 	}
 	return cmd
 }

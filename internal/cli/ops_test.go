@@ -215,7 +215,7 @@ func TestInspectionCommands(t *testing.T) {
 
 	// Every partition has an owner, and the lag eventually reaches zero.
 	eventually(t, "all is well", func() error {
-		if r := s.game(t.Context(), "status", "-f", s.file, "--json"); r.code != 0 || strings.Count(r.out, `"lag":"0"`) != 9 {
+		if r := s.game(t.Context(), "status", "-f", s.file, "--json"); r.code != 0 || strings.Count(r.out, `"lag":"0"`) != 12 {
 			return fmt.Errorf("exit code %d: %s %s", r.code, r.out, r.err)
 		}
 		return nil

@@ -217,7 +217,7 @@ func TestSecuredEdge(t *testing.T) {
 	s.shows(t, "no transaction holds", "txn", "list") // poll, because the list can lag by one checkpoint
 	ask(0, []string{"no transaction holds"}, "txn", "list")
 	for _, command := range [][]string{{"txn", "show", "--status"}, {"txn", "show", "--wait", "--timeout", "30s"}} {
-		ask(3, []string{"NOT_FOUND", "not found (it may have expired)"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)
+		ask(3, []string{"NOT_FOUND", "not found", "expired"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)
 	}
 	ask(3, []string{"NOT_FOUND"}, "dead-letters", "show", "player", "7")
 	ask(3, []string{"role operator"}, "platform", "pause", "player", "--reason", "x")

@@ -43,17 +43,17 @@ func TestUpdateChangesNumberOfActiveProcessors(t *testing.T) {
 	one.want(t, 2, []string{"active_processors is 1", "remove --concern"}, "run", "--role", "process", "--concern", "player")
 	one.node(t, node.Roles{Processor: true, Storage: true})
 	standby, _ := one.node(t, node.Roles{Processor: true, Edge: true})
-	one.awaitShares(t, 0, 6)
+	one.awaitShares(t, 0, 8)
 	one.want(t, 0, []string{"STANDBY"}, "status")
 	anna(t, connect(t, standby))
 
 	all.want(t, 0, []string{"active_processors: all instead of 1", "platform.slot.0002"}, "platform", "update")
-	all.awaitShares(t, 3, 3)
+	all.awaitShares(t, 4, 4)
 
 	// The processors return to slots when the processor that serves only some Concerns has left.
 	_, stop := all.node(t, node.Roles{Processor: true}, "character")
-	all.awaitShares(t, 2, 2, 2)
+	all.awaitShares(t, 2, 3, 3)
 	stop()
 	one.want(t, 0, []string{"active_processors: 1 instead of all"}, "platform", "update")
-	one.awaitShares(t, 0, 6)
+	one.awaitShares(t, 0, 8)
 }

@@ -394,7 +394,7 @@ func TestSourceRefusesLostOffsets(t *testing.T) {
 		w.await("the group is deleted", func() bool { return w.admin.DeleteGroups(t.Context(), []string{w.group}) == nil })
 	})
 	w.await("the status reports the source", func() bool {
-		return w.reports("source wages[0] is stalled (offset_lost") && w.reports("has expired") && w.reports(`"resume --source wages"`)
+		return w.reports("source wages[0] is stalled (offset_lost") && w.reports("has expired") && w.reports(`"platform resume --source wages"`)
 	})
 	w.wantGold(w.game, 101, 100)
 	w.whilePaused(func() { kafkatest.ResetOffset(t, w.stream, w.group, w.tp, 1) })
