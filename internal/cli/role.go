@@ -67,7 +67,7 @@ func (f *runFlags) selectRoles(cmd *cobra.Command) (node.Roles, error) {
 		allowed bool
 		why     string
 	}{
-		{"embedded data-dir kafka-listen runner", !some, "applies only to running all roles; omit it or --role"},
+		{"runner", !some, "applies only to running all roles; omit it or --role"},
 		{"concern", r.has(roleProcess) || r.has(roleStorage), "requires --role process or --role storage"},
 		{"target", r.has(roleStorage), "requires --role storage"},
 		{"seed-file dev-key", !some || r.has(roleEdge), "applies only to an edge; omit it, or add --role edge"},

@@ -37,6 +37,12 @@ type game struct {
 // run starts an example's binary on free ports, in a directory laid out as the README expects.
 func run(t *testing.T, example string, env ...string) *game {
 	t.Helper()
+	return runWith(t, example, []string{"run", "--embedded"}, env)
+}
+
+// runWith is like run, with other arguments for the binary.
+func runWith(t *testing.T, example string, args, env []string) *game {
+	t.Helper()
 	dir := t.TempDir()
 	// PostgreSQL runs as another user, which needs to traverse this directory.
 	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // the directory is temporary and holds nothing secret
@@ -55,9 +61,19 @@ func run(t *testing.T, example string, env ...string) *game {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ready := filepath.Join(dir, "ready.json")
-	cmd := exec.Command(program, "run", "--embedded", "--data-dir", filepath.Join(dir, "."+example), //nolint:gosec,noctx // the test builds the command, and interrupts it below
-		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
+	at := serve(t, dir, env, append([]string{program}, args...)...)
+	return &game{t: t, dir: dir, names: map[string]string{"localhost:11370": at.HTTP}, env: append(os.Environ(),
+		strings.ToUpper(example)+"_EDGE="+at.GRPC, "RKCY_KAFKA_BOOTSTRAP="+at.Kafka, "RKCY_POSTGRES_DSN="+at.Postgres,
+		"PATH="+filepath.Dir(program)+string(filepath.ListSeparator)+os.Getenv("PATH"))}
+}
+
+// serve starts a "run" command in dir, waits until it is ready, and interrupts it when the test ends.
+func serve(t *testing.T, dir string, env []string, command ...string) (at struct{ HTTP, GRPC, Kafka, Postgres string }) {
+	t.Helper()
+	ready := filepath.Join(t.TempDir(), "ready.json")
+	cmd := exec.Command(command[0], append(command[1:], //nolint:gosec,noctx // the test builds the command, and interrupts it below
+		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)...)
+	cmd.Dir = dir
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), env...), t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -78,10 +94,9 @@ func run(t *testing.T, example string, env ...string) *game {
 			t.Error("rpg run did not exit")
 		}
 	})
-	var at struct{ HTTP, GRPC, Kafka, Postgres string }
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	for late := time.After(2 * time.Minute); at.HTTP == ""; {
+	for late := time.After(2 * time.Minute); at.Kafka == ""; {
 		select {
 		case <-tick.C:
 			if raw, err := os.ReadFile(ready); err == nil {
@@ -96,9 +111,7 @@ func run(t *testing.T, example string, env ...string) *game {
 			t.Fatal("rpg run is not ready")
 		}
 	}
-	return &game{t: t, dir: dir, names: map[string]string{"localhost:11370": at.HTTP}, env: append(os.Environ(),
-		strings.ToUpper(example)+"_EDGE="+at.GRPC, "RKCY_KAFKA_BOOTSTRAP="+at.Kafka, "RKCY_POSTGRES_DSN="+at.Postgres,
-		"PATH="+filepath.Dir(program)+string(filepath.ListSeparator)+os.Getenv("PATH"))}
+	return at
 }
 
 // shopDatabase creates the tables that docs/guide/import.md imports.
@@ -274,6 +287,9 @@ func TestConsole(t *testing.T) {
 	for _, page := range append(pages(t), "examples/rpg/README.md") {
 		ids := map[string]string{}
 		for _, f := range fences(t, page) {
+			if startsLogRouting(f) {
+				break
+			}
 			if f.language == "console" {
 				n += console(t, f, ids, g.shell)
 			}
@@ -287,5 +303,30 @@ func TestConsole(t *testing.T) {
 	if !answers([]string{"id: " + one, "name: …"}, "id: "+two+"\nname: x\n", ids) || ids[one] != two ||
 		answers([]string{"id: " + one}, "id: "+one, ids) || answers([]string{"name: a"}, "name: b", ids) {
 		t.Error("answers misjudges a known output")
+	}
+}
+
+// startsLogRouting reports whether a block starts the platform on which the rest of its page runs.
+func startsLogRouting(f fence) bool {
+	return f.language == "sh" && strings.Contains(strings.Join(f.text, "\n"), "--set routing=log")
+}
+
+// The rpg's README shows a transaction moving between processors that each serve one Concern.
+func TestConsoleWithLogRouting(t *testing.T) {
+	blocks := fences(t, "examples/rpg/README.md")
+	i := slices.IndexFunc(blocks, startsLogRouting)
+	if i < 0 {
+		t.Fatal("no block starts the platform")
+	}
+	g := runWith(t, "rpg", strings.Fields(blocks[i].text[0])[1:], nil)
+	for _, line := range blocks[i].text[1:] {
+		serve(t, g.dir, nil, strings.Fields(line)...)
+	}
+	n, ids := 0, map[string]string{}
+	for _, f := range blocks[i+1:] {
+		n += console(t, f, ids, g.shell)
+	}
+	if n < 3 {
+		t.Errorf("ran only %d commands", n)
 	}
 }

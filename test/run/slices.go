@@ -99,7 +99,7 @@ var checkedSuites = []string{
 // The tests of other packages that push leaves to check.
 const (
 	browserTests = "^TestBrowser"                        // they run Chromium
-	consoleTests = "^Test(Console|Shop|ReadmeCommands)$" // they build and run the examples
+	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|ReadmeCommands)$" // they build and run the examples
 	projectTests = "^TestNew$"                           // it builds a new project
 )
 
