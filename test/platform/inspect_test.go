@@ -232,9 +232,9 @@ func testCommandLine(t *testing.T, w *scene, p *peer) {
 	id := delayed(t, w, time.Now().Add(4*time.Minute)).String()
 	awaitState(t, p, id, adminv1.TransactionStatus_STATE_DELAYED)
 	for _, c := range []struct{ command, want string }{
-		{"status", "DELAYED"}, {"cancel", "CANCELLED"}, {"wait", "CANCELLED"}, {"status", "STATE_ABORTED"},
+		{"show --status", "DELAYED"}, {"cancel", "CANCELLED"}, {"show --wait", "CANCELLED"}, {"show --status", "STATE_ABORTED"},
 	} {
-		if out, err := run("txn", c.command, id, "--timeout", "2m"); err != nil || !strings.Contains(out, c.want) {
+		if out, err := run(strings.Fields("txn " + c.command + " " + id + " --timeout 2m")...); err != nil || !strings.Contains(out, c.want) {
 			t.Errorf("%s: %v\n%s", c.command, err, out)
 		}
 	}
