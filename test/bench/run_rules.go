@@ -105,7 +105,7 @@ func issueTokens(jwks string, n int) (map[bool][]string, error) {
 	return tokens, os.WriteFile(jwks, set, 0o600)
 }
 
-// updateOwnPlayer is the cheapest write whose ownership is checked: one command on one instance.
+// updateOwnPlayer is the cheapest write whose ownership is checked: a function with one command on one instance.
 func updateOwnPlayer(ctx context.Context, conn grpc.ClientConnInterface, user int, _ bool, rnd *rand.Rand) error {
 	_, err := rpgv1.NewRpgServiceClient(conn).UpdatePlayer(ctx, &rpgv1.UpdatePlayerRequest{
 		Player: &rpgv1.Player{Id: characterID(user), Active: rnd.IntN(2) == 0}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}},

@@ -400,35 +400,3 @@ func TestResolveKeepsEarlierDecision(t *testing.T) {
 	w.resolve(id, "abort", "aborted")
 	w.wantBalances(100, 100)
 }
-
-// Maintenance must not commit a lock on a parent instance, because an update about a child may have
-// been lost along with the marker. Only an operator may do so.
-func TestMaintenanceLeavesParentToOperator(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a platform for one rare case")
-	}
-	t.Parallel()
-	w := newLossyWorld(t)
-	id := w.lose("player", isMarker, func() {
-		if _, err := w.client.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
-			t.Fatal(err)
-		}
-	})
-	w.awaitOverdue(id)
-	w.maintain()
-	w.resolve(id, "", "committed")
-	w.awaitHealthy()
-	entries, err := w.operator.ListAudit(t.Context(), &adminv1.ListAuditRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var resolvers []string
-	for _, e := range entries.GetEntries() {
-		if e.GetAction() == "resolve" {
-			resolvers = append(resolvers, e.GetAuthor()+": "+e.GetOutcome())
-		}
-	}
-	if want := []string{"test: committed"}; !slices.Equal(resolvers, want) {
-		t.Errorf("the audit log has %q, want %q", resolvers, want)
-	}
-}

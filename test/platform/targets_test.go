@@ -127,7 +127,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 	same := func() bool {
 		a, errA := dump(t, dsn["main"])
 		b, errB := dump(t, dsn["copy"])
-		return errA == nil && errB == nil && strings.Replace(a, "(only-here,\"\",t,primary,1,\"1970-01-01 00:00:00+00\",,\"\")\n", "", 1) == b
+		return errA == nil && errB == nil && strings.Replace(a, "(only-here,\"\",t,primary,1,\"1970-01-01 00:00:00+00\",\"\")\n", "", 1) == b
 	}
 	work()
 	eventually(t, "both databases have the same", same)
@@ -152,7 +152,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 		}
 		eventually(t, "both targets have recovered", func() bool { return !failing(name) && !failing(other) })
 	}
-	if got := len(n.StorageStatus()); got != 2*3 {
+	if got := len(n.StorageStatus()); got != 2*4 {
 		t.Errorf("%d storage workers, want one per Concern and target", got)
 	}
 }

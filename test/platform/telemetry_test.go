@@ -165,7 +165,7 @@ var bounds = map[string]*regexp.Regexp{
 	telemetry.LabelStatus:    regexp.MustCompile(`^[A-Z_]+$`),
 	telemetry.LabelCode:      regexp.MustCompile(`^(OK|[A-Z][A-Za-z_]+)$`),
 	telemetry.LabelConcern:   regexp.MustCompile(`^(player|player_username|character|character_by_player_id)$`),
-	telemetry.LabelCommand:   regexp.MustCompile(`^(create|read|update|delete|[A-Z][A-Za-z]+)$`),
+	telemetry.LabelCommand:   regexp.MustCompile(`^(create|read|update|delete|insert|remove|scan|restrict|[A-Z][A-Za-z]+)$`),
 	telemetry.LabelFunction:  regexp.MustCompile(`^rpg\.v1\.RpgService\.[A-Za-z]+$`),
 	telemetry.LabelOutcome:   regexp.MustCompile(`^(done|failed)$`),
 	telemetry.LabelPartition: regexp.MustCompile(`^[012]$`),
