@@ -163,7 +163,7 @@ func (f *commitFailures) conditions(owned []record.TopicPartition, restoring boo
 	for _, tp := range owned {
 		out = append(out, engine.Condition{
 			Partition: tp, Reason: stallCommitsFailing, Cause: "the worker's commits keep failing: " + f.last.Error(),
-			Remedy: "check that the journal topics have enough in-sync replicas and accept messages of kafka.max_message_bytes",
+			Remedy: "check that the journal topic has enough in-sync replicas and accepts messages of kafka.max_message_bytes",
 		})
 	}
 	return out
