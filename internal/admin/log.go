@@ -30,24 +30,18 @@ type platformLog struct {
 
 // openLog returns a platformLog. The caller must close it.
 func (c *Config) openLog() (*platformLog, error) {
-	topics, err := kafkalog.Open(kafkalog.Config{Kafka: c.Log, Router: c.Router})
+	topics, err := kafkalog.Open(kafkalog.Config{Kafka: c.Log, Router: c.Router, Primary: c.Primary})
 	if err != nil {
 		return nil, err
 	}
-	return &platformLog{cfg: c, topics: topics, reader: txnlog.Reader{Log: topics}}, nil
+	l := &platformLog{cfg: c, topics: topics, reader: txnlog.Reader{Log: topics, HistoryOff: c.HistoryOff}}
+	if c.History != nil {
+		l.reader.History = c.History
+	}
+	return l, nil
 }
 
 func (l *platformLog) close() { l.topics.Close() }
-
-// addHistory looks up a transaction's responses in the history and adds them to o, unless o already
-// shows that the transaction committed. Call it after reading the response topic: responses move
-// from the topic to the history, so the opposite order could miss one.
-func (l *platformLog) addHistory(ctx context.Context, id txn.ID, o *txnlog.Outcome) error {
-	if l.cfg.History == nil || o.Rank() == txnlog.RankCommitted {
-		return nil
-	}
-	return l.cfg.History.AddResponses(ctx, map[txn.ID]*txnlog.Outcome{id: o})
-}
 
 // broadcast sends a record to every process partition, because the transaction could be in any of
 // them.

@@ -99,10 +99,10 @@ func (d *Decoder) Decode(r record.Record) *Record {
 		m := &rkcyv1.Change{}
 		switch {
 		case !d.unmarshal(e, r.Value, m):
-		case m.GetIdempotency() != nil: // not expanded: the responses may contain sensitive fields
-			e.What, e.Text = "keys", fmt.Sprintf("%d idempotency records", idempotency.Count(m.GetIdempotency()))
+		case m.GetOutcomes() != nil: // not expanded: the responses may contain sensitive fields
+			e.What, e.Text = "outcomes", fmt.Sprintf("outcome records, %d of them with an idempotency key", idempotency.Count(m.GetOutcomes()))
 			e.Record = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{
-				"idempotency_records": structpb.NewNumberValue(float64(idempotency.Count(m.GetIdempotency()))),
+				"idempotency_records": structpb.NewNumberValue(float64(idempotency.Count(m.GetOutcomes()))),
 			}})
 		case m.GetPending() != nil: // show only a summary, because the visit inside also appears in the process and state topics
 			e.What, e.TxnId, e.Text = "pending", idText(m.GetPending().GetTxnId()), "ended"

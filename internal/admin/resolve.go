@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -62,7 +63,7 @@ type storedEvidence struct {
 	changes map[uint32]*rkcyv1.Change
 	// pending counts the Pending records. A saga with effects writes one whenever it moves to another processor.
 	pending int
-	// retained is true if the response topic still contains all responses since the transaction was
+	// retained is true if the storage topics still contain all outcome records since the transaction was
 	// last known to be running.
 	retained bool
 }
@@ -214,12 +215,10 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 		r.describeSteps()
 		return nil
 	}
-	// Read the whole response topic, so that clock skew cannot hide a response.
-	logged, err := r.log.reader.Outcomes(ctx, []txn.ID{r.id}, time.Time{})
+	logged, historyErr, err := r.log.reader.Outcomes(ctx, []txn.ID{r.id}, r.id.Time().Add(-txnlog.ClockSkew))
 	if err != nil {
 		return err
 	}
-	historyErr := r.log.addHistory(ctx, r.id, logged[r.id])
 	r.decision = logged[r.id].Decision
 	switch final := r.decision.Response; {
 	case final == nil:
@@ -269,16 +268,16 @@ func (r *resolution) readStored(ctx context.Context, historyErr error) error {
 	if err != nil || r.recorded() {
 		return err
 	}
-	if r.stored.retained, err = r.log.reader.ResponsesRetained(ctx, running); err != nil {
+	if r.stored.retained, err = r.log.reader.OutcomesRetained(ctx, running); err != nil {
 		return err
 	}
 	switch {
 	case r.stored.retained:
-		r.addEvidence("the response topic reaches back to its %s", choose(running.After(r.id.Time()), "last progress", "submission"))
+		r.addEvidence("the storage topics reach back to its %s", choose(running.After(r.id.Time()), "last progress", "submission"))
 	case historyErr != nil:
 		return txn.Errorf(errcode.Unavailable, "the outcome of transaction %s may be in the history, which cannot be read; start the primary database", r.id)
 	default:
-		r.addEvidence("its response may have been deleted, and the history %s", choose(r.service.History == nil, "was not searched", "has none"))
+		r.addEvidence("its response may have been deleted, and the history %s", choose(r.service.History == nil || r.service.HistoryOff, "was not searched", "has none"))
 	}
 	switch attempt, change := r.subject(); {
 	case change != nil:
@@ -518,7 +517,7 @@ func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessReco
 		return nil
 	}
 	response := proto.CloneOf(r.decision.Response)
-	response.Txn, response.Calls, response.EndedMs = nil, nil, 0
+	idempotency.StripDetails(response)
 	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: at.GetKey(), Response: response}}}
 }
 
@@ -543,7 +542,7 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition)
 	if len(ids) == 0 {
 		return nil
 	}
-	logged, err := log.reader.Outcomes(ctx, ids, ids[0].Time().Add(-txnlog.ClockSkew))
+	logged, historyErr, err := log.reader.Outcomes(ctx, ids, ids[0].Time().Add(-txnlog.ClockSkew))
 	if err != nil {
 		return err
 	}
@@ -556,12 +555,11 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition)
 	if locks, err = s.listWaits(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}}); err != nil {
 		return err
 	}
-	var errs []error
+	errs := []error{historyErr}
 	for _, id := range ids {
 		if slices.ContainsFunc(locks, func(lock *adminv1.WaitingTransaction) bool { return lock.GetTxnId() == id.String() }) {
-			err := log.addHistory(ctx, id, logged[id])
 			r := &resolution{service: s, log: log, id: id, decision: logged[id].Decision}
-			errs = append(errs, err, r.runUnattended(ctx))
+			errs = append(errs, r.runUnattended(ctx))
 		}
 	}
 	return errors.Join(errs...)

@@ -31,6 +31,9 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 	if err := firstError(err, Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
+	if s.HistoryOff {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the history is off; set storage.history in the platform file to keep ended transactions")
+	}
 	if s.History == nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "the history is in the primary database, whose address is not configured in this process; use the portal, or supply the address")
 	}

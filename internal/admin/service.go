@@ -47,6 +47,10 @@ type Config struct {
 	Now func() time.Time
 	// History holds the finished transactions. It is nil if the primary database is not configured.
 	History *history.Table
+	// HistoryOff is true if storage.history is 0s.
+	HistoryOff bool
+	// Primary is the name of the primary storage target.
+	Primary string
 	// Named returns the instances that a search key refers to. It searches the given Concern, or
 	// all Concerns if concern is empty. It is required if History is set.
 	Named func(ctx context.Context, concern, name string) ([]history.Instance, error)

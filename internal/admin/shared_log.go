@@ -60,6 +60,16 @@ type limitedLog struct {
 	permits *readPermits
 }
 
+// Applied implements txnlog.Log.
+func (l limitedLog) Applied(ctx context.Context) (txnlog.Offsets, error) {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	return l.Log.Applied(ctx)
+}
+
 // End implements txnlog.Log.
 func (l limitedLog) End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
 	leave, err := l.permits.enter(ctx)

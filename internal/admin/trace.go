@@ -86,6 +86,8 @@ type tracer struct {
 	outcome txnlog.Outcome
 	changes map[instance][]*tracedChange
 	calls   string // description of the most recent external call
+	// outline is true if the calls come from an outcome record without their payloads and results.
+	outline bool
 	// startMs is the start time with which the transaction was submitted, if a record has it.
 	startMs int64
 }
@@ -209,7 +211,7 @@ func (t *tracer) made() []*rkcyv1.Step {
 	}
 	if r := t.outcome.Response; t.outcome.Rank().Final() || r != nil && r.GetSagaAttempt() > t.latest.GetAttempt() {
 		if reported, _ := protocol.ResponseCalls(t.txn, r); len(reported) > 0 { // otherwise they were erased or too large
-			calls = reported
+			calls, t.outline = reported, r.GetOutline()
 		}
 	}
 	if len(calls) == 0 && t.txn.GetCall().GetCommand() != "" {
@@ -330,7 +332,7 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 		for key, w := range last {
 			writes[key] = append(writes[key], w)
 		}
-		if s.Outcome = outcome; calls[i].GetCommand()+calls[i].GetFunction() != "" {
+		if s.Outcome = outcome; calls[i].GetCommand()+calls[i].GetFunction() != "" && !t.outline {
 			s.Payload = Tree(types.Payload(calls[i]))
 			if r := calls[i].GetResult(); r != nil && r.GetError() == nil {
 				s.Result = Tree(types.Result(calls[i], r))

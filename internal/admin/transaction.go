@@ -52,7 +52,7 @@ func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.Wa
 	// Clients repeat the call while the transaction is unknown, so tell them when to stop.
 	if id, _ := txn.ParseID(in.GetId()); out.GetState() == adminv1.TransactionStatus_STATE_UNKNOWN && mayHaveExpired(id) {
 		return nil, txn.Errorf(errcode.NotFound, "transaction %s was not found, and its ID is more than %v old: its outcome has expired, "+
-			"it has not started yet, or it was never submitted; read its instances to see whether it took effect", id, outcomeRetention)
+			"it has not started yet, or it was never submitted; read its instances to see whether it took effect", id, txnlog.OutcomeRetention)
 	}
 	return out, err
 }

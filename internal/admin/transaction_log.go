@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// outcomeRetention is the time for which an outcome can be looked up even without the history.
-	outcomeRetention = time.Hour
+	// flushTimeout is how long the outcome record of a transaction normally takes to reach the log, at most.
+	flushTimeout = 2 * time.Second
 	// stateReadReserve is the part of a caller's timeout that is reserved for a last read of the
 	// state topics, which can take seconds on a busy machine.
 	stateReadReserve = 10 * time.Second
@@ -25,26 +25,25 @@ const (
 	cancelResponseTimeout = time.Second
 )
 
-// find looks up a transaction in the log, and then in the history if the log has no record of it.
-// If the history is needed but unavailable, the transaction's state is reported as unknown.
+// find looks up a transaction. A reply can arrive before the outcome record is in the log, so find waits briefly
+// before it reports a new transaction as unknown.
 func (l *platformLog) find(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	return l.current(ctx, id, lookup)
-}
-
-// current is like find, given the responses that the log has for the transaction.
-func (l *platformLog) current(ctx context.Context, id txn.ID, lookup *txnlog.Lookup) (*txnlog.Transaction, error) {
 	t, err := lookup.Transaction(ctx)
-	if err == nil && t.State() == txnlog.StateUnknown {
-		var past txnlog.Outcome
-		if l.addHistory(ctx, id, &past) == nil {
-			t.Outcome = past
-		}
+	if err != nil || t.State() != txnlog.StateUnknown || time.Since(id.Time()).Abs() > txnlog.ClockSkew {
+		return t, err
 	}
-	return t, err
+	wait, cancel := waitContext(ctx)
+	defer cancel()
+	soon, cancelSoon := context.WithTimeout(wait, flushTimeout)
+	defer cancelSoon()
+	if err := lookup.Await(soon); err != nil {
+		return nil, err
+	}
+	return lookup.Transaction(ctx)
 }
 
 // await waits until a transaction has ended or is stuck. If neither happens, it returns the
@@ -55,7 +54,7 @@ func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction
 		return nil, err
 	}
 	if mayHaveExpired(id) {
-		if t, err := l.current(ctx, id, lookup); err != nil || t.Ended() || t.State() == txnlog.StateStuck {
+		if t, err := lookup.Transaction(ctx); err != nil || t.Ended() || t.State() == txnlog.StateStuck {
 			return t, err
 		}
 	}
@@ -65,7 +64,7 @@ func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction
 }
 
 // mayHaveExpired reports whether a transaction is so old that only the history may have its outcome.
-func mayHaveExpired(id txn.ID) bool { return time.Since(id.Time()) > outcomeRetention }
+func mayHaveExpired(id txn.ID) bool { return time.Since(id.Time()) > txnlog.OutcomeRetention }
 
 // waitContext returns a context that expires before ctx, leaving enough time to read the state
 // topics afterward.
@@ -124,7 +123,7 @@ func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transactio
 		return nil, err
 	}
 	// Don't wait for a response that will never come, because the transaction ended long ago or cannot be undone.
-	t, err := l.current(ctx, id, lookup)
+	t, err := lookup.Transaction(ctx)
 	if err != nil || t.Ended() || ignoresCancel(t) {
 		return t, err
 	}

@@ -60,7 +60,7 @@ func (f *runFlags) dropReadyFile() error {
 // useEmbeddedServers replaces the servers in cfg with an embedded broker and database.
 func useEmbeddedServers(cfg *platformfile.Config, bootstrap, dsn string) {
 	cfg.Kafka = &platformv1.Kafka{Bootstrap: &bootstrap}
-	cfg.Storage = &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory())}
+	cfg.Storage = &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory()), TraceCalls: new(cfg.GetStorage().GetTraceCalls())}
 }
 
 func newRun(app node.Application) *cobra.Command {

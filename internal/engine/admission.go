@@ -54,6 +54,8 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 		x.failTransient(p, v, errDeadline(v))
 	case mayWrite && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
+	case mayWrite && canShed(v) && p.keys.completed.Bytes() > env.cfg.IdempotencyBytes && !deletesUnflushed(p, v):
+		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later", env.cfg.IdempotencyBytes>>20)
 	case x.loads.awaitInstances(p, v):
 	case !protocol.UsesInstance(v), env.cfg.locksOff:
 		x.visit(p, v)

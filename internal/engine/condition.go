@@ -52,7 +52,7 @@ func (e *Engine) Conditions() (out []Condition) {
 		} else if p.keys.bytes() > e.env.cfg.IdempotencyBytes {
 			out = append(out, Condition{
 				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
-				Cause:  fmt.Sprintf("new idempotency keys are rejected because more than %d MiB of records have not reached the primary database", e.env.cfg.IdempotencyBytes>>20),
+				Cause:  fmt.Sprintf("writes are rejected because more than %d MiB of outcome records have not reached the primary database", e.env.cfg.IdempotencyBytes>>20),
 				Remedy: "start or resume the primary database and its storage workers",
 			})
 		}

@@ -46,7 +46,9 @@ type Config struct {
 	// Functions holds the application's functions.
 	Functions     function.Set
 	ResponseTopic string
-	// History makes each record in ResponseTopic include its transaction.
+	// TraceCalls keeps the payloads and results of all calls in the outcome records, not only those of failures.
+	TraceCalls bool
+	// History makes each outcome record include its transaction and its calls.
 	History bool
 	Router  protocol.Router
 

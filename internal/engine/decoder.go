@@ -16,9 +16,7 @@ type message struct {
 	part   *partition
 	record record.Record
 
-	visit *rkcyv1.Visit
-	// rawTxn is the serialized transaction of visit. It may be nil.
-	rawTxn []byte
+	visit  *rkcyv1.Visit
 	marker *rkcyv1.Marker
 	// other is a record of any other kind.
 	other *rkcyv1.ProcessRecord
@@ -73,13 +71,13 @@ func (d *decoder) recycle(m *message) {
 }
 
 func (d *decoder) decodeValue(m *message) error {
-	pr, rawTxn, err := wire.ProcessRecord(m.record.Value, &d.names)
+	pr, err := wire.ProcessRecord(m.record.Value, &d.names)
 	if err != nil {
 		return fmt.Errorf("not a process record: %w", err)
 	}
 	switch k := pr.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
-		m.visit, m.rawTxn = k.Visit, rawTxn
+		m.visit = k.Visit
 		return d.checkVisit(m)
 	case *rkcyv1.ProcessRecord_Marker:
 		m.marker = k.Marker

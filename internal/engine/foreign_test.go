@@ -131,7 +131,10 @@ func TestChangesCarryTheirOrigin(t *testing.T) {
 			k.rest()
 			k.ended(id, 0)
 			log, last := k.log[tpOfTopic(k.served["process.child"].Topics.Storage)], &rkcyv1.Change{}
-			if k.must(proto.Unmarshal(log[len(log)-1].Value, last)); txn.ID(last.GetTxnId()) != id || last.GetOrigin() != c.want {
+			for n := len(log) - 1; last.GetKey() == ""; n-- { // skip outcome records
+				k.must(proto.Unmarshal(log[n].Value, last))
+			}
+			if txn.ID(last.GetTxnId()) != id || last.GetOrigin() != c.want {
 				t.Errorf("case %d: the last change is %v, want the origin %v", i, last, c.want)
 			}
 		}

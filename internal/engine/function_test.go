@@ -160,7 +160,7 @@ func TestFunctionIsReplayedOnEachWorker(t *testing.T) {
 		x.rest()
 		wantCode(t, s, 0)
 		x.wantPaths(s, 1, "alpha/k0", "alpha/k1")
-		calls, err := protocol.ResponseCalls(nil, s.response)
+		calls, err := protocol.ResponseCalls(nil, x.outcomeOf(s))
 		if err != nil || len(calls) != 3 || len(seen) != 1 || string(calls[2].GetResult().GetValue()) != string(s.response.GetValue()) {
 			t.Errorf("calls %v (%v), and the function saw %v", calls, err, seen)
 		}
@@ -679,10 +679,9 @@ func TestSecretSeedsEveryReplayAndStaysOutOfResponses(t *testing.T) {
 		x.deliver(protocol.FirstVisit(started, "", x))
 		x.work("alpha")
 		x.takeOver("beta")
-		x.engines["beta"].engine.env.cfg.History = true
 		x.rest()
 		recorded := &rkcyv1.Transaction{}
-		if err := proto.Unmarshal(s.response.GetTxn(), recorded); err != nil || recorded.GetCall() == nil || recorded.GetSecret() != nil {
+		if err := proto.Unmarshal(x.outcomeOf(s).GetTxn(), recorded); err != nil || recorded.GetCall() == nil || recorded.GetSecret() != nil {
 			t.Errorf("the response has the transaction %v: %v", recorded, err)
 		}
 	}

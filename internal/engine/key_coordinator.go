@@ -35,7 +35,8 @@ const (
 )
 
 // partitionKeys holds the idempotency records of the keys that a partition coordinates. When a transaction
-// ends, its record moves from the "running" field to the "completed" field, and from there to the database.
+// ends, its record moves from the "running" field to the "completed" field, and from there to the database. The
+// latter field also holds the outcome records that have no key.
 type partitionKeys struct {
 	running   *idempotency.Running
 	completed *idempotency.Store
@@ -75,7 +76,7 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 	if rec := p.keys.running.Find(key); rec != nil {
 		return rec, nil
 	}
-	rec, err := p.keys.completed.Find(digest)
+	rec, err := p.keys.completed.Find(key, digest)
 	if err != nil {
 		return nil, txn.Errorf(errcode.DataLoss, "idempotency key %q: %w", key, err)
 	}
@@ -149,7 +150,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 		return nil
 	case !accepted && t.GetDeadlineMs() < k.env.nowMs:
-		k.respondError(v, errDeadline(v))
+		k.respondError(p, v, errDeadline(v))
 		return nil
 	case p.keys.bytes() > limit:
 		k.env.stats.Shed++
@@ -187,11 +188,11 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	t := v.GetTxn()
 	switch want := t.GetIdempotency(); {
 	case !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
-		k.respondError(v, txn.Errorf(errcode.InvalidArgument,
+		k.respondError(p, v, txn.Errorf(errcode.InvalidArgument,
 			"idempotency key %q was used with another request or by another caller; use a new key for a new request", want.GetKey()).With(errdetail.Field, "idempotency_key"))
 	case rec.GetOutcome() != nil:
 		k.env.stats.Repeats++
-		k.out.respond(v, retryResponse(rec, t.GetId()))
+		k.out.respond(p, v, retryResponse(rec, rec.GetOutcome(), t.GetId()))
 	case protocol.IsAccepted(v) && !rec.GetAccepted():
 		// This retry is accepted work, but the original request is not. Check again later instead
 		// of sharing the original's outcome: an outage could fail the original, and accepted work
@@ -199,7 +200,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries:
 		k.env.stats.Shed++
-		k.respondError(v, txn.Errorf(errcode.ResourceExhausted, "%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
+		k.respondError(p, v, txn.Errorf(errcode.ResourceExhausted, "%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
 	default:
 		k.env.stats.Repeats++
 		rec = proto.CloneOf(rec)
@@ -208,8 +209,8 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	}
 }
 
-func (k *keyCoordinator) respondError(v *rkcyv1.Visit, err *txn.Error) {
-	k.out.respond(v, protocol.Failure(v, err))
+func (k *keyCoordinator) respondError(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	k.out.respond(p, v, protocol.Failure(v, err))
 }
 
 // reject fails a request whose idempotency key cannot be checked or stored. If no caller is waiting
@@ -222,7 +223,7 @@ func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 		}
 		k.out.deadLetterRecord(p, k.recordOf(p, v), rkcyv1.Disposition_DISPOSITION_ABORTED, err.Message)
 	}
-	k.respondError(v, err)
+	k.respondError(p, v, err)
 }
 
 // recordOf returns the input record of a visit that checks an idempotency key. If the visit has waited for a lookup,
@@ -241,7 +242,7 @@ func (k *keyCoordinator) recordOf(p *partition, v *rkcyv1.Visit) *record.Record 
 // checkLater makes accepted work check its key again after a pause.
 func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
 	if p.cancels.applies(v, k.env.nowMs) {
-		k.respondError(v, errCancelled(v))
+		k.respondError(p, v, errCancelled(v))
 		return
 	}
 	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Target: v.GetTarget(), CheckIdempotency: true, Tries: v.GetTries() + 1}
@@ -260,9 +261,9 @@ func (k *keyCoordinator) mayHaveExpired(t *rkcyv1.Transaction) bool {
 	return !exact && k.env.nowMs-t.GetSubmitTimeMs() > k.env.cfg.IdempotencyWindow().Milliseconds()/2
 }
 
-// retryResponse returns the stored response, addressed to a retry.
-func retryResponse(rec *rkcyv1.IdempotencyRecord, retryID []byte) *rkcyv1.Response {
-	r := proto.CloneOf(rec.GetOutcome())
+// retryResponse returns the outcome of rec's transaction, addressed to a retry.
+func retryResponse(rec *rkcyv1.IdempotencyRecord, outcome *rkcyv1.Response, retryID []byte) *rkcyv1.Response {
+	r := proto.CloneOf(outcome)
 	r.OriginalTxnId, r.TxnId, r.Signature = rec.GetTxnId(), retryID, rec.GetSignature()
 	return r
 }
@@ -277,20 +278,21 @@ func probeResponse(rec *rkcyv1.IdempotencyRecord, probeID []byte) *rkcyv1.Respon
 	return &rkcyv1.Response{TxnId: probeID, OriginalTxnId: rec.GetTxnId(), Signature: rec.GetSignature()}
 }
 
-// sendOutcome reports the outcome of a transaction to the coordinator partition of its idempotency
-// key, if it has a key. It returns true if that takes a message.
-func (k *keyCoordinator) sendOutcome(t *rkcyv1.Transaction, r *rkcyv1.Response) (sent bool) {
-	coordinator := t.GetIdempotency().GetCoordinator()
-	if coordinator == nil {
-		return false
+// end writes the outcome record of a transaction that has ended in p, and reports the outcome to the coordinator
+// partition of its idempotency key, if it has a key. It returns true if that takes a message.
+func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (sent bool) {
+	key, coordinator := v.GetTxn().GetIdempotency().GetKey(), v.GetTxn().GetIdempotency().GetCoordinator()
+	done, recorded := coordinator == nil, false
+	if own := k.env.partitions[tpOf(coordinator)]; own != nil && !k.env.logRouting {
+		done, recorded = k.complete(own, key, r, v)
 	}
-	key := t.GetIdempotency().GetKey()
-	r.ReadEpoch = k.out.readEpoch
-	if p := k.env.partitions[tpOf(coordinator)]; p != nil && !k.env.logRouting && k.complete(p, key, r) {
-		return false
+	if !recorded {
+		k.out.record(p, v, r)
 	}
-	k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), outcomeRecord(key, r))
-	return true
+	if !done {
+		k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), outcomeRecord(key, r))
+	}
+	return !done
 }
 
 func outcomeRecord(key string, r *rkcyv1.Response) *rkcyv1.ProcessRecord {
@@ -302,41 +304,44 @@ func outcomeRecord(key string, r *rkcyv1.Response) *rkcyv1.ProcessRecord {
 func (k *keyCoordinator) receive(p *partition, o *rkcyv1.Outcome) bool {
 	r := o.GetResponse()
 	pending := isPendingOutcome(idempotency.IsAwaited(p.keys.running.Of(o.GetKey(), r.GetTxnId())), r)
-	done := k.complete(p, o.GetKey(), r)
+	done, _ := k.complete(p, o.GetKey(), r, nil)
 	if done && pending {
 		k.out.endPending(p, r.GetTxnId())
 	}
 	return done
 }
 
-// complete records how a transaction ended, and responds to the retries that wait for it. It returns
-// false if the batch has filled up first; the remaining retries stay in the record.
-func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Response) bool {
+// complete records how a transaction ended, and responds to the retries that wait for it. done is false if the batch
+// has filled up first; the remaining retries stay in the record. v is the transaction's last visit if this batch has
+// run it. recorded then reports whether the key's record also serves as the outcome record.
+func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Response, v *rkcyv1.Visit) (done, recorded bool) {
 	running := p.keys.running
 	rec := running.Of(key, response.GetTxnId())
 	if rec == nil {
-		return true // a read-only transaction can run twice; only its first outcome is recorded
+		return true, false // a read-only transaction can run twice; only its first outcome is stored with the key
 	}
 	p.touched = true
-	done := &rkcyv1.IdempotencyRecord{Key: rec.GetKey(), Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(), Outcome: response}
-	done.Redrive = rec.GetRedrive()
 	for i, w := range rec.GetWaiters() {
 		if k.out.mustPause() {
 			rest := proto.CloneOf(rec)
 			rest.Waiters = rest.GetWaiters()[i:]
 			running.Replace(rest)
-			return false
+			return false, false
 		}
-		k.out.reply(w.GetReplyTo(), retryResponse(done, w.GetTxnId()), nil)
+		r := retryResponse(rec, response, w.GetTxnId())
+		k.out.reply(w.GetReplyTo(), r, nil)
+		k.out.record(p, nil, r)
 	}
 	if protocol.MayRunAgain(response.GetError()) {
-		running.End(rec.GetKey())
-		return true
+		running.End(key)
+		return true, false
 	}
-	done.Outcome = storedOutcome(response)
-	if isStuck(response) {
-		running.Replace(done) // keep the record mutable, because a retried saga reports a second outcome
-		return true
+	stored := storedOutcome(response)
+	if isStuck(response) { // keep the record mutable, because a retried saga reports a second outcome
+		running.Replace(&rkcyv1.IdempotencyRecord{
+			Key: key, Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(), Redrive: rec.GetRedrive(), Outcome: stored,
+		})
+		return true, false
 	}
 	// If cuts wait for this record (see idempotency.IsAwaited), write it in the read epoch of its transaction,
 	// so that a database applies the record and the transaction's changes atomically. Write any other record
@@ -345,39 +350,18 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	if idempotency.IsAwaited(rec) && !k.env.cfg.outcomesOff {
 		readEpoch = response.GetReadEpoch()
 	}
-	if readEpoch != p.keys.readEpoch {
-		k.finishBlock(p)
-		p.keys.readEpoch = readEpoch
+	if v != nil && stored == response {
+		k.out.store(p, readEpoch, running.End(key), rec, k.out.outcome(v, response))
+		return true, true
 	}
-	size, err := p.keys.completed.Add(running.End(rec.GetKey()), done)
-	if err != nil {
-		invariant.Fail(p.tp, "the record of idempotency key %q cannot be serialized: %v", rec.GetKey(), err)
-	}
-	if k.out.bytes += size; p.keys.completed.Full() {
-		k.finishBlock(p)
-	}
-	return true
+	k.out.store(p, readEpoch, running.End(key), rec, serialized(wire.AppendResponse(k.out.spare(), stored)))
+	return true, false
 }
 
 // flush adds the idempotency records of p to the batch that is being finished.
 func (k *keyCoordinator) flush(p *partition) {
 	p.keys.running.SaveFresh()
-	k.finishBlock(p)
-}
-
-// finishBlock closes the block in which p collects the idempotency records of completed transactions, and
-// emits it as p's next storage record. It does nothing if the block is empty.
-func (k *keyCoordinator) finishBlock(p *partition) {
-	block := p.keys.completed.Finish(p.changes+1, k.env.nowMs, k.env.cfg.IdempotencyWindow().Milliseconds())
-	if block == nil {
-		return
-	}
-	p.changes++
-	k.out.effects.Changes = append(k.out.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.readEpoch, block))
-	k.out.reports.wanted = k.out.readEpoch + 1
-	if !k.env.cfg.keyBoundsOff {
-		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
-	}
+	k.out.finishBlock(p)
 }
 
 func isStuck(r *rkcyv1.Response) bool {
@@ -397,14 +381,6 @@ func storedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
 // mayBeLarge reports whether r could exceed maxOutcomeBytes. It is cheaper than proto.Size.
 func mayBeLarge(r *rkcyv1.Response) bool {
 	return r.GetError() != nil || len(r.GetCommits()) > 0 || len(r.GetValue()) > maxOutcomeBytes/2
-}
-
-// blockRecord returns the storage record for a block of idempotency records.
-func blockRecord(topic string, partition int32, number, readEpoch uint64, block *rkcyv1.IdempotencyBlock) record.Record {
-	return record.Record{
-		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(number),
-		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block, ReadEpoch: readEpoch})),
-	}
 }
 
 func boundsRecord(b *rkcyv1.IdempotencyBounds) *rkcyv1.StateRecord {

@@ -316,7 +316,7 @@ func (lw *loadWaiters) expire(p *partition) {
 		w.remove()
 		lw.env.stats.Expired++
 		if v := w.visit; v.GetCheckIdempotency() {
-			lw.executor.keys.respondError(v, txn.Errorf(errcode.Unavailable, "the deadline passed before the database had been searched for idempotency key %q; retry with the same key",
+			lw.executor.keys.respondError(p, v, txn.Errorf(errcode.Unavailable, "the deadline passed before the database had been searched for idempotency key %q; retry with the same key",
 				v.GetTxn().GetIdempotency().GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 		} else {
 			lw.executor.failTransient(p, v, errDeadline(v))

@@ -99,7 +99,7 @@ func (m *Mover) Change(r record.Record) error {
 	if err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 	}
-	if block := c.GetIdempotency(); block != nil {
+	if block := c.GetOutcomes(); block != nil {
 		return m.moveBlock(block, c.GetReadEpoch())
 	}
 	if c.GetPending() != nil { // do not move Pending records: only storage workers need them, and those read all generations
@@ -343,26 +343,30 @@ func (m *Mover) errGap(partition int, g *gap) error {
 
 // moveBlock redistributes a block of idempotency records that the primary database does not have yet. It
 // builds one new block for each new partition that coordinates any of the keys.
-func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock, readEpoch uint64) error {
-	records, err := idempotency.Entries(block)
+func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, readEpoch uint64) error {
+	records, err := idempotency.Records(block)
 	if err != nil {
 		return fmt.Errorf("storage topic %s: %w", m.move.From.Storage, err)
 	}
 	builders := make([]idempotency.Builder, m.move.Partitions)
 	for _, rec := range records {
-		if err := builders[m.partition(protocol.CoordinatorKey(rec.GetKey()))].Add(idempotency.DigestOf(rec.GetKey()), rec); err != nil {
-			return err
+		if r := rec.GetOutcome(); rec.GetKey() != "" && r != nil { // databases get the rest from the old generation
+			idempotency.StripDetails(r)
+			to := &builders[m.partition(protocol.CoordinatorKey(rec.GetKey()))]
+			to.Add(idempotency.DigestOf(rec.GetKey()), rec, serialized(wire.AppendResponse(nil, r)))
 		}
 	}
 	for i := range m.move.Partitions {
-		if builders[i].Len() == 0 {
+		if builders[i].Empty() {
 			continue
 		}
 		m.numbers[i]++
 		// Reuse the block's original time, so that the database indexes each idempotency key in the same way
 		// as before. The old partition's IdempotencyBounds, which tell whether a key needs a database lookup,
 		// then remain valid for these keys.
-		r := blockRecord(m.move.To.Storage, i, m.numbers[i], readEpoch, builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
+		moved := builders[i].Finish(block.GetTimeMs())
+		moved.History = block.GetHistory()
+		r := blockRecord(m.move.To.Storage, i, m.numbers[i], readEpoch, moved)
 		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)
 		if err := m.grow(int64(len(r.Value))); err != nil {

@@ -36,9 +36,13 @@ func (x *table) carried() (with, without map[string]int) {
 	with, without = map[string]int{}, map[string]int{}
 	for tp, records := range x.brokers.log {
 		kind, _, _ := strings.Cut(tp.Topic, ".")
+		var split []record.Record
 		for _, r := range records {
+			split = append(split, r.Split()...)
+		}
+		for _, r := range split {
 			switch {
-			case r.Topic == "control":
+			case r.Topic == "control", kind == "storage" && r.Key[0] == 0: // outcome records of many transactions share a block
 			case r.Header(txnctx.HeaderTraceparent) == testTraceparent:
 				with[kind]++
 			default:

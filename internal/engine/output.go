@@ -10,7 +10,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -117,61 +116,39 @@ func (o *output) sendRecord(r record.Record) {
 	o.effects.Messages = append(o.effects.Messages, r)
 }
 
-// respond sends the response of a visit's transaction, if the transaction asks for one.
-func (o *output) respond(v *rkcyv1.Visit, r *rkcyv1.Response) {
-	if to := v.GetTxn().GetReplyTo(); to != nil {
-		o.reply(to, r, v)
-	}
-}
-
-// reply emits a response. If v is not nil, the record in the response topic also includes the calls of its
-// transaction and, if Config.History is set, the transaction itself.
-func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, v *rkcyv1.Visit) {
-	cfg, t := &o.env.cfg, v.GetTxn()
-	r.Edge = to.GetEdge()
+// reply emits a response for an edge, unless to is nil. The response includes calls, if there are any.
+func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.Step) {
 	r.ReadEpoch = o.readEpoch
-	var rawTxn []byte
-	switch m := o.env.current; {
-	case t == nil || !cfg.History:
-	case m != nil && m.rawTxn != nil && m.visit.GetTxn() == t && !protocol.IsSaga(t) && t.GetNotBeforeMs() == 0: // the engine has not modified it
-		rawTxn = m.rawTxn
-	default:
-		rawTxn = marshal(t)
+	if to == nil {
+		return
 	}
-	rawTxn = wire.WithoutSecret(rawTxn, t)
+	r.Edge = to.GetEdge()
 	value, err := wire.AppendResponse(o.spare(), r)
-	size := len(value)
-	if calls := protocol.Calls(v); err == nil && len(calls) > 0 && (len(calls) > 1 || t.GetCall().GetFunction() != "") {
-		if value, err = wire.AppendCalls(value, calls); len(value)+len(rawTxn) > cfg.limits.message() {
-			value, err = wire.AppendCalls(value[:size], withoutValues(calls))
-		}
-		if len(value) > cfg.limits.message() {
-			value = value[:size]
-		}
-		if t.GetExplain() {
-			size = len(value)
-		}
-	}
-	if rawTxn != nil && len(value)+len(rawTxn) <= cfg.limits.message() {
-		value = wire.AppendTxn(value, rawTxn)
+	r.Edge = 0
+	if err == nil {
+		value, err = o.appendCalls(value, calls, true)
 	}
 	value = o.use(value, err)
-	response := o.newRecord(cfg.ResponseTopic, to.GetPartition(), r.GetTxnId(), value)
+	response := o.newRecord(o.env.cfg.ResponseTopic, to.GetPartition(), r.GetTxnId(), value)
 	response.Aggregatable = true
 	o.effects.Responses = append(o.effects.Responses, response)
-	o.effects.Replies = append(o.effects.Replies, Reply{to.GetEdge(), value[:size:size]})
+	o.effects.Replies = append(o.effects.Replies, Reply{to.GetEdge(), value})
 }
 
-// withoutValues returns copies of calls that have neither payloads nor the values of their results.
-func withoutValues(calls []*rkcyv1.Step) []*rkcyv1.Step {
-	out := make([]*rkcyv1.Step, len(calls))
-	for i, s := range calls {
-		out[i] = proto.CloneOf(s)
-		if out[i].Payload = nil; s.GetResult() != nil {
-			out[i].Result.Value = nil
-		}
+// appendCalls adds calls to a serialized response. It leaves out their values, and then the calls themselves, if the
+// result would be too large for a record.
+func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool) ([]byte, error) {
+	if len(calls) == 0 {
+		return response, nil
 	}
-	return out
+	all, err := wire.AppendCalls(response, calls, values)
+	switch {
+	case err != nil || len(all) <= o.env.cfg.limits.message():
+		return all, err
+	case values:
+		return o.appendCalls(response, calls, false)
+	}
+	return response, nil
 }
 
 // write applies a committed change to its instance, and emits it. readEpoch is the read epoch in

@@ -32,7 +32,7 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) {
 // end ends the transaction of a visit to p, whose locks have been released, with a response.
 func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	p.touched = true
-	switch sent := x.respond(v, r); {
+	switch sent := x.respond(p, v, r); {
 	case sent && isPendingOutcome(isAwaited(v), r) && !x.env.cfg.outcomesOff:
 		x.out.saveOutcome(p, v, r)
 	case v.GetTxn().GetPending():
@@ -42,12 +42,12 @@ func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 
 // respond sends the response of a transaction to its submitter, and to the coordinator of its idempotency key. It
 // reports whether the latter takes a message.
-func (x *executor) respond(v *rkcyv1.Visit, r *rkcyv1.Response) (sent bool) {
+func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (sent bool) {
 	x.out.origin.Follow(v)
 	x.sagas.resendMarkers(v)
 	x.env.stats.countEnd(r)
-	x.out.respond(v, r)
-	return x.keys.sendOutcome(v.GetTxn(), r)
+	x.out.replyTo(v, r)
+	return x.keys.end(p, v, r)
 }
 
 // resolveLocks applies a marker: it commits or discards the write intents of one attempt in a partition,

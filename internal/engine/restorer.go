@@ -179,7 +179,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
 	}
 	r.p.changes = rec.Sequence
-	if block := c.GetIdempotency(); block != nil {
+	if block := c.GetOutcomes(); block != nil {
 		r.p.keys.completed.Restore(rec.Sequence, block)
 		return nil
 	}

@@ -219,7 +219,7 @@ func (d *sagaDriver) markStuck(p *partition, v *rkcyv1.Visit, cause *txn.Error) 
 	d.env.cfg.Logger.Error("a saga is stuck", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "function", v.GetTxn().GetCall().GetFunction(),
 		"compensating", protocol.Undoing(v), "error", cause)
 	d.out.suspend(p, &timers.Timer{Visit: v, Stuck: true})
-	d.executor.respond(v, protocol.Stuck(v, cause))
+	d.executor.respond(p, v, protocol.Stuck(v, cause))
 }
 
 // failPersistent handles a failure of the platform that is unlikely to end soon, such as an unreadable row. That is no

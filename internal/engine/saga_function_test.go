@@ -499,7 +499,7 @@ func TestSagaVersion(t *testing.T) {
 	x.restAll()
 	wantSaga(t, current, 0, "")
 	x.wantPaths(current, 1, "alpha/k1", "beta/k1")
-	calls, err := protocol.ResponseCalls(nil, current.response)
+	calls, err := protocol.ResponseCalls(nil, x.outcomeOf(current))
 	if err != nil || !slices.EqualFunc(calls, []string{`alpha "k1" Append`, "sleep", `beta "k1" Append`}, func(s *rkcyv1.Step, want string) bool {
 		return protocol.Describe(s) == want
 	}) {

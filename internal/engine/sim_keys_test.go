@@ -3,13 +3,17 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -18,6 +22,8 @@ import (
 // simIdempotency models the database table that stores idempotency records.
 type simIdempotency struct {
 	table idempotency.Table
+	// outcomes holds the distinct outcome records in the database.
+	outcomes map[txn.ID][]*rkcyv1.Response
 	// customWindow replaces the default window if it is not zero.
 	customWindow time.Duration
 	// If down is true, lookups and scans fail.
@@ -49,7 +55,51 @@ func (ed *simEdge) newKey() string {
 // storeKeys writes a block of a storage partition to the database.
 func (db *simDatabase) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
 	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first generation has no suffix
-	db.sim.must(db.sim.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, db.sim.now))
+	db.sim.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, db.sim.now)
+	records, err := idempotency.Records(c.GetOutcomes())
+	db.sim.must(err)
+	k := &db.sim.idempotency
+	if k.outcomes == nil {
+		k.outcomes = map[txn.ID][]*rkcyv1.Response{}
+	}
+	for _, rec := range records {
+		r, id := rec.GetOutcome(), txn.ID(rec.GetTxnId())
+		if r.GetEndedMs() != 0 && !slices.ContainsFunc(k.outcomes[id], func(other *rkcyv1.Response) bool { return proto.Equal(r, other) }) {
+			k.outcomes[id] = append(k.outcomes[id], r)
+		}
+	}
+}
+
+// outcomeOf brings the database up to date, and returns the final outcome record of a transaction.
+func (s *sim) outcomeOf(x *simTxn) *rkcyv1.Response {
+	s.database.persist(true)
+	all := s.idempotency.outcomes[x.id]
+	if len(all) == 0 {
+		s.fail("%v has no outcome record", x.id)
+	}
+	return all[max(slices.IndexFunc(all, func(r *rkcyv1.Response) bool { return !isStuck(r) }), 0)]
+}
+
+// checkOutcomes fails unless the database has exactly one record of the success of each transaction that has
+// written, with the response that the edge has received.
+func (s *sim) checkOutcomes() {
+	for _, x := range s.edge.order {
+		if !x.wrote || x.last == nil || x.last.GetError() != nil {
+			continue
+		}
+		var found []*rkcyv1.Response
+		for _, r := range s.idempotency.outcomes[x.id] {
+			if r.GetError() == nil {
+				r = proto.CloneOf(r)
+				idempotency.StripDetails(r)
+				r.Edge = x.last.GetEdge()
+				found = append(found, r)
+			}
+		}
+		if len(found) != 1 || !proto.Equal(found[0], x.last) {
+			s.fail("%v has the response %v, but the outcome records %v", x.id, x.last, found)
+		}
+	}
 }
 
 // evictKeys evicts idempotency records, and often all that may be evicted.

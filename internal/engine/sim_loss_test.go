@@ -124,10 +124,13 @@ func (l *simLoss) checkChange(s *sim, c *rkcyv1.Change) {
 		}
 		s.fail("the database has had %s %v without the change of %s by attempt %d", kind, x.id, c.GetKey(), c.GetAttempt())
 	}
-	records, err := idempotency.Entries(c.GetIdempotency())
+	if c.GetOutcomes() == nil {
+		return
+	}
+	records, err := idempotency.Records(c.GetOutcomes())
 	s.must(err)
 	for _, r := range records {
-		if id := txn.ID(r.GetTxnId()); l.outcomes[id] && l.applied[id] > 0 {
+		if id := txn.ID(r.GetTxnId()); r.GetKey() != "" && l.outcomes[id] && l.applied[id] > 0 {
 			s.fail("the database has had transaction %v without its idempotency record", id)
 		}
 	}

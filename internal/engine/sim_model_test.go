@@ -367,7 +367,7 @@ func (p *simPrograms) check() error {
 		}
 		if x.saga {
 			var err error
-			steps[x.id], err = protocol.ResponseCalls(nil, r)
+			steps[x.id], err = protocol.ResponseCalls(nil, p.sim.outcomeOf(x))
 			p.sim.must(err)
 		}
 	}

@@ -223,7 +223,7 @@ func (db *simDatabase) persistEverything() {
 }
 
 func (db *simDatabase) store(tp record.TopicPartition, c *rkcyv1.Change) {
-	if c.GetIdempotency() != nil {
+	if c.GetOutcomes() != nil {
 		db.storeKeys(tp, c)
 		return
 	}

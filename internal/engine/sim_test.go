@@ -487,6 +487,7 @@ func (cl *simCluster) newEngine() *Engine {
 		unflushedBytes = int64(cl.sim.rng.IntN(6000))
 	}
 	e := New(Config{
+		History: true, TraceCalls: true,
 		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
 		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000)),
 		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, readEpochsOff: cl.sim.bugs.readEpochsOff,
@@ -651,8 +652,8 @@ func describeRecord(r record.Record) string {
 		m = &rkcyv1.Change{}
 		_ = proto.Unmarshal(r.Value, m)
 		c := m.(*rkcyv1.Change)
-		if c.GetIdempotency() != nil {
-			return at + " idempotency records"
+		if c.GetOutcomes() != nil {
+			return at + " outcome records"
 		}
 		if p := c.GetPending(); p != nil {
 			return fmt.Sprintf("%s pending %v, visit %d, ended %v", at, txn.ID(p.GetTxnId()), p.GetNext().GetVisit().GetVisit(), p.GetNext() == nil)
@@ -849,6 +850,7 @@ func (s *sim) run(events int) {
 	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.idempotency.customWindow) // let cancels and idempotency keys expire
 	s.rest()
 	s.database.persist(true)
+	s.checkOutcomes()
 }
 
 // rest runs all workers until they are idle and no timer is scheduled.

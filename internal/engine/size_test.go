@@ -124,7 +124,7 @@ func TestOversizedRowReachesNoRecord(t *testing.T) {
 	}
 	p, out := x.part("alpha"), &output{env: x.engines["alpha"].engine.out.env}
 	p.instances.Put("k0", x.database.rows["alpha/k0"])
-	out.replyPosition(p, &rkcyv1.PositionRequest{Keys: []string{"k0", "k0"}})
+	out.replyPosition(p, &rkcyv1.PositionRequest{ReplyTo: &rkcyv1.ReplyTo{}, Keys: []string{"k0", "k0"}})
 	response := &rkcyv1.Response{}
 	if err := proto.Unmarshal(out.effects.Responses[0].Value, response); err != nil {
 		t.Fatal(err)
@@ -185,7 +185,6 @@ func TestWaitersSpanBatches(t *testing.T) {
 			x.send(0, "alpha/k0 Append", "beta/k0 Look")
 			steps := []string{"alpha/k0 Look"}
 			if c.wait > 0 {
-				x.engines["alpha"].engine.env.cfg.History = true // a response then contains its transaction
 				for i := range 14 {
 					steps = append(steps, fmt.Sprintf("beta/%s%d Look", strings.Repeat("k", 500), i))
 				}
@@ -245,23 +244,25 @@ func TestFixedLimitsFitSmallestMessage(t *testing.T) {
 		failure = failure.With(fmt.Sprint(i, strings.Repeat("k", 2000)), strings.Repeat("v", 2000))
 	}
 	var block idempotency.Builder
+	keys := 0
 	add := func(outcome int) {
-		key, value := fmt.Sprint(block.Len()), make([]byte, outcome)
+		keys++
+		key, value := fmt.Sprint(keys), make([]byte, outcome)
 		_, _ = rand.Read(value)
-		err := block.Add(idempotency.DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key, Outcome: &rkcyv1.Response{Value: value}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		block.Add(idempotency.DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key}, value)
 	}
 	for !block.Full() {
 		add(0)
 	}
 	add(maxOutcomeBytes)
+	shared := block.Finish(0)
+	add(limits.message())
 	for name, size := range map[string]int{
 		"change":                      limits.instance() + limits.extras() + 4*txnlimit.MaxKeyBytes,
 		"dead letter":                 limits.message() + 3*maxReasonBytes,
 		"undo of the largest input":   limits.message() + proto.Size(failure.ToProto()),
-		"idempotency block":           len(blockRecord("", 0, 1, 1, block.Finish(0, 0)).Value),
+		"block of outcome records":    len(blockRecord("", 0, 1, 1, shared).Value),
+		"block of a large outcome":    len(blockRecord("", 0, 1, 1, block.Finish(0)).Value),
 		"sequence numbers of an edge": 2 * maxRanges * binary.MaxVarintLen64,
 		"aggregated record":           2 * record.MaxAggregateBytes,
 	} {

@@ -115,8 +115,8 @@ func TestStepLoadsEachMissingInstanceOnce(t *testing.T) {
 	if got := fmt.Sprint(s.database.loads); got != "[[a b]]" {
 		t.Errorf("loads %s, want [[a b]]", got)
 	}
-	if b := s.commit(); b.Inputs != 4 || len(b.Changes) != 4 || len(b.Replies) != 4 {
-		t.Errorf("%d inputs, %d changes and %d replies, want 4 of each", b.Inputs, len(b.Changes), len(b.Replies))
+	if b := s.commit(); b.Inputs != 4 || len(b.Changes) != 5 || len(b.Replies) != 4 {
+		t.Errorf("%d inputs, %d storage records and %d replies, want 4 of each and a block of outcomes", b.Inputs, len(b.Changes), len(b.Replies))
 	}
 }
 

@@ -172,10 +172,16 @@ func (c *traceCluster) describeSequence(writer, sequence uint64) string {
 func (c *traceCluster) describeChange(r record.Record) string {
 	change := decodeTrace(c, r.Value, &rkcyv1.Change{})
 	var parts []string
-	if block := change.GetIdempotency(); block != nil {
-		records, err := idempotency.Entries(block)
+	if block := change.GetOutcomes(); block != nil {
+		records, err := idempotency.Records(block)
 		c.check(err)
 		for _, one := range records {
+			if one.GetOutcome().GetEndedMs() != 0 {
+				parts = append(parts, "outcome of", txnName(one.GetTxnId()))
+			}
+			if one.GetKey() == "" {
+				continue
+			}
 			parts = append(parts, fmt.Sprintf("idempotency record %s, %s", one.GetKey(), c.describeIdempotency(one)))
 		}
 	} else if pending := change.GetPending(); pending.GetNext() != nil {

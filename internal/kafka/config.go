@@ -111,6 +111,7 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 	m := kafka.ConfigMap{
 		"enable.idempotence":           true,
 		"acks":                         "all",
+		"compression.type":             "lz4",
 		"linger.ms":                    int(c.Linger.Milliseconds()),
 		"message.max.bytes":            c.MaxMessageBytes,
 		"batch.size":                   MinMessageBytes, // the brokers' limit applies to whole batches

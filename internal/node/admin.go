@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -57,6 +58,7 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 		}
 		c.Databases = append(c.Databases, d)
 	}
+	c.Primary, c.HistoryOff = primary.GetName(), quantity.Duration(platform.GetStorage().GetHistory()) == 0
 	if db := targets[primary.GetName()]; db != nil {
 		c.History, c.Named = history.TableIn(db), a.keySearch(db).Expand
 		c.List = func(ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {

@@ -67,7 +67,7 @@ func (n *Node) sessionConfig(router *topology.Router) submit.Config {
 func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error) {
 	e := n.cfg.Platform.GetEdge()
 	cfg := n.sessionConfig(router)
-	cfg.Owners = &submit.Owners{Local: n.processors.submit, Peers: n.peers}
+	cfg.Owners = &submit.Owners{Local: n.processors.submitLocal, Peers: n.peers}
 	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
 	cfg.Client.MaxPerInstance, cfg.Client.DefaultTimeout = txnclient.InstanceShare(int(e.GetMaxInFlight())), quantity.Duration(e.GetDefaultTimeout())
 	return submit.Open(cfg)

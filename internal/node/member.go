@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -62,21 +63,22 @@ func (n *Node) runMaintenance(ctx context.Context, router *topology.Router) erro
 }
 
 func (n *Node) maintenanceConfig(router *topology.Router) maintenance.Config {
+	primary := n.cfg.Platform.Primary().GetName()
 	log := n.cfg.log()
 	author := "maintenance " + log.ClientID
 	cfg := maintenance.Config{
 		Log: log, Router: router, Member: n.id, State: n.member.State, Author: author, Logger: n.cfg.Logger,
 		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{}, Processor: n.cfg.Roles.Processor, Report: n.member.SetMaintenanceStall,
-		Operator: admin.New(admin.Config{Log: log, Router: router, History: n.history(), Author: func(context.Context) string { return author }}),
+		Operator: admin.New(admin.Config{
+			Log: log, Router: router, Primary: primary, History: history.TableIn(n.targets[primary]), HistoryOff: n.cfg.history() == 0,
+			Author: func(context.Context) string { return author },
+		}),
 		RenewOffsets: func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error {
 			return changehandler.RenewOffsets(ctx, n.changeHandlerConfig(c, handler, topic))
 		},
 	}
 	for _, t := range n.cfg.Platform.GetStorage().GetTargets() {
 		cfg.Targets = append(cfg.Targets, t.GetName())
-	}
-	if n.cfg.history() > 0 {
-		cfg.HistoryGroup = router.Names().HistoryGroup(n.cfg.Platform.Primary().GetName())
 	}
 	return cfg
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -126,6 +127,14 @@ func (r *processorRole) submit(ctx context.Context, edge uint64, records ...reco
 	return nil, slices.Repeat([]bool{true}, len(records)), nil
 }
 
+// submitLocal is like submit for the edge of this process.
+func (r *processorRole) submitLocal(ctx context.Context, edge uint64, first record.Record) (responses [][]byte, err error) {
+	if p := r.current.Load(); p != nil {
+		return p.SubmitLocal(ctx, edge, first)
+	}
+	return nil, kafka.ErrNotTaken
+}
+
 // start starts the components of the processor role.
 func (r *processorRole) start(ctx context.Context, m *member.Member, names topology.Names, c *components) {
 	configsLoaded := make(chan struct{})
@@ -201,6 +210,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		TargetGroup:    names.TargetGroup(primary.GetName()),
 		Position:       r.guard.Position,
 		History:        r.cfg.history() > 0,
+		TraceCalls:     r.cfg.Platform.GetStorage().GetTraceCalls(),
 		Router:         router,
 		Loader:         r.targets[primary.GetName()],
 		Tables:         r.targets[primary.GetName()],

@@ -64,7 +64,7 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 			return generation.UnlessPaused(ctx, n.member, t.GetName(), func(ctx context.Context) error { return n.runWriter(ctx, t.GetName(), own) })
 		})
 		c.Go(func() {
-			erasure.Expire(ctx, n.targets[t.GetName()], n.published, func() bool { return n.member.TargetPaused(t.GetName()) }, n.cfg.Logger.With("target", t.GetName()))
+			erasure.Expire(ctx, n.targets[t.GetName()], n.cfg.history(), n.published, func() bool { return n.member.TargetPaused(t.GetName()) }, n.cfg.Logger.With("target", t.GetName()))
 		})
 		c.Go(func() { recovery.Keep(ctx, n.cfg.log(), n.member.State, t.GetName(), n.targets[t.GetName()]) })
 	}
@@ -85,9 +85,6 @@ func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *com
 
 	if !n.cfg.writes(n.cfg.Platform.Primary()) {
 		return
-	}
-	if table := n.history(); table != nil && n.cfg.history() > 0 {
-		c.supervise(ctx, "history", n.newRecorder(router.Names(), table).Run)
 	}
 	c.Go(func() { n.serveInbox(ctx, router, c) })
 }

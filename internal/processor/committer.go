@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"fmt"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -247,15 +248,17 @@ func (c *committer) respondLoop() {
 	}
 }
 
-// respond releases the responses and the report of a batch. If all responses are returned directly to their edges,
-// writing them to the response topic is postponed until the next flush.
+// respond releases the responses and the report of a batch. Responses that the edge of this process has received do not
+// need the log. Those that were returned through the tunnel may have been lost, and are written with the next flush.
 func (c *committer) respond(s *committedBatch) {
 	s.responded = true
 	if s.batch.Report != nil {
 		c.report(s.batch.Report)
 	}
-	setTimestamps(s.batch.Responses)
-	complete := completeSubmissions(s.batch)
+	complete, certain := completeSubmissions(s.batch)
+	if complete && certain {
+		return
+	}
 	c.responses.mu.Lock()
 	defer c.responses.mu.Unlock()
 	c.responses.unsent = append(c.responses.unsent, s.batch.Responses...)
@@ -265,7 +268,7 @@ func (c *committer) respond(s *committedBatch) {
 }
 
 // setTimestamps stamps records with the current time. Otherwise they would be stamped when flushed,
-// and the wait for the flush would inflate the durations in the transaction history.
+// and the wait for the flush would distort the times of changes.
 func setTimestamps(lists ...[]record.Record) {
 	now := time.Now()
 	for _, list := range lists {
@@ -378,21 +381,30 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 	c.responses.mu.Unlock()
 	// Send the records grouped by topic, so that each topic gets one burst. A consumer refetches
 	// all its partitions for as long as records keep trickling in.
-	lists := make([][]record.Record, 0, 1+len(batches))
+	lists := make([][]record.Record, 0, len(batches))
 	for _, s := range batches {
 		lists = append(lists, s.batch.Changes)
 	}
-	lists = append(lists[:0], record.AggregateChanges(lists...))
-	for _, s := range batches {
-		lists = append(lists, s.batch.StateRecords)
+	last, err := c.bulk.Deliver(c.ctx, record.AggregateChanges(lists...)).Wait(c.ctx)
+	if err != nil {
+		return nil, err
 	}
-	rest := c.bulk.Deliver(c.ctx, lists...)
+	// Only the last batch can have state records. They follow the changes, so that a reader who no longer finds a
+	// transaction in the state topics finds its outcome record.
+	if state := batches[len(batches)-1].batch.StateRecords; len(state) > 0 {
+		more, err := c.bulk.Deliver(c.ctx, state).Wait(c.ctx)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(more, last)
+		last = more
+	}
 	for _, d := range responses {
 		if _, err := d.Wait(c.ctx); err != nil {
 			return nil, err
 		}
 	}
-	return rest.Wait(c.ctx)
+	return last, nil
 }
 
 // catchUpLoop moves the position of an idle journal past the records of other writers in its partition. The

@@ -92,9 +92,8 @@ type Config struct {
 	// Position returns the position that the primary target had when it was last reached, or nil if
 	// it never was. It must not block. Default: nil.
 	Position func() *storage.Position
-	// If History is true, each response record also carries its transaction, for use by the
-	// transaction history.
-	History bool
+	// History and TraceCalls determine the details in outcome records; see engine.Config.
+	History, TraceCalls bool
 	// Router maps instances to process partitions. It is required.
 	Router protocol.Router
 	// Loader reads instances that are not cached. It is required.

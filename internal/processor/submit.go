@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine"
@@ -22,6 +23,10 @@ type submission struct {
 	// queue is the worker's channel for this kind of record.
 	queue chan []*engine.Submission
 	done  chan submissionResult
+	// local is true if the sender is an edge in this process.
+	local bool
+	// settled is set by whoever comes first: the worker with the result, or the sender when it stops waiting.
+	settled atomic.Bool
 }
 
 func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) } //nolint:forcetypeassert // Submit sets Tag to a *submission
@@ -40,8 +45,11 @@ type submissionResult struct {
 	err       error
 }
 
-func (s *submission) finish(responses [][]byte, err error) {
+// finish passes the result to the sender, and reports whether the sender's edge is certain to receive it. A result that
+// crosses the network can be lost without the worker knowing.
+func (s *submission) finish(responses [][]byte, err error) (certain bool) {
 	s.done <- submissionResult{responses, err}
+	return s.settled.CompareAndSwap(false, true) && s.local
 }
 
 // isMessage reports whether r is a numbered message from a worker, as opposed to a request.
@@ -58,6 +66,20 @@ func isMessage(r *record.Record) bool {
 // time of the commit. After an error, the caller must send all records through the log. It must
 // keep their sequence numbers, because some of them may have been committed.
 func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, declined []bool, err error) {
+	return p.submit(ctx, edge, false, records)
+}
+
+// SubmitLocal is like Submit for an edge in this process. The caller must deliver the responses that it returns, because
+// they are not written to the response topic.
+func (p *Processor) SubmitLocal(ctx context.Context, edge uint64, r record.Record) (responses [][]byte, err error) {
+	responses, declined, err := p.submit(ctx, edge, true, []record.Record{r})
+	if err == nil && declined[0] {
+		return nil, kafka.ErrNotTaken
+	}
+	return responses, err
+}
+
+func (p *Processor) submit(ctx context.Context, edge uint64, local bool, records []record.Record) (responses [][]byte, declined []bool, err error) {
 	all, byQueue := make([]submission, len(records)), map[chan []*engine.Submission][]*engine.Submission{}
 	for i, r := range records {
 		at := p.views.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
@@ -72,7 +94,7 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 		}
 		r.Time = p.cfg.Now()
 		r.Date(time.Now())
-		all[i] = submission{Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, worker: at.worker, queue: queue, done: make(chan submissionResult, 1)}
+		all[i] = submission{Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, local: local, worker: at.worker, queue: queue, done: make(chan submissionResult, 1)}
 		byQueue[queue] = append(byQueue[queue], &all[i].Submission)
 	}
 	for queue, list := range byQueue {
@@ -106,6 +128,9 @@ func (s *submission) wait(ctx context.Context) submissionResult {
 	case <-s.worker.member.base.Done():
 		reason = "is shutting down"
 	}
+	if !s.settled.CompareAndSwap(false, true) {
+		return <-s.done
+	}
 	return submissionResult{err: txn.Errorf(errcode.Unavailable,
 		"%s[%d]: the processor that owns the partition %s", s.Record.Topic, s.Record.Partition, reason)}
 }
@@ -135,21 +160,24 @@ func failSubmissions(b *engine.Batch, err error) {
 }
 
 // completeSubmissions finishes the submissions of a committed batch whose messages are
-// acknowledged. Each edge receives its responses once, with its first submission. The result
-// reports whether all responses of the batch were returned this way.
-func completeSubmissions(b *engine.Batch) bool {
+// acknowledged. Each edge receives its responses once, with its first submission. The results
+// report whether all responses of the batch were returned this way, and whether those are certain to arrive.
+func completeSubmissions(b *engine.Batch) (all, certain bool) {
 	if len(b.Submissions) == 0 {
-		return len(b.Replies) == 0
+		return len(b.Replies) == 0, true
 	}
-	responses := map[uint64][][]byte{}
+	responses, certain := map[uint64][][]byte{}, true
 	for _, r := range b.Replies {
 		responses[r.Edge] = append(responses[r.Edge], r.Value)
 	}
 	for _, one := range b.Submissions {
 		s := submissionOf(one)
-		s.finish(responses[s.edge], nil)
+		own := responses[s.edge]
+		if !s.finish(own, nil) && len(own) > 0 {
+			certain = false
+		}
 		delete(responses, s.edge)
 	}
 	b.Submissions = nil
-	return len(responses) == 0
+	return len(responses) == 0, certain
 }

@@ -88,9 +88,6 @@ func replayJournal(ctx context.Context, t *engine.Tail, stream kafka.Config, p *
 	}
 	last, err := p.Deliver(ctx, slices.Concat(t.State, record.AggregateChanges(t.Changes), t.Messages)).Wait(ctx)
 	if err == nil {
-		for i := range t.Responses { // responses have no sequence numbers, so mark them as possible duplicates for the history
-			t.Responses[i].Headers = append(t.Responses[i].Headers, record.Header{Key: record.Again})
-		}
 		_, err = p.Deliver(ctx, t.Responses).Wait(ctx)
 	}
 	return last, err

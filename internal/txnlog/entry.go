@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -22,9 +21,8 @@ type Entry struct {
 	Time time.Time
 
 	// Visit is the visit in a process record, or the suspended visit in a state record.
-	Visit    *rkcyv1.Visit
-	Change   *rkcyv1.Change
-	Response *rkcyv1.Response
+	Visit  *rkcyv1.Visit
+	Change *rkcyv1.Change
 	// Wait is set if the record begins a wait, such as a lock or a suspended visit.
 	Wait *Wait
 	// Released identifies a wait that has ended.
@@ -49,7 +47,7 @@ type Wait struct {
 	Record  *rkcyv1.StateRecord
 }
 
-// Decode decodes a record of a process, storage, dead-letter or response topic. The records of
+// Decode decodes a record of a process, storage or dead-letter topic. The records of
 // state topics depend on each other, so they need a Decoder.
 func Decode(kind Kind, r *record.Record) (*Entry, error) {
 	e := &Entry{Location: LocationOf(r), Time: r.Time}
@@ -69,13 +67,6 @@ func Decode(kind Kind, r *record.Record) (*Entry, error) {
 		m := &rkcyv1.DeadLetter{}
 		err = proto.Unmarshal(r.Value, m)
 		id = m.GetTxnId()
-	case KindResponse:
-		m := &rkcyv1.Response{}
-		// If the partition field is set, the response answers a request for that partition's position. Such a response
-		// belongs to no transaction, so leave the entry without an ID and a response.
-		if err = proto.Unmarshal(r.Value, m); m.GetPartition() == nil {
-			id, e.Response = m.GetTxnId(), m
-		}
 	default:
 		err = fmt.Errorf("cannot decode topics of kind %d", kind)
 	}
@@ -109,33 +100,6 @@ func idOf(raw []byte) txn.ID {
 		return txn.ID{}
 	}
 	return txn.ID(raw)
-}
-
-// Field numbers on the path to the transaction ID in a process record.
-const (
-	fieldVisit = 1 // ProcessRecord.visit
-	fieldTxn   = 1 // Visit.txn
-	fieldID    = 1 // Transaction.id
-)
-
-// PeekID returns the transaction ID of a visit or a response without decoding the record. It
-// returns the zero ID for all other records.
-func PeekID(kind Kind, r *record.Record) txn.ID {
-	if kind == KindResponse {
-		return idOf(r.Key)
-	}
-	if kind != KindProcess {
-		return txn.ID{}
-	}
-	value := r.Value
-	for _, want := range []protowire.Number{fieldVisit, fieldTxn, fieldID} {
-		num, typ, n := protowire.ConsumeTag(value)
-		if n < 0 || num != want || typ != protowire.BytesType {
-			return txn.ID{}
-		}
-		value, _ = protowire.ConsumeBytes(value[n:]) // nil if it is truncated
-	}
-	return idOf(value)
 }
 
 // SuspendedState returns the state of a suspended visit.

@@ -20,6 +20,9 @@ type Log interface {
 	// Layout returns the current topics. It returns the same pointer until the platform's
 	// configuration changes.
 	Layout() *Layout
+	// Applied returns every storage partition, including those of retired generations, with a lower bound for
+	// the offset up to which the primary database has applied it.
+	Applied(ctx context.Context) (Offsets, error)
 	// Start returns the offset of the oldest retained record of each partition.
 	Start(ctx context.Context, tps []record.TopicPartition) (Offsets, error)
 	// End returns the offset after the last record of each partition.
@@ -65,6 +68,24 @@ type Topic struct {
 type Layout struct {
 	topics []Topic
 	byName map[string]Topic
+	// Retired lists the storage topics of earlier generations, which may have been deleted.
+	Retired []Retired
+}
+
+// Retired is the storage topic of a generation that a repartitioning has replaced at the time Until.
+type Retired struct {
+	Name       string
+	Partitions int32
+	Until      time.Time
+}
+
+// hasLostGeneration reports whether a storage topic that was still in use at the given time is not among the existing
+// partitions.
+func (l *Layout) hasLostGeneration(existing Offsets, at time.Time) bool {
+	return slices.ContainsFunc(l.Retired, func(r Retired) bool {
+		_, exists := existing[record.TopicPartition{Topic: r.Name}]
+		return !exists && !r.Until.Before(at)
+	})
 }
 
 // NewLayout returns a layout with the given topics.

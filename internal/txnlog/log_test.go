@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -17,17 +18,15 @@ import (
 )
 
 var (
-	process   = record.TopicPartition{Topic: "a.process"}
-	state0    = record.TopicPartition{Topic: "a.state"}
-	state1    = record.TopicPartition{Topic: "a.state", Partition: 1}
-	storage   = record.TopicPartition{Topic: "a.storage"}
-	responses = record.TopicPartition{Topic: "response"}
+	process = record.TopicPartition{Topic: "a.process"}
+	state0  = record.TopicPartition{Topic: "a.state"}
+	state1  = record.TopicPartition{Topic: "a.state", Partition: 1}
+	storage = record.TopicPartition{Topic: "a.storage"}
 
 	layout = txnlog.NewLayout(
 		txnlog.Topic{Name: process.Topic, Kind: txnlog.KindProcess, Concern: "a", Partitions: 1},
 		txnlog.Topic{Name: state0.Topic, Kind: txnlog.KindState, Concern: "a", Partitions: 2},
-		txnlog.Topic{Name: storage.Topic, Kind: txnlog.KindStorage, Concern: "a", Partitions: 1},
-		txnlog.Topic{Name: responses.Topic, Kind: txnlog.KindResponse, Partitions: 1})
+		txnlog.Topic{Name: storage.Topic, Kind: txnlog.KindStorage, Concern: "a", Partitions: 1})
 )
 
 // memoryLog is an in-memory txnlog.Log. Like Kafka, its Read may deliver records beyond the end.
@@ -35,6 +34,7 @@ type memoryLog struct {
 	mu      sync.Mutex
 	records map[record.TopicPartition][]record.Record
 	start   txnlog.Offsets
+	applied int64
 	now     time.Time
 	more    chan struct{} // closed and replaced by every append
 }
@@ -65,8 +65,24 @@ func (l *memoryLog) appendRaw(tp record.TopicPartition, key string, sequence uin
 
 func (l *memoryLog) respond(id txn.ID, r *rkcyv1.Response) {
 	r = proto.CloneOf(r)
-	r.TxnId = id[:]
-	l.append(responses, string(id[:]), 0, r)
+	r.TxnId, r.EndedMs = id[:], l.time().UnixMilli()
+	raw, err := proto.Marshal(r)
+	if err != nil {
+		panic(err)
+	}
+	var b idempotency.Builder
+	b.Add(idempotency.Digest{}, nil, raw)
+	l.append(storage, "\x00", 0, &rkcyv1.Change{Outcomes: b.Finish(r.GetEndedMs())})
+}
+
+func (l *memoryLog) time() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.now
+}
+
+func (l *memoryLog) Applied(context.Context) (txnlog.Offsets, error) {
+	return txnlog.Offsets{storage: l.applied}, nil
 }
 
 func (*memoryLog) Layout() *txnlog.Layout { return layout }

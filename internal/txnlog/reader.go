@@ -17,7 +17,19 @@ import (
 )
 
 // Reader searches a Log for the records of transactions. It is safe for concurrent use.
-type Reader struct{ Log Log }
+type Reader struct {
+	Log Log
+	// History is nil if this process has no connection to the primary database.
+	History History
+	// HistoryOff means that the database has only the outcomes of transactions with an idempotency key.
+	HistoryOff bool
+}
+
+// History finds the outcome records that the primary database has.
+type History interface {
+	// AddResponses adds the records of the given transactions to their outcomes.
+	AddResponses(ctx context.Context, outcomes map[txn.ID]*Outcome) error
+}
 
 // Range is a range of offsets in each of several partitions. Until is exclusive.
 type Range struct{ From, Until Offsets }
@@ -71,65 +83,14 @@ func (r Reader) Scan(ctx context.Context, s Range, fn func(*record.Record) error
 	return err
 }
 
-// decodeFor decodes a record if it belongs to transaction id, and otherwise returns nil.
-func decodeFor(id txn.ID, kind Kind, r *record.Record) (*Entry, error) {
-	candidate := PeekID(kind, r) == id
-	if kind != KindProcess && kind != KindResponse {
-		candidate = bytes.Contains(r.Value, id[:])
-	}
-	if !candidate {
-		return nil, nil //nolint:nilnil // the doc comment defines the nil result
-	}
-	e, err := Decode(kind, r)
-	if err != nil || e.ID != id {
-		return nil, err
-	}
-	return e, nil
-}
-
-// Outcomes returns an outcome for each of ids, from the responses written since the given time. The
-// zero time selects all responses.
-func (r Reader) Outcomes(ctx context.Context, ids []txn.ID, since time.Time) (map[txn.ID]*Outcome, error) {
-	outcomes := map[txn.ID]*Outcome{}
-	for _, id := range ids {
-		outcomes[id] = &Outcome{}
-	}
-	s, err := r.Since(ctx, r.Log.Layout().Partitions(KindResponse), since)
-	if err != nil {
-		return nil, err
-	}
-	return outcomes, r.Scan(ctx, s, func(in *record.Record) error {
-		id := PeekID(KindResponse, in)
-		if outcomes[id] == nil {
-			return nil
-		}
-		e, err := decodeFor(id, KindResponse, in)
-		if e != nil {
-			outcomes[id].Add(e.Response, e.Time)
-		}
-		return err
-	})
-}
-
-// ResponsesRetained reports whether the response topic still contains all records written since the
-// given time. If so, a later response that is not in the topic was never written.
-func (r Reader) ResponsesRetained(ctx context.Context, at time.Time) (bool, error) {
-	tps := r.Log.Layout().Partitions(KindResponse)
-	since, err := r.Log.Since(ctx, tps, at.Add(-ClockSkew))
-	if err != nil {
-		return false, err
-	}
-	start, err := r.Log.Start(ctx, tps)
-	if err != nil {
-		return false, err
-	}
-	return !slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return start[tp] > 0 && since[tp] <= start[tp] }), nil
-}
-
 // Stored calls fn for each change and each Pending record of a transaction in the storage topics. It returns an
 // error if one of them is malformed.
 func (r Reader) Stored(ctx context.Context, id txn.ID, fn func(*record.Record, *rkcyv1.Change)) error {
-	s, err := r.Since(ctx, r.Log.Layout().Partitions(KindStorage), id.Time().Add(-ClockSkew))
+	applied, err := r.Log.Applied(ctx)
+	if err != nil {
+		return err
+	}
+	s, err := r.Since(ctx, slices.Collect(maps.Keys(applied)), id.Time().Add(-ClockSkew))
 	if err != nil {
 		return err
 	}

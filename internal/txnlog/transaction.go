@@ -67,9 +67,6 @@ func (t *Transaction) Apply(e *Entry) {
 		t.Attempt = 1
 	}
 	switch {
-	case e.Response != nil:
-		t.Outcome.Add(e.Response, e.Time)
-		t.Attempt = max(t.Attempt, e.Response.GetAttempts())
 	case e.Released != nil:
 		delete(t.Waits, *e.Released)
 	case e.Wait != nil:

@@ -1,11 +1,13 @@
 package txnlog_test
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
@@ -18,6 +20,8 @@ import (
 func reduce(l *memoryLog, id txn.ID, seed uint64) *txnlog.Transaction {
 	random := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // test data needs no secure randomness
 	t, decoder := &txnlog.Transaction{ID: id}, txnlog.NewDecoder(layout)
+	outcomes, _, _ := txnlog.Reader{Log: l}.Outcomes(context.Background(), []txn.ID{id}, time.Time{})
+	t.Outcome = *outcomes[id]
 	left := maps.Clone(l.records)
 	for tps := layout.Partitions(); len(left) > 0; {
 		tp := tps[random.IntN(len(tps))]
@@ -141,16 +145,6 @@ func TestDecoderSkipsDuplicateAndMalformedRecords(t *testing.T) {
 	}
 	if n != 1 {
 		t.Errorf("%d entries, want 1", n)
-	}
-}
-
-// The response to a position request has an ID and no error, but is not a commit.
-func TestPositionResponseIsNoOutcome(t *testing.T) {
-	l, id := newLog(), txn.NewID()
-	l.respond(id, &rkcyv1.Response{Partition: &rkcyv1.Participant{Topic: process.Topic}})
-	lookup, err := txnlog.Reader{Log: l}.Lookup(t.Context(), id)
-	if err != nil || lookup.Outcome().Response != nil || reduce(l, id, 0).State() != txnlog.StateUnknown {
-		t.Errorf("outcome %v, %v; state %s", lookup.Outcome(), err, reduce(l, id, 0).State())
 	}
 }
 

@@ -36,6 +36,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
@@ -117,12 +118,12 @@ func (d *drill) tablesWithPersonal() (found []string) {
 		for rows.Next() {
 			for i, column := range rows.RawValues() {
 				has = has || hasPersonal(column)
-				for rest := column; rows.FieldDescriptions()[i].Name == "blocks" && len(rest) > 0; { // each is preceded by its length
-					block, n := protowire.ConsumeBytes(rest)
-					if n < 0 {
-						d.t.Fatalf("%s has a malformed block", table)
+				if rows.FieldDescriptions()[i].Name == "records" {
+					entries, err := history.Unpack(column)
+					if err != nil {
+						d.t.Fatalf("%s: %v", table, err)
 					}
-					has, rest = has || hasPersonal(block), rest[n:]
+					has = has || hasPersonal(entries)
 				}
 			}
 		}
@@ -234,7 +235,7 @@ func TestDrillErase(t *testing.T) {
 	}
 	must(value[int64](d.system, `INSERT INTO rkcy_inbox (concern, key, command) VALUES ('character', $1, 'delete') RETURNING number`, characters[1]))
 	eventually(t, "the scan finds the text in the tables", func() error {
-		want := []string{"character", "character_by_player_id", "player", "player_username", "rkcy_ended", "rkcy_idempotency", "rkcy_inbox"}
+		want := []string{"character", "character_by_player_id", "player", "player_username", "rkcy_inbox", "rkcy_outcome"}
 		if got := d.tablesWithPersonal(); !slices.Equal(got, want) {
 			return fmt.Errorf("it is in %v, want %v", got, want)
 		}
@@ -319,12 +320,12 @@ func TestDrillErase(t *testing.T) {
 	if got := check(); !slices.Contains(got, "idempotency records in main is overdue") || !slices.Contains(got, "topic "+d.names().StateTopic("player")+" is overdue") {
 		t.Errorf("without maintenance, the check finds only %v", got)
 	}
-	must(target.Pool().Exec(t.Context(), "UPDATE rkcy_idempotency SET written = written - $1::interval", time.Until(last.Deadline)))
+	must(target.Pool().Exec(t.Context(), "UPDATE rkcy_outcome SET written = written - $1::interval", time.Until(last.Deadline)))
 	var ahead atomic.Int64
 	stop := d.runLater(&ahead)
 	ahead.Store(int64(engine.SnapshotInterval + time.Minute))
 	janitor := maintenance.New(maintenance.Config{
-		Log: d.stream(), Router: topology.NewRouter(state.Current.GetConfig()), HistoryGroup: d.names().HistoryGroup("main"),
+		Log: d.stream(), Router: topology.NewRouter(state.Current.GetConfig()),
 		Checkpoints: &processor.Checkpoints{}, Logger: d.stream().Logger,
 	}, admin)
 	eventually(t, "the platform topic is compacted", func() error {

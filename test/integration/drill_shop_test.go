@@ -78,7 +78,7 @@ func TestDrillCheckoutsRunAgain(t *testing.T) {
 	s.stop()
 	s.wantBooks(charges, 2, unmatched)
 
-	if _, err := value[int64](s.system, `WITH expired AS (UPDATE rkcy_idempotency SET written = written - interval '25h' RETURNING 1)
+	if _, err := value[int64](s.system, `WITH expired AS (UPDATE rkcy_outcome SET written = written - interval '25h' RETURNING 1)
 		SELECT count(*) FROM expired`); err != nil {
 		t.Fatal(err)
 	}

@@ -104,7 +104,7 @@ func TestKeyExpiresAfterIdempotencyWindow(t *testing.T) {
 			w.ahead.Add(int64(time.Hour))
 			run(7, int64(100+7*records))
 		}
-		if _, err := conn.Exec(t.Context(), "UPDATE rkcy_idempotency SET written = written - $1::interval", by); err != nil {
+		if _, err := conn.Exec(t.Context(), "UPDATE rkcy_outcome SET written = written - $1::interval", by); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -49,9 +49,6 @@ type Config struct {
 	// Targets are the storage targets in the local platform file. Their changes are retained even if
 	// the published version does not list them.
 	Targets []string
-	// HistoryGroup is the consumer group that records responses in the history, or "" if there is no
-	// history.
-	HistoryGroup string
 	// LockOverdue is the stall reason with which processors report overdue locks.
 	LockOverdue string
 	Operator    Operator

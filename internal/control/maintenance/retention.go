@@ -58,11 +58,6 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 		reports.Groups = append(reports.Groups, names.TargetGroup(target))
 	}
 	trim(reports, topology.EpochRetentionMs(w.cfg.Router.Config()))
-	responses := kafka.Retention{Topic: names.ResponseTopic(), Partitions: w.cfg.Router.Config().GetEdgeSlots(), NoReaders: w.cfg.HistoryGroup == ""}
-	if !responses.NoReaders {
-		responses.Groups = []string{w.cfg.HistoryGroup}
-	}
-	trim(responses, topology.ResponseRetention.Milliseconds())
 }
 
 // readers returns the names of everything that reads the storage topic of c: the targets and its

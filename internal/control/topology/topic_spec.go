@@ -11,12 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ResponseRetention is the minimum retention of responses. A response that has not yet been copied
-// to the history is kept longer, but the brokers delete it after maxResponseRetention.
-const (
-	ResponseRetention    = time.Hour
-	maxResponseRetention = 7 * quantity.Day
-)
+// ResponseRetention is the retention of replies. An edge reads them within the timeout of their request.
+const ResponseRetention = time.Hour
 
 // sourceRetention is the retention of the source topic, which holds the dead-lettered records of sources that
 // an operator has redriven.
@@ -65,9 +61,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		spec(n.JournalTopic(), JournalCount(p), map[string]string{"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll}),
 		// Trimmed by maintenance, along with the storage topics.
 		spec(n.EpochTopic(), 1, segmentRoll(EpochRetentionMs(p))),
-		spec(n.ResponseTopic(), p.GetEdgeSlots(), map[string]string{
-			"segment.ms": segmentRoll(ResponseRetention.Milliseconds())["segment.ms"], "retention.ms": strconv.FormatInt(maxResponseRetention.Milliseconds(), 10),
-		}),
+		spec(n.ResponseTopic(), p.GetEdgeSlots(), expiry(ResponseRetention.Milliseconds())),
 	}
 	if len(p.GetSources()) > 0 {
 		specs = append(specs, spec(n.SourceTopic(), 1, expiry(sourceRetention.Milliseconds())))

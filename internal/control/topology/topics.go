@@ -157,9 +157,6 @@ func (n Names) ReaderGroup(c *rkcyv1.ConcernConfig, reader string) string {
 	return n.TargetGroup(reader)
 }
 
-// HistoryGroup returns the consumer group that writes the transaction history to a storage target.
-func (n Names) HistoryGroup(target string) string { return n.HandlerGroup(ReservedConcern, target) }
-
 // SourceGroup returns the consumer group in which the edges read a source.
 func (n Names) SourceGroup(source string) string { return n.Prefix() + ".source." + source }
 

@@ -217,3 +217,5 @@ func (l *fakeLog) count(of *int) int {
 	defer l.mu.Unlock()
 	return *of
 }
+
+func (*fakeLog) Applied(context.Context) (txnlog.Offsets, error) { return txnlog.Offsets{}, nil }

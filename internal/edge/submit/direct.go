@@ -2,6 +2,7 @@ package submit
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
@@ -25,8 +26,8 @@ type Owners struct {
 }
 
 // A Processor processes first visits for an edge. Once they are committed, it returns the serialized
-// responses. rejected[i] is true if record i was not accepted and never will be.
-type Processor func(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, rejected []bool, err error)
+// responses. It returns kafka.ErrNotTaken if the record was not accepted and never will be.
+type Processor func(ctx context.Context, edge uint64, r record.Record) (responses [][]byte, err error)
 
 // Peers gives access to the other nodes of the cluster.
 type Peers interface {
@@ -41,11 +42,11 @@ type Peers interface {
 func (s *Session) submitDirectly(ctx context.Context, r record.Record) error {
 	ctx, cancel := context.WithTimeout(ctx, directTimeout)
 	defer cancel()
-	responses, rejections, err := s.cfg.Owners.Local(ctx, s.cfg.Client.EdgeID, r)
-	if err != nil || !rejections[0] {
-		for _, response := range responses {
-			s.deliver(response)
-		}
+	responses, err := s.cfg.Owners.Local(ctx, s.cfg.Client.EdgeID, r)
+	for _, response := range responses {
+		s.deliver(response)
+	}
+	if !errors.Is(err, kafka.ErrNotTaken) {
 		return err
 	}
 	if s.remote == nil {

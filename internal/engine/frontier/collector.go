@@ -226,7 +226,7 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 		return false, nil
 	}
 	change, err := wire.Change(r.Value)
-	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetIdempotency() == nil && change.GetPending() == nil) {
+	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetOutcomes() == nil && change.GetPending() == nil) {
 		err = errors.New("it lacks a key or a sequence number")
 	}
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
@@ -284,7 +284,7 @@ func (c *Collector) classify(e *entry) {
 			c.bytes, c.postponedBytes = c.bytes+e.bytes, c.postponedBytes+e.bytes
 		}
 		return
-	case e.change.GetIdempotency() != nil:
+	case e.change.GetOutcomes() != nil:
 		f.blocks = append(f.blocks, e.change)
 	case e.change.GetPending() != nil:
 		// Skip a record that the database has already applied. The transaction's next Pending record

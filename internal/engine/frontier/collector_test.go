@@ -38,7 +38,7 @@ func (l logged) record(t *testing.T) *record.Record {
 	t.Helper()
 	c := &rkcyv1.Change{Key: l.key, ReadEpoch: l.readEpoch, After: &rkcyv1.Instance{Version: l.number}}
 	if l.key == "" {
-		c.After, c.Idempotency = nil, &rkcyv1.IdempotencyBlock{}
+		c.After, c.Outcomes = nil, &rkcyv1.OutcomeBlock{}
 	}
 	return &record.Record{Topic: "topic", Offset: l.offset, Sequence: l.number, Value: marshal(t, c)}
 }
@@ -68,7 +68,7 @@ func describe(batches []storage.Batch) string {
 	var words []string
 	for _, b := range batches {
 		for _, c := range b.Changes {
-			if c.GetIdempotency() != nil {
+			if c.GetOutcomes() != nil {
 				words = append(words, "block")
 			} else {
 				words = append(words, fmt.Sprintf("%d:%s%d", b.Partition.Generation, c.GetKey(), c.GetAfter().GetVersion()))

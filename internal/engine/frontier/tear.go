@@ -83,8 +83,8 @@ func (c *Collector) checkResolved(change *rkcyv1.Change) {
 		}
 	}
 	switch pending := change.GetPending(); {
-	case change.GetIdempotency() != nil:
-		records, _ := idempotency.Entries(change.GetIdempotency()) // no retry gets a response from a corrupt record
+	case change.GetOutcomes() != nil:
+		records, _ := idempotency.Records(change.GetOutcomes()) // no retry gets a response from a corrupt record
 		for _, r := range records {
 			if r.GetOutcome().GetError() == nil {
 				ended(r.GetTxnId(), 0, math.MaxUint32)

@@ -7,7 +7,6 @@ import (
 
 	"github.com/klauspost/compress/s2"
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -34,42 +33,34 @@ type Builder struct {
 	scratch []byte
 }
 
-// Len returns the number of records.
-func (b *Builder) Len() int { return len(b.times) }
+// Empty reports whether no record has been added since the last block.
+func (b *Builder) Empty() bool { return len(b.entries) == 0 }
 
 // Full reports whether the block should be finished.
 func (b *Builder) Full() bool { return len(b.entries) >= blockBytes }
 
-// Add appends a record. d must be the digest of its key.
-func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord) error {
+// Add appends a record with a serialized outcome, which replaces en.Outcome. If the record has a key, d must be
+// its digest. Otherwise en may be nil.
+func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord, outcome []byte) {
 	w := wire.Writer{Bytes: b.scratch[:0]}
-	w.Text(1, en.GetKey())
+	w.Text(fieldKey, en.GetKey())
 	w.Data(2, en.GetFingerprint())
-	w.Data(3, en.GetTxnId())
-	start := w.Begin(5)
-	var err error
-	if en.GetOutcome().GetError() != nil { // sort the error's details, so that the compressed size is deterministic
-		w.Bytes, err = proto.MarshalOptions{Deterministic: true}.MarshalAppend(w.Bytes, en.GetOutcome())
-	} else {
-		w.Bytes, err = wire.AppendResponse(w.Bytes, en.GetOutcome())
-	}
-	if err != nil {
-		return fmt.Errorf("idempotency record %q: %w", en.GetKey(), err)
-	}
-	w.End(start)
+	w.Data(fieldOutcome, outcome)
 	w.Data(12, en.GetSignature())
 	w.Number(20, uint64(en.GetRedrive()))
 	b.scratch, b.entries = w.Bytes, protowire.AppendBytes(b.entries, w.Bytes)
+	if en.GetKey() == "" {
+		return
+	}
 	ms, ok := Timestamp(en.GetKey())
 	if !ok {
 		ms = 0
 	}
 	b.digests, b.times = append(b.digests, d[:]...), append(b.times, ms)
-	return nil
 }
 
 // Finish returns the block and resets b.
-func (b *Builder) Finish(nowMs, windowMs int64) *rkcyv1.IdempotencyBlock {
+func (b *Builder) Finish(nowMs int64) *rkcyv1.OutcomeBlock {
 	bounds := &rkcyv1.IdempotencyBounds{}
 	var terms []int64
 	for i, ms := range b.times {
@@ -90,8 +81,8 @@ func (b *Builder) Finish(nowMs, windowMs int64) *rkcyv1.IdempotencyBlock {
 		}
 	}
 	b.scratch = s2.Encode(b.scratch[:cap(b.scratch)], b.entries)
-	block := &rkcyv1.IdempotencyBlock{
-		Digests: slices.Clone(b.digests), Entries: slices.Clone(b.scratch), Terms: terms, Bounds: bounds, TimeMs: nowMs, WindowMs: windowMs,
+	block := &rkcyv1.OutcomeBlock{
+		Digests: slices.Clone(b.digests), Entries: slices.Clone(b.scratch), Terms: terms, Bounds: bounds, TimeMs: nowMs,
 	}
 	b.entries, b.digests, b.times = b.entries[:0], b.digests[:0], b.times[:0]
 	return block
@@ -110,59 +101,40 @@ func Extend(b, other *rkcyv1.IdempotencyBounds) {
 	}
 }
 
-// Count returns the number of records in a block.
-func Count(block *rkcyv1.IdempotencyBlock) int { return len(block.GetDigests()) / digestSize }
+// Count returns the number of keys in a block.
+func Count(block *rkcyv1.OutcomeBlock) int { return len(block.GetDigests()) / digestSize }
 
-func digestAt(block *rkcyv1.IdempotencyBlock, i int) Digest {
+func digestAt(block *rkcyv1.OutcomeBlock, i int) Digest {
 	return Digest(block.GetDigests()[i*digestSize:])
 }
 
-// Entries returns the records of a block.
-func Entries(block *rkcyv1.IdempotencyBlock) ([]*rkcyv1.IdempotencyRecord, error) {
-	out := make([]*rkcyv1.IdempotencyRecord, 0, Count(block))
-	err := read(block, func(Digest) bool { return true }, func(en *rkcyv1.IdempotencyRecord) { out = append(out, en) })
-	return out, err
-}
-
-// read calls the found callback for each record whose digest satisfies the wanted predicate. It
-// decompresses the block only if a digest matches.
-func read(block *rkcyv1.IdempotencyBlock, wanted func(Digest) bool, found func(*rkcyv1.IdempotencyRecord)) (err error) {
-	var entries []byte
+// Hashes appends the hash of each key in a block to the given slice.
+func Hashes(to []int64, block *rkcyv1.OutcomeBlock) []int64 {
 	for i := range Count(block) {
-		d := digestAt(block, i)
-		if !wanted(d) {
-			continue
-		}
-		if entries == nil {
-			if entries, err = s2.Decode(nil, block.GetEntries()); err != nil {
-				return fmt.Errorf("corrupt block of idempotency records: %w", err)
-			}
-		}
-		en, err := entryAt(entries, i, d)
-		if err != nil {
-			return err
-		}
-		found(en)
+		to = append(to, digestAt(block, i).Hash())
 	}
-	return nil
+	return to
 }
 
-// entryAt decodes record i of an uncompressed block, and verifies that its key has digest d.
-func entryAt(entries []byte, i int, d Digest) (*rkcyv1.IdempotencyRecord, error) {
-	var raw []byte
-	for range i + 1 {
-		var n int
-		if raw, n = protowire.ConsumeBytes(entries); n < 0 {
-			return nil, fmt.Errorf("corrupt block of idempotency records: %w", protowire.ParseError(n))
-		}
-		entries = entries[n:]
+// Decompress returns the entries of a block, in the form that Each reads.
+func Decompress(block *rkcyv1.OutcomeBlock) ([]byte, error) {
+	entries, err := s2.Decode(nil, block.GetEntries())
+	if err != nil {
+		return nil, fmt.Errorf("corrupt block of outcome records: %w", err)
 	}
-	en := &rkcyv1.IdempotencyRecord{}
-	if err := proto.Unmarshal(raw, en); err != nil {
-		return nil, fmt.Errorf("corrupt idempotency record: %w", err)
+	return entries, nil
+}
+
+// Records returns the records of a block.
+func Records(block *rkcyv1.OutcomeBlock) (out []*rkcyv1.IdempotencyRecord, err error) {
+	entries, err := Decompress(block)
+	if err != nil {
+		return nil, err
 	}
-	if DigestOf(en.GetKey()) != d {
-		return nil, fmt.Errorf("corrupt idempotency record: key %q does not match its digest", en.GetKey())
-	}
-	return en, nil
+	err = Each(entries, func(e Entry) error {
+		rec, err := e.Decode()
+		out = append(out, rec)
+		return err
+	})
+	return out, err
 }

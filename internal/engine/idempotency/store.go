@@ -1,6 +1,8 @@
 package idempotency
 
 import (
+	"errors"
+
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/bloom"
@@ -10,7 +12,7 @@ import (
 // indexBytes is the approximate memory that the index needs for one record.
 const indexBytes = 64
 
-// A Store holds the recent idempotency records of one partition, and a summary of the older
+// A Store holds the recent outcome records of one partition, and a summary of the keys of older
 // records, which exist only in the database. It is not safe for concurrent use.
 //
 // Invariant: NeedsLookup is true for every key whose record is unexpired and has been evicted,
@@ -37,13 +39,13 @@ type Store struct {
 }
 
 type storedBlock struct {
-	*rkcyv1.IdempotencyBlock
+	*rkcyv1.OutcomeBlock
 	number uint64 // sequence number in the storage partition
 }
 
 func (b storedBlock) size() int64 {
 	const overhead = 256
-	return int64(overhead + len(b.GetEntries()) + 8*len(b.GetTerms()) + Count(b.IdempotencyBlock)*(digestSize+indexBytes))
+	return int64(overhead + len(b.GetEntries()) + 8*len(b.GetTerms()) + Count(b.OutcomeBlock)*(digestSize+indexBytes))
 }
 
 // NewStore returns an empty store. Call Start before using it for requests.
@@ -52,7 +54,7 @@ func NewStore() *Store {
 }
 
 // Restore adds a finished block with its sequence number.
-func (s *Store) Restore(number uint64, block *rkcyv1.IdempotencyBlock) {
+func (s *Store) Restore(number uint64, block *rkcyv1.OutcomeBlock) {
 	for i := range Count(block) {
 		s.index[digestAt(block, i)] = s.openID()
 	}
@@ -71,26 +73,25 @@ func (s *Store) Start(saved *rkcyv1.IdempotencyBounds, filterBytes int64) {
 
 func (s *Store) openID() uint64 { return s.first + uint64(len(s.blocks)) }
 
-func (s *Store) push(number uint64, block *rkcyv1.IdempotencyBlock) {
+func (s *Store) push(number uint64, block *rkcyv1.OutcomeBlock) {
 	b := storedBlock{block, number}
 	s.blocks, s.bytes = append(s.blocks, b), s.bytes+b.size()
 	Extend(s.all, block.GetBounds())
 }
 
-// Add adds a record to the open block, and returns an upper bound for the bytes that it adds
-// to the commit. d must be the digest of its key.
-func (s *Store) Add(d Digest, en *rkcyv1.IdempotencyRecord) (size int, err error) {
+// Add is like Builder.Add for the open block. It returns an upper bound for the bytes that the record adds to the commit.
+func (s *Store) Add(d Digest, en *rkcyv1.IdempotencyRecord, outcome []byte) (size int) {
 	before := len(s.open.entries)
-	if err := s.open.Add(d, en); err != nil {
-		return 0, err
+	s.open.Add(d, en, outcome)
+	if en.GetKey() != "" {
+		s.index[d] = s.openID()
 	}
-	s.index[d] = s.openID()
 	const termBytes, blockOverhead = 8, 256 // blockOverhead covers two copies of the bounds and two record headers
 	size = len(s.open.entries) - before + digestSize + termBytes
 	if before == 0 {
 		size += blockOverhead
 	}
-	return size, nil
+	return size
 }
 
 // Full reports whether the open block should be finished.
@@ -98,11 +99,11 @@ func (s *Store) Full() bool { return s.open.Full() }
 
 // Finish ends the open block and returns it, or nil if it is empty. The caller
 // must commit the block under the given sequence number, together with Bounds.
-func (s *Store) Finish(number uint64, nowMs, windowMs int64) *rkcyv1.IdempotencyBlock {
-	if s.open.Len() == 0 {
+func (s *Store) Finish(number uint64, nowMs int64) *rkcyv1.OutcomeBlock {
+	if s.open.Empty() {
 		return nil
 	}
-	block := s.open.Finish(nowMs, windowMs)
+	block := s.open.Finish(nowMs)
 	s.push(number, block)
 	return block
 }
@@ -111,27 +112,29 @@ func (s *Store) Finish(number uint64, nowMs, windowMs int64) *rkcyv1.Idempotency
 // next owner passes it to Start, to recognize new keys without a database lookup. The result is a copy.
 func (s *Store) Bounds() *rkcyv1.IdempotencyBounds { return proto.CloneOf(s.all) }
 
-// Len returns the number of records in memory.
+// Len returns the number of keys in memory.
 func (s *Store) Len() int { return len(s.index) }
 
 // Bytes returns the approximate memory used by the finished blocks.
 func (s *Store) Bytes() int64 { return s.bytes }
 
-// Find returns the record with digest d, or nil if it is not in memory.
-func (s *Store) Find(d Digest) (found *rkcyv1.IdempotencyRecord, err error) {
+// Find returns the record of a key, whose digest is d, or nil if it is not in memory.
+func (s *Store) Find(key string, d Digest) (_ *rkcyv1.IdempotencyRecord, err error) {
 	id, ok := s.index[d]
-	switch {
-	case !ok:
+	if !ok {
 		return nil, nil //nolint:nilnil // nil means that the record is not in memory
-	case id < s.openID():
-		err = read(s.blocks[id-s.first].IdempotencyBlock, func(other Digest) bool { return other == d }, func(en *rkcyv1.IdempotencyRecord) { found = en })
-		return found, err
 	}
-	i := s.open.Len() - 1
-	for Digest(s.open.digests[i*digestSize:]) != d {
-		i--
+	entries, search := s.open.entries, NewSearch(key)
+	if id < s.openID() {
+		entries, err = Decompress(s.blocks[id-s.first].OutcomeBlock)
 	}
-	return entryAt(s.open.entries, i, d)
+	if err == nil {
+		err = search.Read(entries)
+	}
+	if err == nil && search.Found[key] == nil {
+		err = errors.New("corrupt block of outcome records: it has the key's digest, but not its record")
+	}
+	return search.Found[key], err
 }
 
 // NeedsLookup reports whether the database may have a record of key that is not in memory.
@@ -157,8 +160,8 @@ func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
 		if b.number > applied || b.GetTimeMs() >= beforeMs && s.bytes <= keepBytes {
 			return
 		}
-		for i := range Count(b.IdempotencyBlock) {
-			if d := digestAt(b.IdempotencyBlock, i); s.index[d] == s.first {
+		for i := range Count(b.OutcomeBlock) {
+			if d := digestAt(b.OutcomeBlock, i); s.index[d] == s.first {
 				delete(s.index, d)
 			}
 		}

@@ -61,11 +61,9 @@ func TestScanKeepsKeysEvictedMeanwhile(t *testing.T) {
 	s.Start(nil, 1<<10)
 	number := uint64(0)
 	addAndEvict := func(key string) {
-		if _, err := s.Add(DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key, Outcome: &rkcyv1.Response{}}); err != nil {
-			t.Fatal(err)
-		}
+		s.Add(DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key}, nil)
 		number++
-		s.Finish(number, 1, 1)
+		s.Finish(number, 1)
 		s.Evict(number, 2, 0)
 	}
 	addAndEvict("expired")
@@ -92,13 +90,17 @@ func TestRecordKeepsEveryField(t *testing.T) {
 		}
 	}
 	s, d := NewStore(), DigestOf("k")
-	if _, err := s.Add(d, want); err != nil {
+	want.Outcome.TxnId = want.GetTxnId()
+	outcome, err := proto.Marshal(want.GetOutcome())
+	if err != nil {
 		t.Fatal(err)
 	}
+	s.Add(Digest{}, nil, outcome) // a record without a key
+	s.Add(d, want, outcome)
 	for _, block := range []string{"open", "finished"} {
-		if got, err := s.Find(d); err != nil || !proto.Equal(got, want) {
+		if got, err := s.Find("k", d); err != nil || !proto.Equal(got, want) {
 			t.Errorf("%s block: Find = %v, %v; want %v", block, got, err, want)
 		}
-		s.Finish(1, 1, 1)
+		s.Finish(1, 1)
 	}
 }

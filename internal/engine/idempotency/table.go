@@ -7,25 +7,24 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A Table keeps rows in memory, for tests that have no database. The zero value
+// A Table keeps blocks in memory, for tests that have no database. The zero value
 // is ready to use. It is not safe for concurrent use.
 type Table struct{ rows []tableRow }
 
 type tableRow struct {
-	Row
+	block      *rkcyv1.OutcomeBlock
 	generation uint32
 	partition  int32
 	written    time.Time
 }
 
-// Insert stores as rows the blocks of idempotency records that a partition's changes contain. It ignores all
-// other changes.
-func (t *Table) Insert(generation uint32, partition int32, changes []*rkcyv1.Change, now time.Time) error {
-	rows, err := Rows(changes)
-	for _, r := range rows {
-		t.rows = append(t.rows, tableRow{r, generation, partition, now})
+// Insert stores the blocks that a partition's changes contain. It ignores all other changes.
+func (t *Table) Insert(generation uint32, partition int32, changes []*rkcyv1.Change, now time.Time) {
+	for _, c := range changes {
+		if Count(c.GetOutcomes()) > 0 {
+			t.rows = append(t.rows, tableRow{c.GetOutcomes(), generation, partition, now})
+		}
 	}
-	return err
 }
 
 // Load returns the records of keys that were written after since.
@@ -34,10 +33,14 @@ func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.Idempot
 	overlap := func(a, b []int64) bool {
 		return slices.ContainsFunc(a, func(n int64) bool { return slices.Contains(b, n) })
 	}
-	search := NewSearch(keys)
+	search := NewSearch(keys...)
 	for _, r := range t.rows {
-		if r.written.After(since) && overlap(r.Terms, terms) && overlap(r.Hashes, hashes) {
-			if err := search.Read(r.Blocks); err != nil {
+		if r.written.After(since) && overlap(r.block.GetTerms(), terms) && overlap(Hashes(nil, r.block), hashes) {
+			entries, err := Decompress(r.block)
+			if err == nil {
+				err = search.Read(entries)
+			}
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -45,13 +48,13 @@ func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.Idempot
 	return search.Found, nil
 }
 
-// Scan calls the add callback with the index terms (Row.Terms) of every row that can contain idempotency keys
+// Scan calls the add callback with the index terms of every row that can contain idempotency keys
 // of the given partition. That includes all rows of other generations, in which keys were partitioned
 // differently.
 func (t *Table) Scan(generation uint32, partition int32, add func(terms []int64)) {
 	for _, r := range t.rows {
 		if r.generation != generation || r.partition == partition {
-			add(r.Terms)
+			add(r.block.GetTerms())
 		}
 	}
 }

@@ -246,10 +246,8 @@ func (r *Rehearsal) commit(b *engine.Batch) error {
 		if err := proto.Unmarshal(rec.Value, c); err != nil {
 			return fmt.Errorf("rehearsal: change of %s: %w", name, err)
 		}
-		if block := c.GetIdempotency(); block != nil {
-			if err := r.keys.Insert(0, rec.Partition, []*rkcyv1.Change{c}, time.UnixMilli(block.GetTimeMs())); err != nil {
-				return fmt.Errorf("rehearsal: %w", err)
-			}
+		if block := c.GetOutcomes(); block != nil {
+			r.keys.Insert(0, rec.Partition, []*rkcyv1.Change{c}, time.UnixMilli(block.GetTimeMs()))
 			continue
 		}
 		if c.GetPending() != nil {

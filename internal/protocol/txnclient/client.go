@@ -438,7 +438,6 @@ func (c *Client) Deliver(value []byte) error {
 	if err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
-	r.Txn = nil // only the history needs the copy of the transaction
 	for known := c.readEpoch.Load(); r.GetReadEpoch() > known && !c.readEpoch.CompareAndSwap(known, r.GetReadEpoch()); known = c.readEpoch.Load() {
 	}
 	if c.cfg.OnResponse != nil && r.GetPartition() == nil {

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -144,16 +143,8 @@ func instance(raw []byte, in *rkcyv1.Instance) error {
 	return r.err
 }
 
-// responseTxn is the tag of Response.txn.
-const responseTxn = 15<<3 | sized
-
 // responseCalls is the number of the field Response.calls.
 const responseCalls = 17
-
-// AppendTxn adds a serialized transaction to a serialized response.
-func AppendTxn(response, txn []byte) []byte {
-	return protowire.AppendBytes(protowire.AppendVarint(response, responseTxn), txn)
-}
 
 // Response decodes a record of the response topic, with the same result as proto.Unmarshal. The result aliases
 // raw, which must not be modified afterward.
@@ -173,10 +164,6 @@ func Response(raw []byte) (*rkcyv1.Response, error) {
 			out.ReadEpoch = r.number
 		case 10<<3 | varint:
 			out.Version = r.number
-		case responseTxn:
-			out.Txn = r.bytes
-		case responseCalls<<3 | sized:
-			out.Calls = r.bytes
 		case 19<<3 | sized:
 			out.Function = r.text(out)
 		case 20<<3 | sized:
@@ -195,13 +182,12 @@ func Response(raw []byte) (*rkcyv1.Response, error) {
 }
 
 // ProcessRecord decodes a process-topic record, with the same result as proto.Unmarshal. The
-// decoded record does not alias raw, since a visit may be kept for months. The txn result, if not
-// nil, is the part of raw that encodes the visit's transaction.
-func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn []byte, err error) {
+// decoded record does not alias raw, since a visit may be kept for months.
+func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, err error) {
 	r := reader{rest: raw}
 	if !r.next() || r.tag != 1<<3|sized || len(r.rest) > 0 {
 		record = &rkcyv1.ProcessRecord{}
-		return record, nil, proto.Unmarshal(raw, record)
+		return record, proto.Unmarshal(raw, record)
 	}
 	all := &struct {
 		record rkcyv1.ProcessRecord
@@ -215,9 +201,6 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 	for r.rest = r.bytes; r.next(); {
 		switch r.tag {
 		case 1<<3 | sized:
-			if txn = r.bytes; v.Txn != nil { // the field is split into several occurrences
-				txn = nil
-			}
 			r.err = transaction(r.bytes, ensure(&v.Txn), names)
 		case 2<<3 | varint:
 			v.Attempt = uint32(r.number)
@@ -241,7 +224,7 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 			r.other(v)
 		}
 	}
-	return record, txn, r.err
+	return record, r.err
 }
 
 func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {

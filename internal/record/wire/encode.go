@@ -2,7 +2,6 @@
 package wire
 
 import (
-	"bytes"
 	"encoding/binary"
 	"unicode/utf8"
 
@@ -19,6 +18,8 @@ import (
 type Writer struct {
 	Bytes []byte
 	err   error
+	// omitValues leaves out the payloads of steps and the values of their results.
+	omitValues bool
 }
 
 // Number appends an integer field that is not zigzag-encoded or fixed.
@@ -69,13 +70,14 @@ func (w *Writer) fixed(field protowire.Number, n uint64) {
 }
 
 // unusual is the slow path of the encoders. If m has unknown fields, or the caller has found a
-// rarely used field in it, unusual encodes m with the protobuf library and returns true.
+// rarely used field in it, unusual encodes m with the protobuf library and returns true. It sorts maps, so that the
+// compressed size of a record is deterministic.
 func (w *Writer) unusual(m proto.Message, rare bool) bool {
 	if !rare && len(m.ProtoReflect().GetUnknown()) == 0 {
 		return false
 	}
 	if w.err == nil {
-		w.Bytes, w.err = proto.MarshalOptions{}.MarshalAppend(w.Bytes, m)
+		w.Bytes, w.err = proto.MarshalOptions{Deterministic: true}.MarshalAppend(w.Bytes, m)
 	}
 	return true
 }
@@ -84,7 +86,7 @@ func (w *Writer) unusual(m proto.Message, rare bool) bool {
 // proto.Marshal's.
 func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	w := Writer{Bytes: to}
-	if w.unusual(c, c.After == nil || c.Idempotency != nil || c.Pending != nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
+	if w.unusual(c, c.After == nil || c.Outcomes != nil || c.Pending != nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
 		return w.Bytes, w.err
 	}
 	w.Text(1, c.Key)
@@ -109,7 +111,7 @@ func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 // errors are the same as proto.Marshal's.
 func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	w := Writer{Bytes: to}
-	if w.unusual(r, r.Error != nil || r.Partition != nil || r.AbortedLocks || r.Changes != 0 || r.EndedMs != 0 ||
+	if w.unusual(r, r.Error != nil || r.Partition != nil || r.AbortedLocks || r.Outline || r.Changes != 0 || r.EndedMs != 0 ||
 		!utf8.ValidString(r.Function) || !utf8.ValidString(r.Concern) || !utf8.ValidString(r.Command) ||
 		len(r.OriginalTxnId)+len(r.Signature)+len(r.Txn)+len(r.Calls)+len(r.Cached)+len(r.Commits) > 0) {
 		return w.Bytes, w.err
@@ -131,12 +133,52 @@ func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	return w.Bytes, w.err
 }
 
-// AppendCalls sets the field Response.calls in a serialized response. Errors are the same as proto.Marshal's.
-func AppendCalls(response []byte, calls []*rkcyv1.Step) ([]byte, error) {
-	w := Writer{Bytes: response}
+// AppendCalls sets the field Response.calls in a serialized response. Unless values is true, it omits the calls'
+// payloads and the values of their results. Errors are the same as proto.Marshal's.
+func AppendCalls(response []byte, calls []*rkcyv1.Step, values bool) ([]byte, error) {
+	w := Writer{Bytes: response, omitValues: !values}
 	list := w.Begin(responseCalls)
 	w.steps(1, calls...)
 	w.End(list)
+	if !values {
+		w.Number(24, 1)
+	}
+	return w.Bytes, w.err
+}
+
+// AppendEnded sets the field Response.ended_ms in a serialized response.
+func AppendEnded(response []byte, endedMs int64) []byte {
+	w := Writer{Bytes: response}
+	w.Number(16, uint64(endedMs))
+	return w.Bytes
+}
+
+// AppendTxn sets the field Response.txn in a serialized response. It keeps what describes the request, and omits
+// what only routes it, and the secret. The strings of t must be valid UTF-8.
+func AppendTxn(response []byte, t *rkcyv1.Transaction) ([]byte, error) {
+	w := Writer{Bytes: response}
+	txn := w.Begin(15)
+	w.Data(1, t.GetId())
+	w.Number(2, uint64(t.GetSubmitTimeMs()))
+	w.Number(3, uint64(t.GetDeadlineMs()))
+	w.Number(5, uint64(t.GetMode()))
+	w.steps(7, t.GetCall())
+	if key := t.GetIdempotency().GetKey(); key != "" {
+		start := w.Begin(10)
+		w.Text(1, key)
+		w.End(start)
+	}
+	w.Text(14, t.GetRequest())
+	w.Text(15, t.GetCaller())
+	w.Text(19, t.GetCallerName())
+	w.Text(20, t.GetCallerTenant())
+	if t.GetEndUser() {
+		w.Number(21, 1)
+	}
+	if len(t.GetHeaders()) > 0 || t.GetNotBeforeMs() != 0 || t.GetExplain() {
+		w.unusual(&rkcyv1.Transaction{Headers: t.GetHeaders(), NotBeforeMs: t.GetNotBeforeMs(), Explain: t.GetExplain()}, true)
+	}
+	w.End(txn)
 	return w.Bytes, w.err
 }
 
@@ -218,14 +260,6 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 // transactionSecret is the number of the field Transaction.secret.
 const transactionSecret = 100
 
-// WithoutSecret returns raw, the encoding of t, without the secret, which is its last field.
-func WithoutSecret(raw []byte, t *rkcyv1.Transaction) []byte {
-	if secret := t.GetSecret(); len(secret) > 0 && bytes.HasSuffix(raw, secret) {
-		return raw[:len(raw)-protowire.SizeTag(transactionSecret)-protowire.SizeBytes(len(secret))]
-	}
-	return raw
-}
-
 func (w *Writer) idempotency(m *rkcyv1.Idempotency) {
 	if w.unusual(m, m.Coordinator == nil || m.Probe || m.Redrive != nil || !utf8.ValidString(m.Key)) {
 		return
@@ -246,21 +280,32 @@ func (w *Writer) steps(field protowire.Number, steps ...*rkcyv1.Step) {
 
 func (w *Writer) step(s *rkcyv1.Step) {
 	rare := s == nil || len(s.Compensation)+len(s.Owner)+len(s.Calls) > 0 || s.Precondition != nil || s.Wait != nil || s.CompensateWithResult || s.ExternalMs != 0
+	rare = rare || s.Result.GetError() != nil || s.Result.GetUncertain() || s.Result.GetUndone() || s.Result.GetTimeMs() != 0 ||
+		s.Result.GetOwnVersion() != 0 || s.Result != nil && len(s.Result.ProtoReflect().GetUnknown()) > 0
+	if w.omitValues && s != nil && (rare || len(s.ProtoReflect().GetUnknown()) > 0) {
+		s = proto.CloneOf(s)
+		s.Payload = nil
+		if s.Result != nil {
+			s.Result.Value = nil
+		}
+	}
 	if w.unusual(s, rare || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Key) || !utf8.ValidString(s.Command) || !utf8.ValidString(s.Function)) {
 		return
 	}
 	w.Text(1, s.Concern)
 	w.Text(2, s.Key)
 	w.Text(3, s.Command)
-	w.Data(4, s.Payload)
+	if !w.omitValues {
+		w.Data(4, s.Payload)
+	}
 	w.Number(5, uint64(s.Access))
 	w.Text(6, s.Function)
 	if r := s.Result; r != nil {
 		start := w.Begin(9)
-		if !w.unusual(r, r.Error != nil || r.Uncertain || r.Undone || r.TimeMs != 0 || r.OwnVersion != 0) {
+		if !w.omitValues {
 			w.Data(1, r.Value)
-			w.Number(2, r.Version)
 		}
+		w.Number(2, r.Version)
 		w.End(start)
 	}
 	if s.NewKey {

@@ -46,7 +46,7 @@ func checkEncode(t *testing.T, what string, m proto.Message) {
 		if len(v.GetSteps()) == 0 {
 			return // a response without calls omits the field
 		}
-		got, err = wire.AppendCalls([]byte("before"), v.GetSteps())
+		got, err = wire.AppendCalls([]byte("before"), v.GetSteps(), true)
 		calls, wantErr := proto.Marshal(&rkcyv1.StepList{Steps: v.GetSteps()})
 		if (err != nil) != (wantErr != nil) {
 			t.Errorf("%s: got %v; protobuf says %v", what, err, wantErr)

@@ -83,13 +83,9 @@ func checkDecode(t *testing.T, what string, raw []byte, names *wire.Names) {
 	check(wire.Change(raw))
 	check(wire.Response(raw))
 	own := bytes.Clone(raw)
-	record, txn, err := wire.ProcessRecord(own, names)
-	txn = bytes.Clone(txn)
+	record, err := wire.ProcessRecord(own, names)
 	clear(own) // the record must not alias its input
-	if check(record, err); err == nil && txn != nil {
-		raw = txn
-		check(record.GetVisit().GetTxn(), nil)
-	}
+	check(record, err)
 }
 
 // The decoders lose no field of an otherwise usual message, including fields added to the protocol later.

@@ -130,7 +130,7 @@ func (p *platform) checkPending(ctx context.Context, r Request) error {
 }
 
 // awaitReaders waits until the processors have committed the records that are now in the process
-// topics, and then until the targets, the change handlers and the history have consumed the resulting
+// topics, and then until the targets and the change handlers have consumed the resulting
 // records.
 func (p *platform) awaitReaders(ctx context.Context, until time.Time) error {
 	if err := await(ctx, until, func() error { return p.checkRetired(ctx) }); err != nil {
@@ -146,9 +146,6 @@ func (p *platform) awaitReaders(ctx context.Context, until time.Time) error {
 			}
 			results = append(results, reading{reader, p.Names.ReaderGroup(c, name), record.Partitions(p.Names.StorageTopic(c.GetName()), c.GetPartitions())})
 		}
-	}
-	if p.History {
-		results = append(results, reading{"the history", p.Names.HistoryGroup(p.Primary), record.Partitions(p.Names.ResponseTopic(), p.published.GetEdgeSlots())})
 	}
 	if err := p.probe(ctx, requests); err != nil {
 		return err

@@ -16,11 +16,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -217,15 +215,13 @@ func (r Request) appearsIn(text string) bool {
 	})
 }
 
-// remove erases the instances' data from the transaction history, the idempotency records and the inbox of every
+// remove erases the instances' data from the outcome records and the inbox of every
 // storage target, and counts the affected entries in result. In a dry run it only counts them.
 func (p *platform) remove(ctx context.Context, r Request, result *Result) error {
 	instances, unseen := make([]history.Instance, len(r.Keys)), map[string]bool{}
 	for i, key := range r.Keys {
 		instances[i], unseen[key] = history.Instance{Concern: r.Concern, Key: key}, true
 	}
-	// Search the transaction history of every target, not only the primary's: a secondary target has a history too
-	// if it began as a copy of the primary.
 	ids, idempotencyKeys := map[txn.ID]bool{}, map[string]bool{}
 	err := p.eachTarget(func(_ string, t *pg.Target) error {
 		return history.NewTable(t.Pool()).Naming(ctx, instances, func(id txn.ID, named *rkcyv1.Transaction, steps []*rkcyv1.Step) {
@@ -247,44 +243,19 @@ func (p *platform) remove(ctx context.Context, r Request, result *Result) error 
 	if p.History {
 		result.Unseen = slices.Sorted(maps.Keys(unseen))
 	}
-	err = p.eachTarget(func(name string, t *pg.Target) error {
-		e := pg.Eraser{Target: t}
-		err := e.EditOutcomes(ctx, slices.Collect(maps.Keys(idempotencyKeys)), func(en *rkcyv1.IdempotencyRecord) *rkcyv1.Response {
-			if len(en.GetTxnId()) != len(txn.ID{}) || !ids[txn.ID(en.GetTxnId())] {
-				return nil
-			}
-			if result.Responses++; r.DryRun {
-				return nil
-			}
-			return erasedOutcome(en.GetOutcome())
-		})
+	return p.eachTarget(func(name string, t *pg.Target) error {
+		responses, err := history.NewTable(t.Pool()).Erase(ctx, ids, slices.Collect(maps.Keys(idempotencyKeys)), r.DryRun)
 		if err != nil {
 			return err
 		}
+		result.Responses += responses
+		e := pg.Eraser{Target: t}
 		commands, _, err := e.CountCommands(ctx, r.Concern, r.Keys)
 		if result.Commands += commands; err != nil || r.DryRun {
 			return err
 		}
 		return e.DeleteCommands(ctx, r.Concern, r.Keys, name != p.Primary) // only the primary's commands ever run
 	})
-	if err != nil || r.DryRun {
-		return err
-	}
-	// The history goes last, because a second attempt needs it to find the idempotency records.
-	return p.eachTarget(func(_ string, t *pg.Target) error {
-		return history.NewTable(t.Pool()).Erase(ctx, slices.Collect(maps.Keys(ids)))
-	})
-}
-
-// erasedOutcome returns the response that a retry gets after an erasure. A success becomes an error,
-// because the caller would mistake the erased results for empty ones.
-func erasedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
-	erased := txnlog.Erased(r)
-	if erased.GetError() == nil {
-		erased.Error = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").
-			With(errdetail.Outcome, errdetail.OutcomeKept).ToProto()
-	}
-	return erased
 }
 
 // eachTarget calls fn for the published storage targets until it fails.

@@ -14,9 +14,10 @@ import (
 // expireInterval is the time between deletions of expired rows, and the time limit of each.
 const expireInterval = 10 * time.Minute
 
-// Expire periodically deletes the expired idempotency records and inbox commands of a storage target, except
-// while it is paused, until ctx is done. It returns at once if the target is not a PostgreSQL database.
-func Expire(ctx context.Context, target storage.Target, published func() *rkcyv1.PlatformConfig, paused func() bool, logger *slog.Logger) {
+// Expire periodically deletes the expired outcome records and inbox commands of a storage target, except
+// while it is paused, until ctx is done. It returns at once if the target is not a PostgreSQL database. history is the
+// retention of the history.
+func Expire(ctx context.Context, target storage.Target, history time.Duration, published func() *rkcyv1.PlatformConfig, paused func() bool, logger *slog.Logger) {
 	t, ok := target.(*pg.Target)
 	if !ok {
 		return
@@ -27,7 +28,7 @@ func Expire(ctx context.Context, target storage.Target, published func() *rkcyv1
 		if !paused() {
 			// Log only at debug level: the storage worker already reports a database that is
 			// unavailable or bound to another log, and Check reports overdue rows.
-			if err := expire(ctx, t, published()); err != nil && ctx.Err() == nil {
+			if err := expire(ctx, t, history, published()); err != nil && ctx.Err() == nil {
 				logger.Debug("cannot delete expired rows; retrying later", "error", err)
 			}
 		}
@@ -39,7 +40,7 @@ func Expire(ctx context.Context, target storage.Target, published func() *rkcyv1
 	}
 }
 
-func expire(ctx context.Context, t *pg.Target, config *rkcyv1.PlatformConfig) error {
+func expire(ctx context.Context, t *pg.Target, history time.Duration, config *rkcyv1.PlatformConfig) error {
 	ctx, cancel := context.WithTimeout(ctx, expireInterval)
 	defer cancel()
 	at, err := t.Position(ctx)
@@ -49,5 +50,5 @@ func expire(ctx context.Context, t *pg.Target, config *rkcyv1.PlatformConfig) er
 	if err := at.Check(topology.LogOf(config)); err != nil { // the database may belong to another platform, with a longer idempotency window
 		return err
 	}
-	return pg.Eraser{Target: t}.DeleteExpired(ctx, topology.IdempotencyWindow(config))
+	return pg.Eraser{Target: t}.DeleteExpired(ctx, topology.IdempotencyWindow(config), time.Now().Add(-history))
 }

@@ -222,8 +222,6 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string
 			lifetimes[topic] = 2 * engine.SnapshotInterval
 		case topology.KindJournal:
 			lifetimes[topic] = 0
-		case topology.KindResponse:
-			lifetimes[topic] = topology.ResponseRetention
 		case topology.KindPlatform:
 			lifetimes[topic] = registry.SnapshotInterval
 		// The source topic still exists after the last source has been removed from the configuration.

@@ -21,8 +21,6 @@ import (
 )
 
 const (
-	// endedTable stores finished transactions. Package internal/txnlog/history writes it.
-	endedTable = "rkcy_ended"
 
 	// setWriterSession makes the server abort the transaction if the client freezes, dies or becomes
 	// unreachable. Otherwise its locks would prevent other writers from taking over. The idle
@@ -116,7 +114,7 @@ func (t *Target) apply(ctx context.Context, u *storage.Update, sift bool) error 
 	work.Queue(setWriterSession, transactionTimeout(ctx))
 	work.Queue(deferConstraints)
 	queuePosition(work, u)
-	if err := queueKeys(work, u.Batches); err != nil {
+	if err := queueOutcomes(work, u.Batches); err != nil {
 		return err
 	}
 	if err := queuePending(work, u.Batches); err != nil {

@@ -19,7 +19,7 @@ var (
 	positionTables = []string{positionTable, appliedOffsetTable}
 	// stateTables hold the platform's own state, which is valid only together with the log.
 	stateTables = []string{
-		rejectedTable, instanceTable, deletedTable, endedTable, idempotencyTable, pendingTable, platformTable, erasureTable,
+		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable,
 	}
 	// platformTables adds the two tables in which other programs leave work for the platform.
 	platformTables = slices.Concat(positionTables, stateTables, []string{inboxTable, changedTable})

@@ -2,49 +2,37 @@ package pg
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"time"
-
-	"github.com/jackc/pgx/v5"
-
-	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
-	// eraseBatch limits the rows that one statement deletes, and the keys that it searches for.
+	// eraseBatch limits the rows that one statement deletes.
 	eraseBatch = 1000
 
 	erasureTable   = "rkcy_erasure"
 	insertErasures = `INSERT INTO ` + erasureTable + ` SELECT unnest($1::text[]) ON CONFLICT DO NOTHING`
 	selectMissing  = `SELECT ARRAY(SELECT u FROM unnest($1::text[]) AS u WHERE NOT EXISTS (SELECT FROM ` + erasureTable + ` WHERE id = u))`
 
-	findKeyRows  = `SELECT id FROM ` + idempotencyTable + ` WHERE terms && $1 AND hashes && $2`
-	lockKeyRow   = `SELECT blocks FROM ` + idempotencyTable + ` WHERE id = $1 FOR UPDATE`
-	updateKeyRow = `UPDATE ` + idempotencyTable + ` SET blocks = $2 WHERE id = $1`
-
 	// namingInbox selects all inbox commands of each transaction that has a command on one of the
 	// instances.
 	namingInbox  = ` FROM ` + inboxTable + ` WHERE transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE concern = $1 AND key = ANY($2::text[]))`
 	countInbox   = `SELECT count(*), count(*) FILTER (WHERE answered IS NULL)` + namingInbox
 	eraseInbox   = `DELETE` + namingInbox + ` AND (answered IS NOT NULL OR $3::boolean)`
-	selectBefore = `SELECT EXISTS (SELECT FROM ` + idempotencyTable + ` WHERE written < $1), EXISTS (SELECT FROM ` + inboxTable + ` WHERE answered < $1)`
+	selectBefore = `SELECT EXISTS (SELECT FROM ` + outcomeTable + ` WHERE NOT history AND written < $1), EXISTS (SELECT FROM ` + inboxTable + ` WHERE answered < $1)`
 )
 
 // Eraser removes copies of application data from the platform's own tables in a Target. It is safe for
 // concurrent use.
 type Eraser struct{ Target *Target }
 
-// DeleteExpired deletes the idempotency records that are older than the window, and the inbox commands
-// whose response is older than InboxRetention. Writes to these tables also delete expired rows, but an
-// idle platform makes no writes.
-func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration) error {
+// DeleteExpired deletes the outcome records that neither a retry within the window nor the history needs, and the inbox
+// commands whose response is older than InboxRetention. The history begins at since.
+func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration, since time.Time) error {
 	for deleted := int64(eraseBatch); deleted == eraseBatch; {
-		tag, err := e.Target.pool.Exec(ctx, deleteKeys, window+expiryMargin, eraseBatch)
+		tag, err := e.Target.pool.Exec(ctx, deleteOutcomes, window+expiryMargin, since, eraseBatch)
 		if err != nil {
-			return fmt.Errorf("postgres: delete expired rows of %s: %w", idempotencyTable, Describe(err))
+			return fmt.Errorf("postgres: delete expired rows of %s: %w", outcomeTable, Describe(err))
 		}
 		deleted = tag.RowsAffected()
 	}
@@ -54,49 +42,13 @@ func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration) error {
 	return nil
 }
 
-// Before reports whether the database has idempotency records that were written before the given time,
-// and whether it has inbox commands that received their response before that time.
+// Before reports whether the database has idempotency records that were written before the given time with the history
+// off, so that an erasure cannot find them, and whether it has inbox commands that received their response before that time.
 func (e Eraser) Before(ctx context.Context, at time.Time) (records, commands bool, err error) {
 	if err := e.Target.pool.QueryRow(ctx, selectBefore, at).Scan(&records, &commands); err != nil {
 		return false, false, fmt.Errorf("postgres: %w", Describe(err))
 	}
 	return records, commands, nil
-}
-
-// EditOutcomes rewrites the responses that are stored in the idempotency records of the given keys. It calls edit
-// for each record; a non-nil result replaces the record's response. One table row holds many records, and the
-// search for rows is approximate, so edit is also called for records of other keys.
-func (e Eraser) EditOutcomes(ctx context.Context, keys []string, edit func(*rkcyv1.IdempotencyRecord) *rkcyv1.Response) error {
-	var ids []int64
-	for some := range slices.Chunk(keys, eraseBatch) {
-		terms, hashes := idempotency.Probe(some)
-		rows, err := e.Target.pool.Query(ctx, findKeyRows, terms, hashes)
-		if err == nil {
-			ids, err = pgx.AppendRows(ids, rows, pgx.RowTo[int64])
-		}
-		if err != nil {
-			return fmt.Errorf("postgres: search %s: %w", idempotencyTable, Describe(err))
-		}
-	}
-	slices.Sort(ids)
-	for _, id := range slices.Compact(ids) {
-		err := e.Target.transact(ctx, func(tx pgx.Tx) error {
-			var blocks []byte
-			if err := tx.QueryRow(ctx, lockKeyRow, id).Scan(&blocks); err != nil {
-				return err
-			}
-			blocks, n, err := idempotency.EditOutcomes(blocks, edit)
-			if err != nil || n == 0 {
-				return err
-			}
-			_, err = tx.Exec(ctx, updateKeyRow, id, blocks)
-			return err
-		})
-		if err != nil && !errors.Is(err, pgx.ErrNoRows) { // the row may have expired
-			return fmt.Errorf("postgres: rewrite row %d of %s: %w", id, idempotencyTable, Describe(err))
-		}
-	}
-	return nil
 }
 
 // CountCommands counts the commands in the inbox that belong to a transaction on any of the instances, and

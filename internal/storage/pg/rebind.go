@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -40,7 +41,7 @@ WHERE p.log_id = $6 AND p.read_epoch = $7`
 	// numbers are no longer valid, because the new log reuses generation numbers but may have other partition
 	// counts. Every partition scans the rows of generations other than its own (see scanKeys), so each key is
 	// still found.
-	resetKeys     = `UPDATE ` + idempotencyTable + ` SET generation = 0 WHERE hashed AND generation <> 0`
+	resetKeys     = `UPDATE ` + outcomeTable + ` SET generation = 0 WHERE hashed AND generation <> 0`
 	resetRejected = `UPDATE ` + rejectedTable + ` SET generation = 1, partition = 0`
 	cancelInbox   = `UPDATE ` + inboxTable + ` SET answered = now(), code = $1, error = 'the database was cloned while the command was pending' WHERE answered IS NULL`
 	// abandonInbox fails the inbox commands that have started but have no response. Running one again could apply
@@ -54,7 +55,7 @@ WHERE answered IS NULL AND begun IS NOT NULL`
 	repeatInbox = `UPDATE ` + inboxTable + ` SET answered = NULL, code = NULL, result = NULL, error = NULL
 WHERE code = 'OK' AND begun > now() - $1::interval AND answered > (SELECT time FROM ` + positionTable + `) - interval '1 minute'`
 
-	selectKeyRows = `SELECT terms, CASE WHEN hashed THEN blocks END FROM ` + idempotencyTable
+	selectKeyRows = `SELECT key_terms, CASE WHEN hashed THEN records END FROM ` + outcomeTable
 )
 
 // OtherClients returns the number of other sessions in the database. It first closes the target's
@@ -103,11 +104,18 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 	bounds := &rkcyv1.IdempotencyBounds{HorizonMs: now.UnixMilli()}
 	rows, err := t.pool.Query(ctx, selectKeyRows)
 	if err == nil {
-		var r idempotency.Row
-		_, err = pgx.ForEachRow(rows, []any{&r.Terms, &r.Blocks}, func() error { return idempotency.ExtendWithRow(bounds, r, now.UnixMilli()) })
+		var terms []int64
+		var records []byte
+		_, err = pgx.ForEachRow(rows, []any{&terms, &records}, func() error {
+			entries, err := history.Unpack(records)
+			if err != nil {
+				return err
+			}
+			return idempotency.ExtendWithRow(bounds, terms, entries, now.UnixMilli())
+		})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("postgres: scan %s: %w", idempotencyTable, Describe(err))
+		return nil, fmt.Errorf("postgres: scan %s: %w", outcomeTable, Describe(err))
 	}
 	return bounds, nil
 }

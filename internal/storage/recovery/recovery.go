@@ -30,7 +30,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -343,9 +342,6 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	if err != nil {
 		return err
 	}
-	if err := p.forgetResponses(ctx, resumable(pending)); err != nil {
-		return err
-	}
 	if err := p.Removal.Apply(ctx); err != nil {
 		return err
 	}
@@ -369,19 +365,6 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	return registry.Publish(ctx, p.cfg.Log, &rkcyv1.PlatformVersion{
 		Version: 1, Config: p.config, TimeMs: time.Now().UnixMilli(), Author: p.cfg.Author, Reason: p.cfg.Reason,
 	})
-}
-
-// forgetResponses deletes the responses of the resumed transactions from the history, which may be ahead of the
-// database's cut. Such a response would otherwise count as proof of how an attempt ended in the new log.
-func (p *Plan) forgetResponses(ctx context.Context, pending []*rkcyv1.SuspendedVisit) error {
-	if p.discards() {
-		return nil
-	}
-	ids := make([]txn.ID, len(pending))
-	for i, s := range pending {
-		ids[i] = txn.ID(s.GetVisit().GetTxn().GetId()) // initialState has checked the visit
-	}
-	return history.NewTable(p.cfg.Targets[p.primary()].Pool()).Forget(ctx, ids)
 }
 
 // discards reports whether the database's pending transactions are dropped.

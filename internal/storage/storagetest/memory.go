@@ -107,9 +107,7 @@ func (m *Memory) apply(u storage.Update) error {
 		}
 	}
 	for _, b := range u.Batches {
-		if err := m.keys.Insert(b.Partition.Generation, b.Partition.Partition, b.Changes, m.Now()); err != nil {
-			return err
-		}
+		m.keys.Insert(b.Partition.Generation, b.Partition.Partition, b.Changes, m.Now())
 		for _, c := range b.Changes {
 			if c.GetKey() == "" {
 				continue

@@ -1,12 +1,9 @@
-// Package history stores finished transactions in PostgreSQL and searches them.
+// Package history defines the rows of the table rkcy_outcome, and searches them for ended transactions.
 //
-//	r := history.NewRecorder(history.Config{Log: log, Topic: names.ResponseTopic(), Table: table, …})
-//	go r.Run(ctx)
-//	page, err := table.Search(ctx, history.Query{Instances: []history.Instance{{"character", key}}, Limit: 100})
+//	page, next, err := table.Search(ctx, history.Query{Instances: []history.Instance{{"character", key}}, Limit: 100})
 //
-// A Recorder reads the response topic, where each response includes its transaction. Recording is
-// asynchronous, so it never delays a transaction. A record that is read twice is stored only once.
+// Storage workers write the rows, which [Rows] builds from the outcome records in the storage topics. See
+// docs/design/outcomes.md.
 //
-// The package depends on the log and its own table. It must not depend on how results are
-// presented.
+// The package must not depend on Kafka, or on how results are presented.
 package history

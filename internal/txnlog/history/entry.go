@@ -3,12 +3,10 @@ package history
 import (
 	"bytes"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 	"unicode"
 
-	"github.com/klauspost/compress/s2"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
@@ -62,13 +60,13 @@ func words(text string) []string {
 }
 
 // Protobuf field numbers. Responses arrive by the thousands per second and few are ever searched
-// for, so the recorder reads only these fields instead of decoding whole messages.
+// for, so only these fields are read, instead of decoding whole messages.
 const (
-	responseID, responseError, responseOriginal, responsePartition, responseTxn, responseEnded = 1, 3, 6, 7, 15, 16
-	responseCalls                                                                              = 17
-	txnCall, txnRequest, txnCaller                                                             = 7, 14, 15
-	stepConcern, stepKey, stepCommand                                                          = 1, 2, 3
-	stepFunction, stepCalls                                                                    = 6, 15
+	responseID, responseError, responseOriginal, responseTxn, responseEnded = 1, 3, 6, 15, 16
+	responseCalls                                                           = 17
+	txnCall, txnRequest, txnCaller                                          = 7, 14, 15
+	stepConcern, stepKey, stepCommand                                       = 1, 2, 3
+	stepFunction, stepCalls                                                 = 6, 15
 )
 
 // entry holds the attributes of a finished transaction that are available without a full decode.
@@ -80,20 +78,22 @@ type entry struct {
 
 func (e entry) took() time.Duration { return max(e.ended.Sub(e.id.Time()), 0) }
 
-// errNoTransaction marks a response to a request about a partition, such as a position request.
-var errNoTransaction = errors.New("the response does not belong to a transaction")
+// idTerm returns the term of a transaction ID. The IDs of a 32 ms interval share one, so the index needs no entry per
+// transaction.
+func idTerm(id txn.ID) int64 {
+	interval := [...]byte{id[0], id[1], id[2], id[3], id[4], id[5] >> 5}
+	return term(termID, interval[:])
+}
 
 // read scans a serialized response and passes each of its search terms to the add function,
-// possibly more than once. The given end time is used if the response contains none.
-func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
-	e := entry{ended: ended, rank: txnlog.RankCommitted}
+// possibly more than once. The end time is zero if the response is only the copy of a reply.
+func read(response []byte, add func(int64)) (entry, error) {
+	e := entry{rank: txnlog.RankCommitted}
 	err := fields(response, func(number protowire.Number, field, value []byte) (err error) {
 		switch number {
-		case responsePartition:
-			return errNoTransaction
 		case responseID:
 			e.id, err = protocol.IDFromBytes(value)
-			add(term(termID, value))
+			add(idTerm(e.id))
 		case responseError:
 			err = e.readError(response, add)
 		case responseOriginal:
@@ -122,7 +122,7 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 		err = errors.New("the response has no transaction ID")
 	}
 	for _, d := range slow() {
-		if e.took() >= d {
+		if !e.ended.IsZero() && e.took() >= d {
 			add(term(termSlow, d.String()))
 		}
 	}
@@ -193,70 +193,4 @@ func fields(message []byte, each func(number protowire.Number, field, value []by
 		message = message[tag+n:]
 	}
 	return nil
-}
-
-// block is a row of the table. It holds many transactions, compressed together.
-type block struct {
-	first, last  time.Time
-	terms        []int64
-	transactions []byte
-}
-
-const (
-	// blockEntries and blockBytes limit the size of a block. Larger blocks are cheaper to write but
-	// more expensive to search.
-	blockEntries = 512
-	blockBytes   = 1 << 20
-)
-
-// pendingEntry is an entry waiting to be written.
-type pendingEntry struct {
-	entry
-	resent   bool
-	response []byte // serialized, as in the log
-	terms    []int64
-}
-
-// entryOf extracts the entry and search terms from a serialized response.
-func entryOf(response []byte, ended time.Time) (pendingEntry, error) {
-	r := pendingEntry{response: response, terms: make([]int64, 0, 16)}
-	var err error
-	r.entry, err = read(response, ended, func(t int64) { r.terms = append(r.terms, t) })
-	return r, err
-}
-
-// blocks sorts list by end time, packs it into blocks and calls write for each. It reuses the
-// block's slices between calls.
-func blocks(list []pendingEntry, write func(block) error) error {
-	slices.SortStableFunc(list, func(a, b pendingEntry) int { return a.ended.Compare(b.ended) })
-	var b block
-	var responses, one []byte
-	for len(list) > 0 {
-		b.terms, responses = b.terms[:0], responses[:0]
-		n := 0
-		for ; n < min(len(list), blockEntries) && len(responses) < blockBytes; n++ {
-			b.terms = append(b.terms, list[n].terms...)
-			one = protowire.AppendTag(append(one[:0], list[n].response...), responseEnded, protowire.VarintType)
-			one = protowire.AppendVarint(one, uint64(list[n].ended.UnixMilli())) //nolint:gosec // the time is after 1970, so it is not negative
-			responses = protowire.AppendBytes(protowire.AppendTag(responses, 1, protowire.BytesType), one)
-		}
-		slices.Sort(b.terms)
-		b.terms = slices.Compact(b.terms)
-		b.first, b.last, b.transactions = list[0].ended, list[n-1].ended, s2.Encode(b.transactions[:cap(b.transactions)], responses)
-		if err := write(b); err != nil {
-			return err
-		}
-		list = list[n:]
-	}
-	return nil
-}
-
-// each decompresses a block's transactions column and calls the given function for every response
-// in it.
-func each(transactions []byte, do func(response []byte) error) error {
-	responses, err := s2.Decode(nil, transactions)
-	if err != nil {
-		return err
-	}
-	return fields(responses, func(_ protowire.Number, _, response []byte) error { return do(response) })
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/klauspost/compress/s2"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -33,19 +32,19 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, row := range [][]record.Record{records, {{Value: repeated, Time: now}}} {
-		if err := table.Write(t.Context(), false, row...); err != nil {
+		if err := table.Write(t.Context(), row...); err != nil {
 			t.Fatal(err)
 		}
 	}
 	rowsWithSecret := func() (n int) {
 		t.Helper()
-		rows, _ := pool.Query(t.Context(), "SELECT transactions FROM rkcy_ended")
+		rows, _ := pool.Query(t.Context(), "SELECT records FROM rkcy_outcome")
 		stored, err := pgx.CollectRows(rows, pgx.RowTo[[]byte])
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, row := range stored {
-			raw, err := s2.Decode(nil, row)
+			raw, err := history.Unpack(row)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -70,10 +69,10 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := table.Erase(t.Context(), ids); err != nil {
-		t.Fatal(err)
+	if _, err := table.Erase(t.Context(), map[txn.ID]bool{paid: true, failed: true}, nil, true); err != nil || rowsWithSecret() != 2 {
+		t.Fatalf("a dry run has changed the rows, or failed: %v", err)
 	}
-	if err := table.Write(t.Context(), true, records...); err != nil { // as after a takeover
+	if _, err := table.Erase(t.Context(), map[txn.ID]bool{paid: true, failed: true}, nil, false); err != nil {
 		t.Fatal(err)
 	}
 
@@ -88,32 +87,5 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	list, _, err := table.Search(t.Context(), history.Query{Instances: []history.Instance{{Concern: "character", Key: "bert"}}, Limit: 10})
 	if err != nil || len(list) != 1 || !proto.Equal(list[0].Answer, before.Answer) {
 		t.Errorf("Search = %v, %v; want only the other transaction, unchanged", list, err)
-	}
-}
-
-func TestForgetDeletesOnlyGivenTransactions(t *testing.T) {
-	table, pool := open(t)
-	now := time.Now()
-	resumed, other := history.IDAt(now, 1), history.IDAt(now, 2)
-	stuck := txn.Errorf(errcode.Internal, "stuck").With(errdetail.Saga, errdetail.SagaStuck).ToProto()
-	for _, row := range [][]record.Record{
-		{trade(t, resumed, "", "anna", "bert", stuck)},
-		{trade(t, resumed, "", "anna", "bert", nil), trade(t, other, "", "bert", "carl", nil)},
-	} {
-		if err := table.Write(t.Context(), false, row...); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := table.Forget(t.Context(), []txn.ID{resumed}); err != nil {
-		t.Fatal(err)
-	}
-	for id, want := range map[txn.ID]bool{resumed: false, other: true} {
-		if _, found, err := table.Find(t.Context(), id); err != nil || found != want {
-			t.Errorf("transaction %v: found is %t (%v), want %t", id, found, err, want)
-		}
-	}
-	var rows int
-	if err := pool.QueryRow(t.Context(), "SELECT count(*) FROM rkcy_ended").Scan(&rows); err != nil || rows != 1 {
-		t.Errorf("%d rows remain (%v), want 1", rows, err)
 	}
 }

@@ -2,31 +2,43 @@ package history
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Write records the responses in the given log records.
-func (t *Table) Write(ctx context.Context, resent bool, records ...record.Record) error {
-	list := make([]pendingEntry, len(records))
+// Write stores the responses in the given records, with the records' times as end times.
+func (t *Table) Write(ctx context.Context, records ...record.Record) error {
+	var b idempotency.Builder
+	var blocks []*rkcyv1.OutcomeBlock
 	for i, r := range records {
-		var err error
-		if list[i], err = entryOf(r.Value, r.Time); err != nil {
-			return err
+		b.Add(idempotency.Digest{}, nil, wire.AppendEnded(slices.Clip(r.Value), r.Time.UnixMilli()))
+		if b.Full() || i == len(records)-1 {
+			blocks = append(blocks, b.Finish(r.Time.UnixMilli()))
+			blocks[len(blocks)-1].History = true
 		}
-		list[i].resent = resent
 	}
-	return t.write(ctx, list, nil)
+	rows, err := Rows(blocks)
+	for _, r := range rows {
+		_, failed := t.pool.Exec(ctx, `INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)
+VALUES (0, 0, false, true, '{}', '{}', $1, $2, $3, $4)`, r.First, r.Last, r.Terms, r.Records)
+		err = errors.Join(err, failed)
+	}
+	return err
 }
 
 // Plan returns PostgreSQL's plan for a query.
 func (t *Table) Plan(ctx context.Context, q Query) (string, error) {
 	where, args := having(q.terms())
 	var plan, line string
-	err := t.query(ctx, false, "EXPLAIN SELECT id FROM rkcy_ended WHERE "+strings.Join(where, " AND "), args, []any{&line}, func() error {
+	err := t.query(ctx, false, "EXPLAIN SELECT id FROM rkcy_outcome WHERE "+strings.Join(where, " AND "), args, []any{&line}, func() error {
 		plan += line + "\n"
 		return nil
 	})

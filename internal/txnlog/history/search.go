@@ -103,7 +103,7 @@ func (q Query) terms() (all []int64, groups [][]int64) {
 	}
 	about := termsOf(q.Instances, func(i Instance) int64 { return term(termInstance, i.Concern, i.Key) })
 	if q.ID != (txn.ID{}) {
-		about = append(about, term(termID, q.ID[:]))
+		about = append(about, idTerm(q.ID))
 	}
 	group(about)
 	group(termsOf(q.Commands, func(c Command) int64 { return term(termCommand, c.Concern, c.Name) }))
@@ -170,7 +170,7 @@ func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64
 	var at rowAt
 	var first time.Time
 	n := 0
-	err := t.query(ctx, false, fmt.Sprintf("SELECT first, last, id FROM rkcy_ended WHERE %s LIMIT %d", strings.Join(r.where, " AND "), maxSortedRows+1), r.args, []any{&first, &at.last, &at.id}, func() error {
+	err := t.query(ctx, false, fmt.Sprintf("SELECT first, last, id FROM rkcy_outcome WHERE %s LIMIT %d", strings.Join(r.where, " AND "), maxSortedRows+1), r.args, []any{&first, &at.last, &at.id}, func() error {
 		n++
 		if !at.last.Before(q.Since) && (q.Until.IsZero() || first.Before(q.Until)) && (q.After == Place{} || !first.After(q.After.Ended)) {
 			r.list = append(r.list, at)
@@ -191,7 +191,7 @@ func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transa
 			ids = append(ids, at.id)
 		}
 		r.list = r.list[len(ids):]
-		err := r.table.query(ctx, false, "SELECT last, transactions FROM rkcy_ended WHERE id = ANY($1) ORDER BY last DESC, id DESC", []any{ids}, []any{&r.last.last, &transactions},
+		err := r.table.query(ctx, false, "SELECT last, records FROM rkcy_outcome WHERE id = ANY($1) ORDER BY last DESC, id DESC", []any{ids}, []any{&r.last.last, &transactions},
 			func() error { return take(r.last.last, transactions) })
 		return len(r.list) > 0, err
 	}
@@ -213,7 +213,7 @@ func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transa
 		add("last <= $%d", r.last.last)
 		add("(last < $"+strconv.Itoa(len(args))+" OR id < $%d)", r.last.id)
 	}
-	sql := "SELECT last, id, transactions FROM rkcy_ended"
+	sql := "SELECT last, id, records FROM rkcy_outcome"
 	if len(where) > 0 {
 		sql += " WHERE " + strings.Join(where, " AND ")
 	}
@@ -232,7 +232,7 @@ func (t *Table) Search(ctx context.Context, q Query) (list []Ended, next Place, 
 		return nil, next, txn.Errorf(errcode.InvalidArgument, "history: the page size is %d; it must be positive", q.Limit)
 	}
 	all, groups := q.terms()
-	s := search{Query: q, all: all, groups: groups}
+	s := search{Query: q, all: all, groups: groups, seen: map[entry]bool{}}
 	r, err := t.rows(ctx, q, all, groups)
 	for n := 4; err == nil; n = min(2*n, 64) { // a row holds many transactions, so a few rows usually suffice
 		var more bool
@@ -266,6 +266,8 @@ type search struct {
 	Query
 	all    []int64
 	groups [][]int64
+	// seen identifies the matches. A storage worker that restarts may store a block twice.
+	seen map[entry]bool
 	// found holds the matches so far.
 	found []Ended
 	// sorted is the number of leading matches whose order is final: no unread row can hold a newer
@@ -283,13 +285,14 @@ func (s *search) take(last time.Time, transactions []byte) error {
 	if s.sorted > s.Limit {
 		return nil
 	}
-	var terms []int64
-	return each(transactions, func(response []byte) error {
-		terms = terms[:0]
-		e, err := read(response, time.Time{}, func(t int64) { terms = append(terms, t) })
-		if err != nil || !s.wants(e, terms) {
-			return err
+	return each(transactions, func(e entry, terms []int64, response []byte) error {
+		if e.id != s.ID { // other transactions share its term
+			terms = slices.DeleteFunc(terms, func(t int64) bool { return t == idTerm(e.id) })
 		}
+		if !s.wants(e, terms) || s.seen[e] {
+			return nil
+		}
+		s.seen[e] = true
 		r := &rkcyv1.Response{}
 		if err := proto.Unmarshal(response, r); err != nil {
 			return err
@@ -347,16 +350,20 @@ func (t *Table) AddResponses(ctx context.Context, outcomes map[txn.ID]*txnlog.Ou
 	if len(outcomes) == 0 {
 		return nil
 	}
-	return t.eachOf(ctx, slices.Collect(maps.Keys(outcomes)), func(e entry, response []byte) error {
-		o := outcomes[e.id]
-		if o == nil {
+	var records []byte
+	terms := termsOf(slices.Collect(maps.Keys(outcomes)), idTerm)
+	return t.query(ctx, false, "SELECT records FROM rkcy_outcome WHERE terms && $1", []any{terms}, []any{&records}, func() error {
+		return each(records, func(e entry, _ []int64, response []byte) error {
+			o := outcomes[e.id]
+			if o == nil {
+				return nil
+			}
+			r := &rkcyv1.Response{}
+			if err := proto.Unmarshal(response, r); err != nil {
+				return err
+			}
+			o.Add(r, e.ended)
 			return nil
-		}
-		r := &rkcyv1.Response{}
-		if err := proto.Unmarshal(response, r); err != nil {
-			return err
-		}
-		o.Add(r, e.ended)
-		return nil
+		})
 	})
 }

@@ -84,8 +84,8 @@ func fillMany(t testing.TB, table *history.Table, pool *pgxpool.Pool, now time.T
 	t.Helper()
 	own := min(n, 1_000_000)
 	fill(t, table, now, own)
-	if _, err := pool.Exec(t.Context(), `INSERT INTO rkcy_ended (first, last, terms, transactions)
-SELECT first - n * interval '30 days', last - n * interval '30 days', terms, transactions FROM rkcy_ended, generate_series(1, $1) AS n`, n/own-1); err != nil {
+	if _, err := pool.Exec(t.Context(), `INSERT INTO rkcy_outcome (generation, partition, hashed, history, key_terms, hashes, first, last, terms, records)
+SELECT 0, 0, false, true, '{}', '{}', first - n * interval '30 days', last - n * interval '30 days', terms, records FROM rkcy_outcome, generate_series(1, $1) AS n`, n/own-1); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -105,7 +105,7 @@ func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 		at := now.Add(-time.Duration(n-i) * (30 * 24 * time.Hour / time.Duration(n)))
 		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(characters)) } //nolint:gosec // test data needs no secure randomness
 		if records = append(records, trade(t, history.IDAt(at, i), fmt.Sprint("key:", i%1000), key(), key(), failure)); len(records) == batch || i == n-1 {
-			if err := table.Write(t.Context(), false, records...); err != nil {
+			if err := table.Write(t.Context(), records...); err != nil {
 				t.Fatal(err)
 			}
 			records = records[:0]
@@ -122,14 +122,14 @@ func TestSearch(t *testing.T) {
 	mine, late := history.IDAt(yesterday, 1), history.IDAt(yesterday.Add(time.Millisecond), 2)
 	slow := trade(t, late, "key:shop", "brock", "thora", &rkcyv1.Error{Code: errcode.DataLoss, Message: "the Purse has a hole"})
 	slow.Time = slow.Time.Add(time.Hour)
-	if err := table.Write(t.Context(), false, trade(t, mine, "key:shop", "brock", "silva", nil), slow); err != nil {
+	if err := table.Write(t.Context(), trade(t, mine, "key:shop", "brock", "silva", nil), slow); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := pool.Exec(t.Context(), "ANALYZE rkcy_ended"); err != nil {
+	if _, err := pool.Exec(t.Context(), "ANALYZE rkcy_outcome"); err != nil {
 		t.Fatal(err)
 	}
 	var size int64
-	if err := pool.QueryRow(t.Context(), "SELECT pg_total_relation_size('rkcy_ended')").Scan(&size); err != nil {
+	if err := pool.QueryRow(t.Context(), "SELECT pg_total_relation_size('rkcy_outcome')").Scan(&size); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("%d bytes for each", size/int64(*ended))
@@ -175,7 +175,7 @@ func TestSearch(t *testing.T) {
 				t.Errorf("got %v, want %v", ids, c.want)
 			}
 			plan, err := table.Plan(t.Context(), c.query)
-			if err != nil || strings.Contains(plan, "Filter") || !strings.Contains(plan, "Bitmap Index Scan on rkcy_ended_terms_idx") {
+			if err != nil || strings.Contains(plan, "Filter") || !strings.Contains(plan, "Bitmap Index Scan on rkcy_outcome_terms_idx") {
 				t.Errorf("%v\n%s", err, plan)
 			}
 			t.Logf("%v of %d transactions\n%s", took.Round(10*time.Microsecond), *ended, plan)
@@ -209,23 +209,17 @@ func TestSearchRejectsLimitBelowOne(t *testing.T) {
 	}
 }
 
-// A resent response is stored once, and a saga's final outcome replaces its stuck entry.
-func TestWriteDeduplicatesResentResponses(t *testing.T) {
+// A record that is stored twice is found once, and a saga's final outcome replaces its stuck entry.
+func TestSearchSkipsDuplicates(t *testing.T) {
 	table, _ := open(t)
 	one, two := history.IDAt(time.Now(), 1), history.IDAt(time.Now(), 2)
 	stuck := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}})
 	undone := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Message: "\x00undone", Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated}})
 	undone.Time = undone.Time.Add(time.Second)
-	for _, batch := range []struct {
-		resent  bool
-		records []record.Record
-	}{
-		{false, []record.Record{trade(t, one, "", "a", "b", nil)}},
-		{true, []record.Record{trade(t, one, "", "a", "b", nil), stuck, stuck}},
-		{true, []record.Record{undone, stuck}},
-		{true, []record.Record{undone}},
+	for _, row := range [][]record.Record{
+		{trade(t, one, "", "a", "b", nil)}, {trade(t, one, "", "a", "b", nil), stuck, stuck}, {undone, stuck}, {undone},
 	} {
-		if err := table.Write(t.Context(), batch.resent, batch.records...); err != nil {
+		if err := table.Write(t.Context(), row...); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -239,12 +233,6 @@ func TestWriteDeduplicatesResentResponses(t *testing.T) {
 	if _, ok, err := table.Find(t.Context(), history.IDAt(time.Now(), 9)); err != nil || ok {
 		t.Errorf("%v, %v", ok, err)
 	}
-	if err := table.Drop(t.Context(), time.Now().Add(time.Hour)); err != nil {
-		t.Fatal(err)
-	}
-	if found, _, err = table.Search(t.Context(), history.Query{Limit: 10}); err != nil || len(found) != 0 {
-		t.Errorf("%v, %v", found, err)
-	}
 }
 
 // A late duplicate of a request is rejected under the same ID. That must not hide the commit,
@@ -255,7 +243,7 @@ func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
 		id := history.IDAt(time.Now(), 1)
 		rejection := trade(t, id, "", "a", "b", &rkcyv1.Error{Code: errcode.DeadlineExceeded})
 		rejection.Time = rejection.Time.Add(delay)
-		if err := errors.Join(table.Write(t.Context(), false, rejection), table.Write(t.Context(), true, trade(t, id, "", "a", "b", nil))); err != nil {
+		if err := errors.Join(table.Write(t.Context(), rejection), table.Write(t.Context(), trade(t, id, "", "a", "b", nil))); err != nil {
 			t.Fatal(err)
 		}
 		if e, _, err := table.Find(t.Context(), id); err != nil || e.State != txnlog.StateCommitted {
@@ -284,7 +272,7 @@ func BenchmarkWrite(b *testing.B) {
 	}
 	used := cpu()
 	for b.Loop() {
-		if err := table.Write(b.Context(), false, records...); err != nil {
+		if err := table.Write(b.Context(), records...); err != nil {
 			b.Fatal(err)
 		}
 	}

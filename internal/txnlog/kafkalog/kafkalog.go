@@ -20,6 +20,8 @@ type Config struct {
 	Kafka kafka.Config
 	// Router provides the published configuration. Its owner keeps it up to date.
 	Router *topology.Router
+	// Primary is the name of the primary storage target. If it is empty, Applied reports that nothing has been applied.
+	Primary string
 	// Batch makes Follow collect records for a moment before it delivers them, which saves CPU time
 	// at the cost of latency.
 	Batch bool
@@ -69,6 +71,7 @@ func (l *Log) Layout() *txnlog.Layout {
 func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
 	names := topology.NewNames(p)
 	var topics []txnlog.Topic
+	var retired []txnlog.Retired
 	for _, c := range p.GetConcerns() {
 		name, n, by := c.GetName(), c.GetPartitions(), topology.PartitionerOf(c)
 		topics = append(topics,
@@ -76,8 +79,37 @@ func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
 			txnlog.Topic{Name: names.StateTopic(name), Kind: txnlog.KindState, Concern: name, Partitions: n, Partitioner: by},
 			txnlog.Topic{Name: names.StorageTopic(name), Kind: txnlog.KindStorage, Concern: name, Partitions: n, Partitioner: by},
 			txnlog.Topic{Name: names.DeadLetterTopic(name), Kind: txnlog.KindDeadLetter, Concern: name, Partitions: 1})
+		for _, r := range c.GetRetired() {
+			topic := names.Of(name, topology.KindStorage, r.GetGeneration())
+			retired = append(retired, txnlog.Retired{Name: topic, Partitions: r.GetPartitions(), Until: time.UnixMilli(r.GetTimeMs())})
+		}
 	}
-	return txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetEdgeSlots()})...)
+	layout := txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetEdgeSlots()})...)
+	layout.Retired = retired
+	return layout
+}
+
+// Applied implements txnlog.Log.
+func (l *Log) Applied(ctx context.Context) (txnlog.Offsets, error) {
+	layout := l.Layout()
+	tps := layout.Partitions(txnlog.KindStorage)
+	if len(layout.Retired) > 0 {
+		existing, err := l.admin.Topics(ctx)
+		if err != nil {
+			return nil, Unavailable(err)
+		}
+		for _, r := range layout.Retired {
+			if existing[r.Name] > 0 {
+				tps = append(tps, record.Partitions(r.Name, r.Partitions)...)
+			}
+		}
+	}
+	positions, err := l.admin.GroupPositions(ctx, l.cfg.Router.Names().TargetGroup(l.cfg.Primary), tps)
+	applied := txnlog.Offsets{}
+	for _, tp := range tps {
+		applied[tp] = positions[tp].Done()
+	}
+	return applied, Unavailable(err)
 }
 
 // Changes returns the storage partition that contains an instance's changes. It returns a txn.Error

@@ -27,7 +27,7 @@ const (
 // instance's key. Changes that are sent together share an AggregatedRecord.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty in the platform's internal records, which set only read_epoch and either idempotency or
+	// Empty in the platform's internal records, which set only read_epoch and either outcomes or
 	// pending. Programs that read storage topics must skip those.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The new state; version 0 means that the instance was deleted.
@@ -44,8 +44,8 @@ type Change struct {
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
 	// The events that the visit's commands published.
 	Events []*Event `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
-	// If set, the record holds idempotency records instead of a change of an instance.
-	Idempotency *IdempotencyBlock `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
+	// If set, the record holds outcome records instead of a change of an instance.
+	Outcomes *OutcomeBlock `protobuf:"bytes,10,opt,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// If set, the record holds the state of an unfinished transaction instead of a change of an
 	// instance.
 	Pending *Pending `protobuf:"bytes,11,opt,name=pending,proto3" json:"pending,omitempty"`
@@ -148,9 +148,9 @@ func (x *Change) GetEvents() []*Event {
 	return nil
 }
 
-func (x *Change) GetIdempotency() *IdempotencyBlock {
+func (x *Change) GetOutcomes() *OutcomeBlock {
 	if x != nil {
-		return x.Idempotency
+		return x.Outcomes
 	}
 	return nil
 }
@@ -494,7 +494,7 @@ var File_rkcy_v1_change_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xb7\x03\n" +
+	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xad\x03\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x05after\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\x05after\x12\x15\n" +
@@ -505,9 +505,9 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\n" +
 	"read_epoch\x18\a \x01(\x04R\treadEpoch\x12\x1b\n" +
 	"\x06before\x18\b \x01(\fH\x00R\x06before\x88\x01\x01\x12&\n" +
-	"\x06events\x18\t \x03(\v2\x0e.rkcy.v1.EventR\x06events\x12;\n" +
-	"\vidempotency\x18\n" +
-	" \x01(\v2\x19.rkcy.v1.IdempotencyBlockR\vidempotency\x12*\n" +
+	"\x06events\x18\t \x03(\v2\x0e.rkcy.v1.EventR\x06events\x121\n" +
+	"\boutcomes\x18\n" +
+	" \x01(\v2\x15.rkcy.v1.OutcomeBlockR\boutcomes\x12*\n" +
 	"\apending\x18\v \x01(\v2\x10.rkcy.v1.PendingR\apending\x12'\n" +
 	"\x06origin\x18\f \x01(\x0e2\x0f.rkcy.v1.OriginR\x06originB\t\n" +
 	"\a_before\"M\n" +
@@ -546,23 +546,23 @@ func file_rkcy_v1_change_proto_rawDescGZIP() []byte {
 
 var file_rkcy_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_rkcy_v1_change_proto_goTypes = []any{
-	(*Change)(nil),           // 0: rkcy.v1.Change
-	(*Pending)(nil),          // 1: rkcy.v1.Pending
-	(*UniqueEntry)(nil),      // 2: rkcy.v1.UniqueEntry
-	(*IndexList)(nil),        // 3: rkcy.v1.IndexList
-	(*IndexEntry)(nil),       // 4: rkcy.v1.IndexEntry
-	(*IndexScan)(nil),        // 5: rkcy.v1.IndexScan
-	(*IndexKeys)(nil),        // 6: rkcy.v1.IndexKeys
-	(*Instance)(nil),         // 7: rkcy.v1.Instance
-	(*Event)(nil),            // 8: rkcy.v1.Event
-	(*IdempotencyBlock)(nil), // 9: rkcy.v1.IdempotencyBlock
-	(Origin)(0),              // 10: rkcy.v1.Origin
-	(*SuspendedVisit)(nil),   // 11: rkcy.v1.SuspendedVisit
+	(*Change)(nil),         // 0: rkcy.v1.Change
+	(*Pending)(nil),        // 1: rkcy.v1.Pending
+	(*UniqueEntry)(nil),    // 2: rkcy.v1.UniqueEntry
+	(*IndexList)(nil),      // 3: rkcy.v1.IndexList
+	(*IndexEntry)(nil),     // 4: rkcy.v1.IndexEntry
+	(*IndexScan)(nil),      // 5: rkcy.v1.IndexScan
+	(*IndexKeys)(nil),      // 6: rkcy.v1.IndexKeys
+	(*Instance)(nil),       // 7: rkcy.v1.Instance
+	(*Event)(nil),          // 8: rkcy.v1.Event
+	(*OutcomeBlock)(nil),   // 9: rkcy.v1.OutcomeBlock
+	(Origin)(0),            // 10: rkcy.v1.Origin
+	(*SuspendedVisit)(nil), // 11: rkcy.v1.SuspendedVisit
 }
 var file_rkcy_v1_change_proto_depIdxs = []int32{
 	7,  // 0: rkcy.v1.Change.after:type_name -> rkcy.v1.Instance
 	8,  // 1: rkcy.v1.Change.events:type_name -> rkcy.v1.Event
-	9,  // 2: rkcy.v1.Change.idempotency:type_name -> rkcy.v1.IdempotencyBlock
+	9,  // 2: rkcy.v1.Change.outcomes:type_name -> rkcy.v1.OutcomeBlock
 	1,  // 3: rkcy.v1.Change.pending:type_name -> rkcy.v1.Pending
 	10, // 4: rkcy.v1.Change.origin:type_name -> rkcy.v1.Origin
 	11, // 5: rkcy.v1.Pending.next:type_name -> rkcy.v1.SuspendedVisit

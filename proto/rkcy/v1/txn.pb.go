@@ -907,8 +907,7 @@ type Transaction struct {
 	// The caller has no staff role, so visibility rules apply. It requires protocol version 2.
 	EndUser bool `protobuf:"varint,21,opt,name=end_user,json=endUser,proto3" json:"end_user,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
-	// them can predict those values, so no API returns them, and Response.txn omits them. For that, the field must be
-	// serialized last, and so keep the highest number.
+	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3527,7 +3526,8 @@ func (x *CallState) GetError() string {
 }
 
 // IdempotencyRecord associates an idempotency key with the transaction that first used it. It is a
-// state record while the transaction runs, and part of an IdempotencyBlock afterwards.
+// state record while the transaction runs. Once the transaction has ended, it is an entry of an OutcomeBlock,
+// where the key is empty if no retry needs the entry.
 type IdempotencyRecord struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Key         string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -3643,10 +3643,10 @@ func (x *IdempotencyRecord) GetRedrive() uint32 {
 	return 0
 }
 
-// IdempotencyBlock holds idempotency records of ended transactions.
-type IdempotencyBlock struct {
+// OutcomeBlock holds the outcome records of the transactions that have ended in one batch and read epoch.
+type OutcomeBlock struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 bytes for each record: the start of the SHA-256 hash of its key.
+	// 16 bytes for each entry that has a key: the start of the SHA-256 hash of that key.
 	Digests []byte `protobuf:"bytes,1,opt,name=digests,proto3" json:"digests,omitempty"`
 	// The IdempotencyRecord messages, each preceded by its length as a varint, compressed with S2.
 	Entries []byte `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
@@ -3657,26 +3657,26 @@ type IdempotencyBlock struct {
 	Bounds *IdempotencyBounds `protobuf:"bytes,4,opt,name=bounds,proto3" json:"bounds,omitempty"`
 	// Creation time of the block, in Unix ms.
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// The idempotency window at that time, in ms.
-	WindowMs      int64 `protobuf:"varint,6,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	// The history is on. If it is off, databases store only the entries that have a key.
+	History       bool `protobuf:"varint,6,opt,name=history,proto3" json:"history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *IdempotencyBlock) Reset() {
-	*x = IdempotencyBlock{}
+func (x *OutcomeBlock) Reset() {
+	*x = OutcomeBlock{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *IdempotencyBlock) String() string {
+func (x *OutcomeBlock) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*IdempotencyBlock) ProtoMessage() {}
+func (*OutcomeBlock) ProtoMessage() {}
 
-func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
+func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3688,51 +3688,51 @@ func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use IdempotencyBlock.ProtoReflect.Descriptor instead.
-func (*IdempotencyBlock) Descriptor() ([]byte, []int) {
+// Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
+func (*OutcomeBlock) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
-func (x *IdempotencyBlock) GetDigests() []byte {
+func (x *OutcomeBlock) GetDigests() []byte {
 	if x != nil {
 		return x.Digests
 	}
 	return nil
 }
 
-func (x *IdempotencyBlock) GetEntries() []byte {
+func (x *OutcomeBlock) GetEntries() []byte {
 	if x != nil {
 		return x.Entries
 	}
 	return nil
 }
 
-func (x *IdempotencyBlock) GetTerms() []int64 {
+func (x *OutcomeBlock) GetTerms() []int64 {
 	if x != nil {
 		return x.Terms
 	}
 	return nil
 }
 
-func (x *IdempotencyBlock) GetBounds() *IdempotencyBounds {
+func (x *OutcomeBlock) GetBounds() *IdempotencyBounds {
 	if x != nil {
 		return x.Bounds
 	}
 	return nil
 }
 
-func (x *IdempotencyBlock) GetTimeMs() int64 {
+func (x *OutcomeBlock) GetTimeMs() int64 {
 	if x != nil {
 		return x.TimeMs
 	}
 	return 0
 }
 
-func (x *IdempotencyBlock) GetWindowMs() int64 {
+func (x *OutcomeBlock) GetHistory() bool {
 	if x != nil {
-		return x.WindowMs
+		return x.History
 	}
-	return 0
+	return false
 }
 
 // IdempotencyBounds summarizes a set of idempotency keys, so that a partition can tell that a key
@@ -4371,7 +4371,8 @@ func (x *Deferred) GetValue() []byte {
 	return nil
 }
 
-// Response is the value of a record on the response topic.
+// Response is the reply to a request. With the fields txn, ended_ms and calls, it is the outcome record of a
+// transaction; see OutcomeBlock.
 type Response struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
@@ -4405,14 +4406,15 @@ type Response struct {
 	AbortedLocks bool `protobuf:"varint,13,opt,name=aborted_locks,json=abortedLocks,proto3" json:"aborted_locks,omitempty"`
 	// If original_txn_id is set, the Idempotency.signature of the original transaction.
 	Signature []byte `protobuf:"bytes,14,opt,name=signature,proto3" json:"signature,omitempty"`
-	// The serialized Transaction, from which the history is built. It is set in the response topic,
-	// but not in responses returned directly to an edge.
+	// In an outcome record, if the history is on: the serialized Transaction, without its secret and without the
+	// fields that only route it.
 	Txn []byte `protobuf:"bytes,15,opt,name=txn,proto3" json:"txn,omitempty"`
-	// Timestamp of the record in the response topic, in Unix ms. Set only in the history.
+	// In an outcome record, the time at which the transaction ended, in Unix ms. It is 0 in a reply, and in the copy of a
+	// reply that a coordinator partition keeps for retries.
 	EndedMs int64 `protobuf:"varint,16,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	// A serialized StepList with the calls of the last attempt, or the steps of a saga. It is set in the
-	// response topic, and in direct responses if Transaction.explain is set. It is omitted for a single command
-	// without constraints. If the record would be too large, payloads and values are left out.
+	// A serialized StepList with the calls of the last attempt, or the steps of a saga. It is set along with "txn", and
+	// in a reply if Transaction.explain is set. It is omitted for a single command without constraints. An outcome record
+	// has the calls' payloads and values only if the transaction failed or storage.trace_calls is set, and they fit.
 	Calls []byte `protobuf:"bytes,17,opt,name=calls,proto3" json:"calls,omitempty"`
 	// For a saga that has begun a step: its Visit.attempt when it responded; otherwise 0. All lower attempts have
 	// ended, and so has this one unless the saga is stuck.
@@ -4426,7 +4428,9 @@ type Response struct {
 	// response.
 	Submitter []byte `protobuf:"bytes,22,opt,name=submitter,proto3" json:"submitter,omitempty"`
 	// The transaction is a single command with Step.as_caller, so its submitter may see "value".
-	AsCaller      bool `protobuf:"varint,23,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
+	AsCaller bool `protobuf:"varint,23,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
+	// "calls" lacks the payloads and the values of the results.
+	Outline       bool `protobuf:"varint,24,opt,name=outline,proto3" json:"outline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4618,6 +4622,13 @@ func (x *Response) GetSubmitter() []byte {
 func (x *Response) GetAsCaller() bool {
 	if x != nil {
 		return x.AsCaller
+	}
+	return false
+}
+
+func (x *Response) GetOutline() bool {
+	if x != nil {
+		return x.Outline
 	}
 	return false
 }
@@ -5368,14 +5379,14 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tsignature\x18\f \x01(\fR\tsignature\x12\x1a\n" +
 	"\baccepted\x18\r \x01(\bR\baccepted\x12\x12\n" +
 	"\x04saga\x18\x0e \x01(\bR\x04saga\x12\x18\n" +
-	"\aredrive\x18\x14 \x01(\rR\aredrive\"\xc6\x01\n" +
-	"\x10IdempotencyBlock\x12\x18\n" +
+	"\aredrive\x18\x14 \x01(\rR\aredrive\"\xbf\x01\n" +
+	"\fOutcomeBlock\x12\x18\n" +
 	"\adigests\x18\x01 \x01(\fR\adigests\x12\x18\n" +
 	"\aentries\x18\x02 \x01(\fR\aentries\x12\x14\n" +
 	"\x05terms\x18\x03 \x03(\x10R\x05terms\x122\n" +
 	"\x06bounds\x18\x04 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsR\x06bounds\x12\x17\n" +
-	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12\x1b\n" +
-	"\twindow_ms\x18\x06 \x01(\x03R\bwindowMs\"\x96\x01\n" +
+	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12\x18\n" +
+	"\ahistory\x18\x06 \x01(\bR\ahistory\"\x96\x01\n" +
 	"\x11IdempotencyBounds\x12\x1d\n" +
 	"\n" +
 	"horizon_ms\x18\x01 \x01(\x03R\thorizonMs\x12\"\n" +
@@ -5425,7 +5436,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\xcc\x05\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\xe6\x05\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -5451,7 +5462,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aconcern\x18\x14 \x01(\tR\aconcern\x12\x18\n" +
 	"\acommand\x18\x15 \x01(\tR\acommand\x12\x1c\n" +
 	"\tsubmitter\x18\x16 \x01(\fR\tsubmitter\x12\x1b\n" +
-	"\tas_caller\x18\x17 \x01(\bR\basCaller\"Z\n" +
+	"\tas_caller\x18\x17 \x01(\bR\basCaller\x12\x18\n" +
+	"\aoutline\x18\x18 \x01(\bR\aoutline\"Z\n" +
 	"\x0eCachedInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +
@@ -5586,7 +5598,7 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*SuspendedVisit)(nil),     // 41: rkcy.v1.SuspendedVisit
 	(*CallState)(nil),          // 42: rkcy.v1.CallState
 	(*IdempotencyRecord)(nil),  // 43: rkcy.v1.IdempotencyRecord
-	(*IdempotencyBlock)(nil),   // 44: rkcy.v1.IdempotencyBlock
+	(*OutcomeBlock)(nil),       // 44: rkcy.v1.OutcomeBlock
 	(*IdempotencyBounds)(nil),  // 45: rkcy.v1.IdempotencyBounds
 	(*WaitingRetry)(nil),       // 46: rkcy.v1.WaitingRetry
 	(*StateRecord)(nil),        // 47: rkcy.v1.StateRecord
@@ -5665,7 +5677,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	51, // 58: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
 	51, // 59: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
 	46, // 60: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	45, // 61: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	45, // 61: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
 	11, // 62: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
 	39, // 63: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
 	41, // 64: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit

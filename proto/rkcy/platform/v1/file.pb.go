@@ -750,9 +750,12 @@ func (x *Retention) GetDeadLetter() string {
 type Storage struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Targets []*Target              `protobuf:"bytes,1,rep,name=targets" json:"targets,omitempty"`
-	// How long the primary database keeps the history of ended transactions. 0s turns the history
-	// off.
-	History       *string `protobuf:"bytes,2,opt,name=history,def=30d" json:"history,omitempty"`
+	// How long the databases keep the history of ended transactions. 0s turns the history off. The record of a
+	// transaction with an idempotency key, and those stored with it, are kept at least for idempotency_window.
+	History *string `protobuf:"bytes,2,opt,name=history,def=30d" json:"history,omitempty"`
+	// Keep the payload and the result of every call in the history. By default, they are kept only for transactions that
+	// fail. The request, the response and the names of the calls are always kept.
+	TraceCalls    *bool `protobuf:"varint,3,opt,name=trace_calls,json=traceCalls" json:"trace_calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -804,6 +807,13 @@ func (x *Storage) GetHistory() string {
 		return *x.History
 	}
 	return Default_Storage_History
+}
+
+func (x *Storage) GetTraceCalls() bool {
+	if x != nil && x.TraceCalls != nil {
+		return *x.TraceCalls
+	}
+	return false
 }
 
 // Target is a database.
@@ -1996,10 +2006,12 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\aprocess\x18\x01 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1h to foreverR\aprocess\x121\n" +
 	"\astorage\x18\x02 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x129\n" +
 	"\vdead_letter\x18\x03 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\n" +
-	"deadLetter\"q\n" +
+	"deadLetter\"\x92\x01\n" +
 	"\aStorage\x122\n" +
 	"\atargets\x18\x01 \x03(\v2\x18.rkcy.platform.v1.TargetR\atargets\x122\n" +
-	"\ahistory\x18\x02 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r0s to foreverR\ahistory\"\xf1\x01\n" +
+	"\ahistory\x18\x02 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r0s to foreverR\ahistory\x12\x1f\n" +
+	"\vtrace_calls\x18\x03 \x01(\bR\n" +
+	"traceCalls\"\xf1\x01\n" +
 	"\x06Target\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12,\n" +
 	"\x04type\x18\x02 \x01(\t:\bpostgresB\x0e\xf2\x86\x19\n" +

@@ -1,29 +1,37 @@
 package pg
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// keyBlock returns a change with a record for each key. The key is also its fingerprint.
+// keyBlock returns a change with an outcome record for each key. The key is also its fingerprint.
 func keyBlock(t *testing.T, keys ...string) *rkcyv1.Change {
 	t.Helper()
 	var b idempotency.Builder
 	for _, key := range keys {
-		if err := b.Add(idempotency.DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key, Fingerprint: []byte(key), Outcome: &rkcyv1.Response{Attempts: 1}}); err != nil {
+		id := txn.NewID()
+		outcome, err := proto.Marshal(&rkcyv1.Response{TxnId: id[:], Attempts: 1, Value: []byte(key), EndedMs: time.Now().UnixMilli()})
+		if err != nil {
 			t.Fatal(err)
 		}
+		b.Add(idempotency.DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key, Fingerprint: []byte(key)}, outcome)
 	}
-	return &rkcyv1.Change{Idempotency: b.Finish(time.Now().UnixMilli(), time.Hour.Milliseconds())}
+	return &rkcyv1.Change{Outcomes: b.Finish(time.Now().UnixMilli())}
 }
 
 func TestIdempotencyRecords(t *testing.T) {
@@ -60,16 +68,19 @@ func TestIdempotencyRecords(t *testing.T) {
 		}
 	}
 
-	// Expired records are hidden at once, and deleted with the next block.
-	execute(t, dsn, "UPDATE rkcy_idempotency SET written = written - interval '2 hours'")
+	// Expired records are hidden at once, and deleted later.
+	execute(t, dsn, "UPDATE rkcy_outcome SET written = written - interval '2 hours'")
 	wantFound(time.Hour)
 	wantFound(3*time.Hour, stored...)
 	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, "order-2"))); err != nil {
 		t.Fatal(err)
 	}
+	if err := (Eraser{target}).DeleteExpired(t.Context(), time.Hour, time.Time{}); err != nil {
+		t.Fatal(err)
+	}
 	wantFound(3*time.Hour, "order-2")
 
-	execute(t, dsn, "UPDATE rkcy_idempotency SET blocks = substr(blocks, 1, 30)")
+	execute(t, dsn, "UPDATE rkcy_outcome SET records = substr(records, 1, 30)")
 	if _, _, err := target.LoadKeys(t.Context(), []string{"order-2"}, time.Hour); txn.CodeOf(err) != errcode.DataLoss {
 		t.Errorf("LoadKeys of a corrupt row: %v, want DATA_LOSS", err)
 	}
@@ -79,8 +90,9 @@ func TestEraserDeletesOnlyExpiredRows(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	e := Eraser{readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(storagetest.NewKind())})}
 	// More rows have expired than one statement deletes.
-	execute(t, dsn, `INSERT INTO rkcy_idempotency (written, generation, partition, hashed, terms, hashes, blocks)
-SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' END, 1, 0, false, '{}', '{}', '' FROM generate_series(0, 2500) AS n`)
+	execute(t, dsn, `INSERT INTO rkcy_outcome (written, generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
+SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' END, 1, 0, false, false, now(), now(), '{1}', '{1}', '{}', ''
+FROM generate_series(0, 2500) AS n`)
 	execute(t, dsn, `INSERT INTO rkcy_inbox (concern, key, command, created, answered) VALUES
 ('thing', 'a', 'delete', now() - interval '9 days', now() - interval '8 days'), ('thing', 'a', 'delete', now(), now() - interval '50 minutes'),
 ('thing', 'a', 'delete', now() - interval '9 days', NULL)`)
@@ -91,7 +103,7 @@ SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' 
 		}
 	}
 	wantBefore(time.Hour, true)
-	if err := e.DeleteExpired(t.Context(), time.Hour); err != nil {
+	if err := e.DeleteExpired(t.Context(), time.Hour, time.Time{}); err != nil {
 		t.Fatal(err)
 	}
 	wantBefore(time.Hour, false)
@@ -107,25 +119,57 @@ SELECT now() - CASE n WHEN 0 THEN interval '50 minutes' ELSE interval '2 hours' 
 	}
 }
 
-func TestEditOutcomesKeepsEveryKey(t *testing.T) {
+// A row stays for as long as either a retry or the history needs it.
+func TestOutcomesOutliveWindowAndHistory(t *testing.T) {
+	const day = 24 * time.Hour
+	for _, c := range []struct {
+		key             string
+		on              bool
+		window, history time.Duration
+		want            int
+	}{
+		{"k", true, 3 * day, day, 1}, {"k", true, day, 3 * day, 1}, {"k", true, day, day, 0}, {"k", false, 3 * day, 0, 1}, {"k", false, day, 3 * day, 0},
+		{"", true, day, 3 * day, 1}, {"", true, 3 * day, day, 0}, {"", false, 3 * day, 3 * day, 0}, {"k", true, day, math.MaxInt64, 1},
+	} {
+		dsn := devpostgres.Test(t).NewDatabase(t)
+		target, block := readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(storagetest.NewKind())}), keyBlock(t, c.key)
+		block.Outcomes.History = c.on
+		if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, block)); err != nil {
+			t.Fatal(err)
+		}
+		execute(t, dsn, "UPDATE rkcy_outcome SET written = written - interval '2 days', last = last - interval '2 days'")
+		var rows int
+		err := errors.Join(Eraser{target}.DeleteExpired(t.Context(), c.window, time.Now().Add(-c.history)),
+			target.pool.QueryRow(t.Context(), "SELECT count(*) FROM rkcy_outcome").Scan(&rows))
+		if err != nil || rows != c.want {
+			t.Errorf("%+v: %d rows remain (%v)", c, rows, err)
+		}
+	}
+}
+
+func TestErasedOutcomesKeepTheirKeys(t *testing.T) {
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: storagetest.Mappings(storagetest.NewKind())})
 	keys := []string{"order-1", txn.NewID().String(), "order-2", txn.NewID().String()}
 	if err := storagetest.WriteAll(t.Context(), target, batch(storagetest.First, keyBlock(t, keys[:3]...), keyBlock(t, keys[3]))); err != nil {
 		t.Fatal(err)
 	}
-	err := Eraser{target}.EditOutcomes(t.Context(), keys[1:3], func(en *rkcyv1.IdempotencyRecord) *rkcyv1.Response {
-		if !slices.Contains(keys[1:3], en.GetKey()) {
-			return nil
-		}
-		return &rkcyv1.Response{Attempts: 2}
-	})
+	found, _, err := target.LoadKeys(t.Context(), keys, time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	found, _, err := target.LoadKeys(t.Context(), keys, time.Hour)
-	for i, want := range []uint32{1, 2, 2, 1} {
-		if en := found[keys[i]]; err != nil || string(en.GetFingerprint()) != keys[i] || en.GetOutcome().GetAttempts() != want {
-			t.Errorf("record of %q = %v, %v; want %d attempts", keys[i], en, err, want)
+	table, first := history.NewTable(target.pool), txn.ID(found[keys[1]].GetTxnId())
+	ids := map[txn.ID]bool{first: true, txn.ID(found[keys[2]].GetTxnId()): true}
+	if n, err := table.Erase(t.Context(), ids, keys[1:3], false); err != nil || n != 2 {
+		t.Fatalf("Erase = %d, %v; want 2", n, err)
+	}
+	found, _, err = target.LoadKeys(t.Context(), keys, time.Hour)
+	for i, erased := range []bool{false, true, true, false} {
+		r := found[keys[i]].GetOutcome()
+		if err != nil || string(found[keys[i]].GetFingerprint()) != keys[i] || (r.GetValue() == nil) != erased || (r.GetError() != nil) != erased {
+			t.Errorf("record of %q = %v, %v; erased should be %t", keys[i], found[keys[i]], err, erased)
 		}
+	}
+	if e, _, err := table.Find(t.Context(), first); err != nil || e.State != "committed" || e.Answer.GetValue() != nil {
+		t.Errorf("Find = %v, %v; want a commit without a value", e, err)
 	}
 }

@@ -1,15 +1,18 @@
 package pg
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	pgxtype "github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -17,18 +20,20 @@ import (
 )
 
 const (
-	idempotencyTable = "rkcy_idempotency"
+	outcomeTable = "rkcy_outcome"
 
-	insertKeys = `INSERT INTO ` + idempotencyTable + ` (generation, partition, hashed, terms, hashes, blocks) VALUES ($1, $2, $3, $4, $5, $6)`
-	// Only the database's clock decides which records have expired.
-	deleteKeys = `DELETE FROM ` + idempotencyTable + ` WHERE id = ANY(ARRAY(SELECT id FROM ` + idempotencyTable + `
-WHERE written < now() - $1::interval ORDER BY written LIMIT $2 FOR UPDATE SKIP LOCKED))`
+	insertOutcomes = `INSERT INTO ` + outcomeTable + ` (generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`
+	// Only the database's clock decides which keys have expired.
+	deleteOutcomes = `DELETE FROM ` + outcomeTable + ` WHERE id = ANY(ARRAY(SELECT id FROM ` + outcomeTable + `
+WHERE NOT history AND written < now() - $1::interval OR last < $2 AND (written < now() - $1::interval OR hashes = '{}')
+LIMIT $3 FOR UPDATE SKIP LOCKED))`
 	// beginKeys disables sequential scans, because a plan that was cached while the table was small
 	// would keep scanning it as it grows. selectKeys phrases its condition on the "written" column
 	// so that the planner cannot choose that column's index.
 	beginKeys  = `SELECT now() - $1::interval, set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
-	selectKeys = `SELECT blocks FROM ` + idempotencyTable + ` WHERE terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
-	scanKeys   = `SELECT terms FROM ` + idempotencyTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
+	selectKeys = `SELECT records FROM ` + outcomeTable + ` WHERE key_terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
+	scanKeys   = `SELECT key_terms FROM ` + outcomeTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
 
 	// expiryMargin delays the deletion of expired records. The age of a UUIDv7 idempotency key is taken from its
 	// timestamp, which is too late if the client's clock runs fast. With the margin, such a key has also expired
@@ -36,29 +41,44 @@ WHERE written < now() - $1::interval ORDER BY written LIMIT $2 FOR UPDATE SKIP L
 	expiryMargin = time.Minute
 )
 
-// queueKeys adds the statements that store the batches' idempotency records and delete expired
-// records.
-func queueKeys(work *pgx.Batch, batches []storage.Batch) error {
-	var window time.Duration
-	inserted := 0
+// rowKind identifies the blocks that may share a row. A processor loads the key hashes of its own partition, so the
+// partition matters only if hashed is true.
+type rowKind struct {
+	hashed, history bool
+	generation      uint32
+	partition       int32
+}
+
+// queueOutcomes adds the statements that store the batches' outcome records.
+func queueOutcomes(work *pgx.Batch, batches []storage.Batch) error {
+	var kinds []rowKind
+	blocks := map[rowKind][]*rkcyv1.OutcomeBlock{}
 	for _, b := range batches {
-		rows, err := idempotency.Rows(b.Changes)
-		if err != nil {
-			return fmt.Errorf("postgres: %w: idempotency records of %v: %w", storage.ErrPermanent, b.Partition, err)
-		}
-		for _, r := range rows {
-			work.Queue(insertKeys, int64(b.Partition.Generation), b.Partition.Partition, len(r.Terms) > 0 && r.Terms[0] < 0,
-				pgxtype.FlatArray[int64](r.Terms), pgxtype.FlatArray[int64](r.Hashes), r.Blocks)
-		}
-		inserted += len(rows)
 		for _, c := range b.Changes {
-			window = max(window, time.Duration(c.GetIdempotency().GetWindowMs())*time.Millisecond)
+			block := c.GetOutcomes()
+			if block == nil {
+				continue
+			}
+			kind := rowKind{history: block.GetHistory()}
+			if slices.ContainsFunc(block.GetTerms(), func(term int64) bool { return term < 0 }) {
+				kind.hashed, kind.generation, kind.partition = true, b.Partition.Generation, b.Partition.Partition
+			}
+			if blocks[kind] == nil {
+				kinds = append(kinds, kind)
+			}
+			blocks[kind] = append(blocks[kind], block)
 		}
 	}
-	if window > 0 {
-		// Delete up to about twice as many rows as were inserted. This clears a backlog gradually,
-		// without a long transaction.
-		work.Queue(deleteKeys, window+expiryMargin, 2*inserted+100)
+	for _, kind := range kinds {
+		slices.SortStableFunc(blocks[kind], func(a, b *rkcyv1.OutcomeBlock) int { return cmp.Compare(a.GetTimeMs(), b.GetTimeMs()) })
+		rows, err := history.Rows(blocks[kind])
+		if err != nil {
+			return fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, err)
+		}
+		for _, r := range rows {
+			work.Queue(insertOutcomes, int64(kind.generation), kind.partition, kind.hashed, kind.history, r.First, r.Last,
+				pgxtype.FlatArray[int64](r.KeyTerms), pgxtype.FlatArray[int64](r.Hashes), pgxtype.FlatArray[int64](r.Terms), r.Records)
+		}
 	}
 	return nil
 }
@@ -68,16 +88,20 @@ func queueKeys(work *pgx.Batch, batches []storage.Batch) error {
 // same errors as Load.
 func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error) {
 	terms, hashes := idempotency.Probe(keys)
-	err = t.guarded(ctx, idempotencyTable, func(ctx context.Context) error {
-		search := idempotency.NewSearch(keys)
+	err = t.guarded(ctx, outcomeTable, func(ctx context.Context) error {
+		search := idempotency.NewSearch(keys...)
 		work := &pgx.Batch{}
 		t.queueCheck(work)
 		work.Queue(beginKeys, window).QueryRow(func(row pgx.Row) error { return row.Scan(&since, nil, nil) })
 		work.Queue(selectKeys, terms, hashes, window).Query(func(rows pgx.Rows) error {
-			var blocks []byte
-			_, err := pgx.ForEachRow(rows, []any{&blocks}, func() error {
-				if err := search.Read(blocks); err != nil {
-					return txn.Errorf(errcode.DataLoss, "table %s: %w", idempotencyTable, err)
+			var records []byte
+			_, err := pgx.ForEachRow(rows, []any{&records}, func() error {
+				entries, err := history.Unpack(records)
+				if err == nil {
+					err = search.Read(entries)
+				}
+				if err != nil {
+					return txn.Errorf(errcode.DataLoss, "table %s: %w", outcomeTable, err)
 				}
 				return nil
 			})
@@ -99,7 +123,7 @@ func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Durati
 // differ.
 func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error {
 	if err := t.keyScans.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("postgres: scan %s: %w", idempotencyTable, err)
+		return fmt.Errorf("postgres: scan %s: %w", outcomeTable, err)
 	}
 	defer t.keyScans.Release(1)
 	work := &pgx.Batch{}
@@ -114,7 +138,7 @@ func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int3
 	})
 	err := t.pool.SendBatch(ctx, work).Close()
 	if err != nil && !errors.Is(err, context.Canceled) {
-		return fmt.Errorf("postgres: scan %s: %w", idempotencyTable, Describe(err))
+		return fmt.Errorf("postgres: scan %s: %w", outcomeTable, Describe(err))
 	}
 	return err
 }

@@ -1,0 +1,101 @@
+package engine
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The commit that ends a transaction contains its outcome record, in a block for a storage topic. If the worker also
+// coordinates the transaction's idempotency key, that record completes the key too. Otherwise the coordinator partition
+// stores a copy of the reply for retries. See docs/design/outcomes.md.
+
+// respond sends the response of a visit to p to its submitter, and writes its outcome record.
+func (o *output) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
+	o.replyTo(v, r)
+	o.record(p, v, r)
+}
+
+// replyTo sends the response of a visit to its submitter.
+func (o *output) replyTo(v *rkcyv1.Visit, r *rkcyv1.Response) {
+	var calls []*rkcyv1.Step
+	if v.GetTxn().GetExplain() {
+		calls = listedCalls(v)
+	}
+	o.reply(v.GetTxn().GetReplyTo(), r, calls)
+}
+
+// listedCalls returns the value of Response.calls for the transaction of v.
+func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
+	if calls := protocol.Calls(v); len(calls) > 1 || v.GetTxn().GetCall().GetFunction() != "" {
+		return calls
+	}
+	return nil
+}
+
+// record writes an outcome record that no retry needs. v is nil if the transaction is a retry that has waited for
+// the original.
+//
+// While the database is far behind, record skips the outcomes that have no effect and a waiting caller. Reads and
+// rejections continue during an outage, so nothing else would bound their records.
+func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
+	noEffect := r.GetError() != nil || v.GetTxn().GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ
+	if p.keys.completed.Bytes() > o.env.cfg.IdempotencyBytes/2 && v != nil && noEffect && canShed(v) && !protocol.IsAccepted(v) {
+		return
+	}
+	o.store(p, o.readEpoch, idempotency.Digest{}, nil, o.outcome(v, r))
+}
+
+// outcome serializes the outcome record for the response r to a visit, which may be nil. The result is valid until
+// the next record is serialized.
+func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
+	cfg := &o.env.cfg
+	raw := wire.AppendEnded(serialized(wire.AppendResponse(o.spare(), r)), o.env.nowMs)
+	if !cfg.History || v.GetTxn().GetCall() == nil {
+		return raw
+	}
+	if all := serialized(wire.AppendTxn(raw, v.GetTxn())); len(all) <= cfg.limits.message() {
+		raw = all
+	}
+	return serialized(o.appendCalls(raw, listedCalls(v), cfg.TraceCalls || r.GetError() != nil))
+}
+
+// store adds an entry to the open block of p; see idempotency.Builder.Add.
+func (o *output) store(p *partition, readEpoch uint64, d idempotency.Digest, rec *rkcyv1.IdempotencyRecord, outcome []byte) {
+	if readEpoch != p.keys.readEpoch || len(outcome) > maxOutcomeBytes { // a large record gets its own block, which bounds the block's size
+		o.finishBlock(p)
+		p.keys.readEpoch = readEpoch
+	}
+	p.touched = true
+	o.bytes += p.keys.completed.Add(d, rec, outcome)
+	if p.keys.completed.Full() {
+		o.finishBlock(p)
+	}
+}
+
+// finishBlock closes the block in which p collects outcome records, and emits it as p's next storage record. It does
+// nothing if the block is empty.
+func (o *output) finishBlock(p *partition) {
+	block := p.keys.completed.Finish(p.changes+1, o.env.nowMs)
+	if block == nil {
+		return
+	}
+	block.History = o.env.cfg.History
+	p.changes++
+	o.effects.Changes = append(o.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.readEpoch, block))
+	o.reports.wanted = o.readEpoch + 1
+	if idempotency.Count(block) > 0 && !o.env.cfg.keyBoundsOff {
+		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
+	}
+}
+
+// blockRecord returns the storage record for a block of outcome records.
+func blockRecord(topic string, partition int32, number, readEpoch uint64, block *rkcyv1.OutcomeBlock) record.Record {
+	return record.Record{
+		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(number),
+		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Outcomes: block, ReadEpoch: readEpoch})),
+	}
+}

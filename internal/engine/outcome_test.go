@@ -1,0 +1,55 @@
+package engine
+
+import (
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+func TestOutcomeRecordHasValuesOfCallsOnlyIfTracedOrFailed(t *testing.T) {
+	for _, c := range []struct {
+		history, trace bool
+		last           string
+		calls          int
+		values         bool
+	}{
+		{true, false, "alpha/k1 Append", 2, false}, {true, true, "alpha/k1 Append", 2, true},
+		{true, false, "alpha/missing Look", 2, true}, {false, true, "alpha/k1 Append", 0, false},
+	} {
+		x := newTable(t)
+		cfg := &x.engines["alpha"].engine.env.cfg
+		cfg.History, cfg.TraceCalls = c.history, c.trace
+		s := x.send(0, "alpha/k0 Append", c.last)
+		x.rest()
+		r := x.outcomeOf(s)
+		calls, err := protocol.ResponseCalls(nil, r)
+		if err != nil || len(calls) != c.calls || (len(r.GetTxn()) > 0) != c.history || len(s.response.GetCalls()) > 0 {
+			t.Fatalf("%+v: the record is %v (%v), and the reply %v", c, r, err, s.response)
+		}
+		if c.history && (calls[0].GetKey() != "k0" || (len(calls[0].GetResult().GetValue()) > 0) != c.values || r.GetOutline() == c.values) {
+			t.Errorf("%+v: the first call is %v", c, calls[0])
+		}
+	}
+}
+
+// While the database is down, neither writes nor rejections may fill the memory with outcome records.
+func TestOutcomeRecordsAreBoundedWhileDatabaseIsBehind(t *testing.T) {
+	x := newTable(t)
+	x.engines["alpha"].engine.env.cfg.IdempotencyBytes = 4 << 10
+	var last *simTxn
+	for range 200 {
+		last = x.send(0, "alpha/k0 Append")
+		x.work("alpha")
+	}
+	x.rest()
+	wantCode(t, last, errcode.ResourceExhausted)
+	if held := x.part("alpha").keys.bytes(); held > 6<<10 {
+		t.Errorf("the partition holds %d bytes of records", held)
+	}
+	x.database.persist(true)
+	x.work("alpha")
+	last = x.send(0, "alpha/k0 Append")
+	x.rest()
+	wantCode(t, last, 0)
+}

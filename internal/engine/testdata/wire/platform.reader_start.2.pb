@@ -1,0 +1,3 @@
+B>
+%
+concerntarget"schedule*sourcegrouptopic"*2

@@ -1,0 +1,142 @@
+package history
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// rowBytes is the uncompressed size at which a row is full. Larger rows are cheaper to write, but a lookup transfers
+// and decompresses whole rows.
+const rowBytes = 128 << 10
+
+// A Row is a row of the table, which holds the entries of several blocks.
+type Row struct {
+	// First and Last bound the times at which the transactions ended.
+	First, Last time.Time
+	// KeyTerms are the sorted terms of the blocks; see rkcyv1.OutcomeBlock. Hashes has the hash of every key.
+	KeyTerms, Hashes []int64
+	// Terms are the sorted search terms.
+	Terms []int64
+	// Records are the entries, compressed; see Unpack.
+	Records []byte
+}
+
+// The codecs are safe for concurrent use. Their options are valid, so creating them cannot fail.
+var (
+	encoder = sync.OnceValue(func() *zstd.Encoder {
+		e, _ := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(2*rowBytes))
+		return e
+	})
+	decoder = sync.OnceValue(func() *zstd.Decoder {
+		d, _ := zstd.NewReader(nil)
+		return d
+	})
+)
+
+// Unpack returns the entries in Row.Records, in the form that idempotency.Each reads.
+func Unpack(records []byte) ([]byte, error) {
+	entries, err := decoder().DecodeAll(records, nil)
+	if err != nil {
+		return nil, fmt.Errorf("corrupt row of outcome records: %w", err)
+	}
+	return entries, nil
+}
+
+// Rows packs blocks into rows. Of a block that was written with the history off, it keeps only the entries with a key.
+func Rows(blocks []*rkcyv1.OutcomeBlock) (rows []Row, err error) {
+	var b rowBuilder
+	for i, block := range blocks {
+		entries, err := idempotency.Decompress(block)
+		if err != nil {
+			return nil, err
+		}
+		err = idempotency.Each(entries, func(e idempotency.Entry) error {
+			if !block.GetHistory() && len(e.Key) == 0 {
+				return nil
+			}
+			return b.add(e.Raw, e.Outcome)
+		})
+		if err != nil {
+			return nil, err
+		}
+		b.cover(time.UnixMilli(block.GetTimeMs()))
+		b.KeyTerms, b.Hashes = append(b.KeyTerms, block.GetTerms()...), idempotency.Hashes(b.Hashes, block)
+		if len(b.entries) >= rowBytes || i == len(blocks)-1 && len(b.entries) > 0 {
+			rows = append(rows, b.finish())
+		}
+	}
+	return rows, nil
+}
+
+// rowBuilder collects the entries of a row. The zero value is ready to use.
+type rowBuilder struct {
+	Row
+	entries []byte
+}
+
+// add appends a serialized rkcyv1.IdempotencyRecord, which contains the given outcome.
+func (b *rowBuilder) add(raw, outcome []byte) error {
+	before := len(b.Terms)
+	e, err := read(outcome, func(t int64) { b.Terms = append(b.Terms, t) })
+	if err != nil {
+		return fmt.Errorf("corrupt outcome record: %w", err)
+	}
+	if e.ended.IsZero() {
+		b.Terms = b.Terms[:before]
+	} else {
+		b.cover(e.ended)
+	}
+	b.entries = protowire.AppendBytes(b.entries, raw)
+	return nil
+}
+
+// cover extends the row's time range to include at.
+func (b *rowBuilder) cover(at time.Time) {
+	if b.First.IsZero() || at.Before(b.First) {
+		b.First = at
+	}
+	if at.After(b.Last) {
+		b.Last = at
+	}
+}
+
+// finish returns the row and resets b.
+func (b *rowBuilder) finish() Row {
+	r := b.Row
+	r.KeyTerms, r.Terms, r.Hashes = set(r.KeyTerms), set(r.Terms), set(r.Hashes)
+	r.Records = encoder().EncodeAll(b.entries, []byte{})
+	*b = rowBuilder{entries: b.entries[:0]}
+	return r
+}
+
+// set sorts list and removes its duplicates. The result is never nil, which would be stored as NULL.
+func set(list []int64) []int64 {
+	slices.Sort(list)
+	return append([]int64{}, slices.Compact(list)...)
+}
+
+// each calls fn for the outcome records in a row, with their search terms, which fn must not retain. It skips the
+// copies of replies that exist only for retries.
+func each(records []byte, fn func(e entry, terms []int64, response []byte) error) error {
+	entries, err := Unpack(records)
+	if err != nil {
+		return err
+	}
+	var terms []int64
+	return idempotency.Each(entries, func(in idempotency.Entry) error {
+		terms = terms[:0]
+		e, err := read(in.Outcome, func(t int64) { terms = append(terms, t) })
+		if err != nil || e.ended.IsZero() {
+			return err
+		}
+		return fn(e, terms, in.Outcome)
+	})
+}
