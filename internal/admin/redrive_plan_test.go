@@ -38,7 +38,7 @@ func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	t := &rkcyv1.Transaction{
 		Id: id[:], SubmitTimeMs: 1000 + after, DeadlineMs: 2000, EffectiveTimeMs: 1000, NotBeforeMs: 1500,
 		ReplyTo: &rkcyv1.ReplyTo{Partition: 2, Edge: 7}, Headers: map[string]string{"traceparent": "x"},
-		Call: &rkcyv1.Step{Function: "Append", Payload: []byte(strings.Join(on, " "))},
+		Call: &rkcyv1.Step{Function: "Append", Payload: []byte(strings.Join(on, ","))},
 	}
 	return t
 }
@@ -48,7 +48,7 @@ func callsOf(t *rkcyv1.Transaction) (calls []*rkcyv1.Step) {
 	if t.GetCall().GetFunction() == "" {
 		return nil
 	}
-	for at := range strings.FieldsSeq(string(t.GetCall().GetPayload())) {
+	for at := range strings.SplitSeq(string(t.GetCall().GetPayload()), ",") {
 		concern, key, _ := strings.Cut(at, "/")
 		calls = append(calls, &rkcyv1.Step{Concern: concern, Key: key, Command: "Append"})
 	}
@@ -64,7 +64,9 @@ func marshal(t testing.TB, m proto.Message) []byte {
 	return raw
 }
 
+// visitRecord gives v the hints of its function, and returns its record.
 func visitRecord(t *testing.T, v *rkcyv1.Visit) []byte {
+	v.Hints = callsOf(v.GetTxn())
 	return marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 }
 
@@ -480,8 +482,8 @@ func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 
 func TestRedriveRejectsRecordAboveMessageLimit(t *testing.T) {
 	large := transaction(0, "alpha/a")
-	large.Call.Payload = make([]byte, 1<<20)
 	r := &deadLetter{concern: "alpha", message: abortedLetter(large), visit: &rkcyv1.Visit{Txn: large}}
+	large.Call.Payload = make([]byte, 1<<20)
 	plan, config := testPlan(), testConfig()
 	if _, err := plan.prepare(r); err != nil {
 		t.Fatal(err)

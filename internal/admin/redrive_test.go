@@ -84,7 +84,7 @@ func (w *redriveFixture) act(author string, discard bool, offset int64) string {
 	return out.Items[0].Outcome + " " + out.Items[0].Error
 }
 
-// sent returns the number of records sent with a key, and the number of distinct sequence numbers
+// sent returns the number of records sent for the instance with a key, and the number of distinct sequence numbers
 // among them.
 func (w *redriveFixture) sent(key string) (times, ids int) {
 	w.Helper()
@@ -95,7 +95,7 @@ func (w *redriveFixture) sent(key string) (times, ids int) {
 	defer r.Close()
 	seen := map[uint64]bool{}
 	if _, err := r.ReadTo(w.Context(), record.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning, func(r record.Record) error {
-		if string(r.Key) == key {
+		if string(visitIn(w.T, r).GetTxn().GetCall().GetPayload()) == "alpha/"+key {
 			times++
 			seen[r.Writer+r.Sequence] = true
 		}
