@@ -45,7 +45,7 @@ func (r deployer) run(ctx context.Context) error {
 		run  func(context.Context) error
 	}{
 		{wlService, r.service}, {wlPublished, r.published}, {wlLatency, r.latency}, {wlScale, r.scale}, {wlColocation, r.colocation},
-		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlReplicated, r.replicated}, {wlRules, r.rules},
+		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlReplicated, r.replicated}, {wlRules, r.rules}, {wlBytes, r.bytes},
 	} {
 		if !r.o.has(w.name) {
 			continue

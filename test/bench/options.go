@@ -64,6 +64,7 @@ const (
 	wlMisses     = "misses"
 	wlTPCC       = "tpcc"
 	wlReplicated = "replicated"
+	wlBytes      = "bytes"
 	wlRules      = "rules"
 )
 
@@ -112,7 +113,7 @@ func defaultWorkloads() []string {
 }
 
 func knownWorkloads() []string {
-	return append(defaultWorkloads(), wlFloor, wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances, wlRules,
+	return append(defaultWorkloads(), wlFloor, wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances, wlRules, wlBytes,
 		wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlTakeover, wlProcesses, wlTunnel, wlPush, wlLive)
 }
 
