@@ -174,7 +174,7 @@ func TestBrowserPages(t *testing.T) {
 	if _, err := w.game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
 		t.Fatal(err)
 	}
-	written := "[...document.querySelectorAll('.vrow')].find((r) => r.innerText.includes('visit') && r.innerText.includes('late'))"
+	written := "[...document.querySelectorAll('.vrow')].find((r) => r.innerText.includes('change') && r.innerText.includes('late'))"
 	p.await("a record that is written appears", written)
 	// Look up the row again on each attempt, because newer records may have moved it.
 	p.await("it is decoded", "("+written+"?.click(), document.querySelector('.detail .tree'))")
