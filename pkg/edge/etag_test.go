@@ -208,7 +208,8 @@ func TestConditionsOverHTTP(t *testing.T) {
 	if a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "If-Match", `"2"`); a.Code != http.StatusPreconditionFailed || a.Status.Code != 9 {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	// A request for several instances has no single version.
+	// A request for several instances has no single version, even if the first instance has that version.
+	o.set("a", 2)
 	if a := s.do(http.MethodPost, "/v1/characters:trade", `{}`, "If-Match", `"2"`); a.Code != http.StatusBadRequest || !strings.Contains(a.Status.Message, "About") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}

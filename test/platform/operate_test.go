@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -39,7 +40,11 @@ func onConcern(name string) *adminv1.Scope {
 	return &adminv1.Scope{Concern: name}
 }
 
-// eventually polls until a condition holds.
+// activate returns a request whose function calls only a player.
+func activate(player string) *rpgv1.UpdatePlayerRequest {
+	return &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: player, Active: true}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"active"}}}
+}
+
 // A paused Concern stays paused across a restart, while other Concerns continue. Nothing is lost
 // when it resumes.
 func TestPausedConcernSurvivesRestart(t *testing.T) {
@@ -72,7 +77,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 		return err != nil
 	}
 	eventually(t, "paused", func() bool { return refused(p) })
-	if _, err := p.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); err != nil {
+	if _, err := p.UpdatePlayer(ctx, activate("p")); err != nil {
 		t.Errorf("another Concern: %v", err)
 	}
 	p.stop()
@@ -435,7 +440,7 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 		_, err := p.ReadCharacter(short, &rpgv1.ReadCharacterRequest{Id: "c1"})
 		return status.Code(err) == codes.Unavailable && strings.Contains(err.Error(), "bad release") && strings.Contains(err.Error(), "nothing was submitted")
 	})
-	if _, err := p.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); err != nil {
+	if _, err := p.UpdatePlayer(ctx, activate("p")); err != nil {
 		t.Errorf("another Concern: %v", err)
 	}
 	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "fixed"}); err != nil {
