@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -229,7 +230,7 @@ func TestInspectionCommands(t *testing.T) {
 		}
 		Problems []string
 	}](t, s.want(t, 0, nil, "status", "--json").out)
-	if status.Version != "1" || len(status.Workers) != 2 || len(status.Concerns) != 3 || len(status.Problems) != 0 {
+	if status.Version != "1" || len(status.Workers) != 2 || len(status.Concerns) != 4 || len(status.Problems) != 0 {
 		t.Errorf("the status is %+v", status)
 	}
 	me := fmt.Sprintf(":%d", os.Getpid())
@@ -334,7 +335,8 @@ func TestInspectionCommands(t *testing.T) {
 	stopCharacters()
 	s.want(t, 1, []string{"no processor owns partitions [0 1] of character"}, "status")
 	create := func(id string) txn.Step {
-		return rpgv1.RpgServiceCreateCharacter(&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: id}}).Step
+		return function.List(rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p1", Active: true}, "active").Step,
+			rpgv1.CharacterCreate(&rpgv1.Character{Id: id, PlayerId: "p1", Fullname: id}).Step).Step
 	}
 	s.shows(t, "no transaction holds", "txn", "list")
 	holder := s.submit(t, 10*time.Minute, create("c2"))

@@ -53,7 +53,7 @@ func NewCall(step Context, idempotencyKey, undoes string, attempt int) Call {
 // stepContext lets Call embed this package's Context as well as context.Context.
 type stepContext = Context
 
-// Step returns the step's Context, for functions such as Related and ConfigOf.
+// Step returns the step's Context, for functions such as ConfigOf.
 func (c Call) Step() Context { return c.stepContext }
 
 // IdempotencyKey returns a key with which the external service can recognize a repeated call. The

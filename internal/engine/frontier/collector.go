@@ -375,8 +375,8 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 }
 
 // dropSuperseded drops each postponed change for which the current cut contains a later change of the same
-// instance. That order arises when a child's update writes a parent instance while a transaction holds the
-// parent's lock: the transaction's change comes later in the log, but can belong to an earlier read epoch.
+// instance. That order can arise when an operator commits a lock without evidence of its read epoch: the change comes
+// later in the log, but belongs to an earlier read epoch.
 func (c *Collector) dropSuperseded(f *feed) {
 	if c.overflowed { // dropping the first entry would move the applied offset past changes that were not kept
 		return

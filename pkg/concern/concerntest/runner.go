@@ -294,8 +294,6 @@ func (r *Runner) Instances(name string) map[string]proto.Message {
 }
 
 // Changes returns the changes committed since the previous call. Changes to one instance are in order.
-// A parent instance also has a Change when only its copies of
-// its children changed; Before and After are then equal.
 func (r *Runner) Changes() []Change {
 	r.mu.Lock()
 	defer r.mu.Unlock()
