@@ -289,7 +289,11 @@ func TestInspectionCommands(t *testing.T) {
 	}
 	var change event
 	lines := strings.Split(strings.TrimSpace(s.want(t, 0, nil, "watch", "--since", "1h", "--once", "--json", "--kind", "storage", "--key", "c1").out), "\n")
-	change = decodeJSON[event](t, lines[0])
+	for _, l := range lines { // the same transaction has also changed an index
+		if change = decodeJSON[event](t, l); change.Concern == "character" {
+			break
+		}
+	}
 	if change.Kind != "storage" || change.What != "change" || change.Key != "c1" {
 		t.Fatalf("the change is %+v", change)
 	}
