@@ -333,6 +333,10 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 0, []string{"redriven", "discarded", "thirteen"}, "dead-letters", "list")
 	s.want(t, 0, []string{"redrive", "fixed?", "1 redriven", "discard", "13 is no amount"}, "platform", "audit")
 
+	// With direct routing, the players' processor makes all the calls that it can before a transaction moves on.
+	s = s.rewrite(t, "routing: log\n", "")
+	s.want(t, 0, []string{"routing: direct instead of log"}, "platform", "update")
+
 	// Without a processor for characters, a transaction keeps its lock on the player that it
 	// visited first, and a second one waits for that lock.
 	stopEdge()
