@@ -469,3 +469,25 @@ func TestRetryOfFinalFunctionGetsOriginalResponse(t *testing.T) {
 	k.diverged(k.call(k.request("K"), 2))
 	k.want(1, 0)
 }
+
+// A hand-written method can call a generated one, and so write again after a transaction that is marked as final.
+func TestRetryWritesNothingAfterFinalFunctionWithAnotherArgument(t *testing.T) {
+	for _, waits := range []bool{true, false} {
+		k := newBank(t)
+		k.body = creditOf("a")
+		start := func(n int64) context.Context {
+			ctx, step := k.request("K"), txn.Invoke[*account.Account](txn.Function{Name: "bank.Call"}, &account.Amount{Value: n}).Final()
+			if waits {
+				k.ok(txn.Do(ctx, k, step))
+			} else if _, err := txn.Submit(ctx, k, step); err != nil {
+				t.Fatal(err)
+			}
+			return ctx
+		}
+		start(1)
+		k.diverged(k.credit(start(2), "b", -2))
+		k.want(1, 0)
+		k.ok(k.credit(start(1), "b", -1))
+		k.want(1, -1)
+	}
+}

@@ -56,6 +56,10 @@ type Request struct {
 	// substituted lists the original responses that were replayed to this request although the
 	// payloads of its transactions differed.
 	substituted []*rkcyv1.Response
+	// anyInstances is true if the shape of the latest write says nothing about the instances that it calls.
+	anyInstances bool
+	// ended is the response that was substituted for such a write, or nil. No further write may follow it.
+	ended *rkcyv1.Response
 	// stopped, if not nil, is the error with which all further writes fail.
 	stopped error
 }
@@ -220,6 +224,7 @@ func (r *Request) Write(t *rkcyv1.Transaction, final bool) (*rkcyv1.Idempotency,
 	if err != nil {
 		return nil, err
 	}
+	r.anyInstances = final && t.GetCall().GetFunction() != ""
 	out, err := r.record(t, strconv.Itoa(r.passed+1))
 	out.Signature = signature(shape, content)
 	if r.Contested(out) {
@@ -268,6 +273,9 @@ func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response)
 	r.unverified = nil
 	if original.GetError() == nil && !sameContent(record.GetSignature(), original.GetSignature()) {
 		r.substituted = append(r.substituted, original)
+		if r.anyInstances {
+			r.ended = original
+		}
 	}
 	return true
 }
@@ -276,8 +284,12 @@ func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response)
 // payloads, because a retry may generate new timestamps or keys. It may therefore take the retry's transaction
 // B for the original request's transaction A. If the retry later submits exactly A, that match was wrong, and
 // A would take effect twice. Substituted returns the stored response of A if record identifies such a
-// transaction, and nil otherwise.
+// transaction, and nil otherwise. If A was a final function, B may have meant other instances, so every later
+// write counts as such a transaction.
 func (r *Request) Substituted(record *rkcyv1.Idempotency) *rkcyv1.Response {
+	if r.ended != nil {
+		return r.ended
+	}
 	i := slices.IndexFunc(r.substituted, func(original *rkcyv1.Response) bool {
 		return sameContent(record.GetSignature(), original.GetSignature())
 	})
