@@ -15,6 +15,8 @@ import (
 
 const (
 	// maxLogReads limits the concurrent reads of the shared log, each of which takes a thread or a Kafka consumer.
+	// End users and staff have that many each, so that a few end users cannot keep an operator from cancelling a
+	// transaction.
 	maxLogReads = 32
 	// maxLogReadsPerUser keeps one end user from holding all those permits.
 	maxLogReadsPerUser = 4
@@ -100,26 +102,30 @@ func (l limitedLog) Read(ctx context.Context, from, until txnlog.Offsets, fn fun
 	return l.Log.Read(ctx, from, until, fn)
 }
 
-// readPermits is a semaphore with maxLogReads permits, of which each end user gets at most maxLogReadsPerUser. The
-// zero value is ready to use.
+// readPermits is a semaphore with maxLogReads permits for staff, and as many for end users, each of whom gets at most
+// maxLogReadsPerUser. The zero value is ready to use.
 type readPermits struct {
-	once  sync.Once
-	held  chan struct{}
-	users semaphore.Keyed[txn.Caller]
+	once            sync.Once
+	staff, endUsers chan struct{}
+	users           semaphore.Keyed[txn.Caller]
 }
 
 // enter waits for a permit for the caller in ctx. If it succeeds, the caller must call leave.
 func (p *readPermits) enter(ctx context.Context) (leave func(), err error) {
-	p.once.Do(func() { p.held, p.users.Slots = make(chan struct{}, maxLogReads), maxLogReadsPerUser })
-	release := func() {}
+	p.once.Do(func() {
+		p.staff, p.endUsers = make(chan struct{}, maxLogReads), make(chan struct{}, maxLogReads)
+		p.users.Slots = maxLogReadsPerUser
+	})
+	held, release := p.staff, func() {}
 	if caller := access.CallerFrom(ctx); caller.EndUser {
+		held = p.endUsers
 		release, err = p.users.Acquire(ctx, caller)
 	}
 	if err == nil {
 		select {
-		case p.held <- struct{}{}:
+		case held <- struct{}{}:
 			return func() {
-				<-p.held
+				<-held
 				release()
 			}, nil
 		case <-ctx.Done():

@@ -34,14 +34,21 @@ func TestOneEndUserCannotHoldAllLookups(t *testing.T) {
 		if len(held) != maxLogReads {
 			t.Errorf("%d lookups are running, want %d", len(held), maxLogReads)
 		}
+		staff, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		leave, err := l.enter(staff)
+		if err != nil {
+			t.Fatalf("end users have locked out staff: %v", err)
+		}
+		leave()
 		for range maxLogReadsPerUser {
 			enter("bob") // gets one of the user's permits, but none of the shared permits
 		}
 		for _, leave := range held {
 			leave()
 		}
-		if len(l.held) > 0 {
-			t.Errorf("%d permits are still held", len(l.held))
+		if len(l.endUsers) > 0 {
+			t.Errorf("%d permits are still held", len(l.endUsers))
 		}
 		for range maxLogReadsPerUser {
 			if !enter("mallory") || !enter("bob") {
