@@ -88,11 +88,12 @@ func idTerm(id txn.ID) int64 {
 // read scans a serialized response and passes each of its search terms to the add function,
 // possibly more than once. The end time is zero if the response is only the copy of a reply.
 func read(response []byte, add func(int64)) (entry, error) {
-	e := entry{rank: txnlog.RankCommitted}
+	e, identified := entry{rank: txnlog.RankCommitted}, false
 	err := fields(response, func(number protowire.Number, field, value []byte) (err error) {
 		switch number {
 		case responseID:
 			e.id, err = protocol.IDFromBytes(value)
+			identified = true
 			add(idTerm(e.id))
 		case responseError:
 			err = e.readError(response, add)
@@ -118,7 +119,7 @@ func read(response []byte, add func(int64)) (entry, error) {
 		}
 		return err
 	})
-	if err == nil && e.id == (txn.ID{}) {
+	if err == nil && !identified {
 		err = errors.New("the response has no transaction ID")
 	}
 	for _, d := range slow() {
