@@ -54,7 +54,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 		x.failTransient(p, v, errDeadline(v))
 	case mayWrite && canShed(v) && env.cache.PinnedBytes() > env.cfg.UnflushedBytes && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later", env.cfg.UnflushedBytes>>20)
-	case mayWrite && canShed(v) && p.keys.completed.Bytes() > env.cfg.IdempotencyBytes && !deletesUnflushed(p, v):
+	case mayWrite && p.keys.completed.Bytes() > env.cfg.IdempotencyBytes && yieldsToOutcomeLimit(p, v):
 		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later", env.cfg.IdempotencyBytes>>20)
 	case x.loads.awaitInstances(p, v):
 	case !protocol.UsesInstance(v), env.cfg.locksOff:
@@ -67,6 +67,16 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 // canShed reports whether the transaction of v has neither locks nor effects, so that rejecting it
 // under load wastes no work.
 func canShed(v *rkcyv1.Visit) bool { return len(v.GetParticipants()) == 0 && !protocol.HasEffects(v) }
+
+// yieldsToOutcomeLimit reports whether v is rejected while p has too many outcome records. Holding locks does not exempt
+// it, because the record goes to the last partition of a transaction, and the first one may have none. A deletion that has
+// begun continues; see deletesUnflushed.
+func yieldsToOutcomeLimit(p *partition, v *rkcyv1.Visit) bool {
+	if canShed(v) {
+		return !deletesUnflushed(p, v)
+	}
+	return !protocol.HasEffects(v) && v.GetTxn().GetCall().GetCommand() != txn.CommandDelete
+}
 
 // deletesUnflushed reports whether v deletes an instance that is waiting for the database. That pins no further
 // instance, and ends the wait if the database is stalled because it rejects the instance's row.

@@ -39,11 +39,12 @@ func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 // record writes an outcome record that no retry needs. v is nil if the transaction is a retry that has waited for
 // the original.
 //
-// While the database is far behind, record skips the outcomes that have no effect and a waiting caller. Reads and
-// rejections continue during an outage, so nothing else would bound their records.
+// While the database is far behind, record skips the outcomes that have no effect and a waiting caller. Reads,
+// rejections and retries continue during an outage, so nothing else would bound their records. If such a transaction
+// leaves a lock behind, an operator can abort it without proof.
 func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
-	noEffect := r.GetError() != nil || v.GetTxn().GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ
-	if p.keys.completed.Bytes() > o.env.cfg.IdempotencyBytes/2 && v != nil && noEffect && canShed(v) && !protocol.IsAccepted(v) {
+	noEffect := r.GetError() != nil || len(r.GetOriginalTxnId()) > 0 || v.GetTxn().GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ
+	if p.keys.completed.Bytes() > o.env.cfg.IdempotencyBytes/2 && v != nil && noEffect && !protocol.HasEffects(v) && !protocol.IsAccepted(v) {
 		return
 	}
 	o.store(p, o.readEpoch, idempotency.Digest{}, nil, o.outcome(v, r))

@@ -53,3 +53,33 @@ func TestOutcomeRecordsAreBoundedWhileDatabaseIsBehind(t *testing.T) {
 	x.rest()
 	wantCode(t, last, 0)
 }
+
+// Retries of a stored response continue during an outage. So do transactions that start in another partition, which has
+// no records of its own.
+func TestOutcomeRecordsOfRetriesAndLaterVisitsAreBounded(t *testing.T) {
+	for name, c := range map[string]struct {
+		request request
+		lines   []string
+		decider string
+		code    errcode.Code
+	}{
+		"retries":  {keyed, []string{"alpha/k0 Append"}, "alpha", 0},
+		"reads":    {request{}, []string{"alpha/k0 Look", "beta/k0 Look"}, "beta", 0},
+		"writes":   {request{}, []string{"alpha/k0 Append", "beta/k0 Append"}, "beta", errcode.ResourceExhausted},
+		"failures": {request{}, []string{"alpha/k0 Append", "beta/missing Look"}, "beta", errcode.NotFound},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			x.engines[c.decider].engine.env.cfg.IdempotencyBytes = 4 << 10
+			var last *simTxn
+			for range 100 {
+				last = x.submitAs(c.request, c.lines...)
+				x.rest()
+			}
+			if held := x.part(c.decider).keys.bytes(); held > 6<<10 {
+				t.Errorf("the partition holds %d bytes of records", held)
+			}
+			wantCode(t, last, c.code)
+		})
+	}
+}
