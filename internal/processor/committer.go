@@ -259,6 +259,7 @@ func (c *committer) respond(s *committedBatch) {
 	if complete && certain {
 		return
 	}
+	setTimestamps(s.batch.Responses)
 	c.responses.mu.Lock()
 	defer c.responses.mu.Unlock()
 	c.responses.unsent = append(c.responses.unsent, s.batch.Responses...)

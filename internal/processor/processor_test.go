@@ -43,6 +43,7 @@ type rig struct {
 	processors sync.Map // the keys are all started *Processor values
 	submitted  atomic.Int64
 	relayed    atomic.Int64
+	owner atomic.Pointer[kafka.Owner] // if set, it replaces the submit method
 	// functions is shared by the client and the processors. Add to it before a processor starts.
 	functions function.Set
 	external  []concern.Command // commands in addition to those of enginetest.ListDefinition
@@ -51,6 +52,9 @@ type rig struct {
 // submit implements kafka.Owner. It declines a quarter of the records and submits the rest. For a
 // third of the submitted records, it simulates a lost response.
 func (r *rig) submit(ctx context.Context, record record.Record) error {
+	if owner := r.owner.Load(); owner != nil {
+		return (*owner)(ctx, record)
+	}
 	n, err := r.submitted.Add(1), kafka.ErrNotTaken
 	if n%4 == 0 {
 		return err

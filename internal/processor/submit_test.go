@@ -1,0 +1,74 @@
+package processor
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
+	r := newRig(t, 1)
+	p, stop := r.start(10 * time.Second)
+	run := func(command string) {
+		t.Helper()
+		if _, err := r.client.Run(t.Context(), txn.Step{Concern: "list", Key: "k", Command: command}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var patient atomic.Bool
+	var direct, abandoned int
+	r.owner.Store(new(kafka.Owner(func(ctx context.Context, first record.Record) error {
+		if !patient.Load() {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, 50*time.Microsecond)
+			defer cancel()
+		}
+		responses, err := p.SubmitLocal(ctx, rigEdge, first)
+		if err == nil {
+			direct++
+		} else {
+			abandoned++
+			err = kafka.ErrNotTaken // the same as a failure, but the edge keeps trying the direct route
+		}
+		for _, response := range responses {
+			err = errors.Join(err, r.client.Deliver(response))
+		}
+		return err
+	})))
+	run(txn.CommandCreate)
+	for range 30 {
+		run("Append")
+	}
+	patient.Store(true)
+	for range 30 {
+		run("Append")
+	}
+	stop()
+	logged := 0
+	r.read(record.TopicPartition{Topic: r.prefix + ".response"}, func(record.Record) error {
+		logged++
+		return nil
+	})
+	if direct < 30 || logged != abandoned {
+		t.Errorf("%d replies were returned and %d abandoned, but %d are in the response topic", direct, abandoned, logged)
+	}
+}
+
+func TestOnlyAwaitedLocalResultIsCertain(t *testing.T) {
+	for _, c := range []struct{ local, abandoned, want bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
+		s := &submission{edge: rigEdge, local: c.local, done: make(chan submissionResult, 1)}
+		s.Tag = s
+		s.settled.Store(c.abandoned)
+		b := &engine.Batch{Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []engine.Reply{{Edge: rigEdge}}}}
+		if all, certain := completeSubmissions(b); !all || certain != c.want {
+			t.Errorf("%+v: completeSubmissions = %t, %t", c, all, certain)
+		}
+	}
+}
