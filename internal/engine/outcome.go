@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"cmp"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -54,7 +56,7 @@ func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 // the next record is serialized.
 func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	cfg := &o.env.cfg
-	raw := wire.AppendEnded(serialized(wire.AppendResponse(o.spare(), r)), o.env.nowMs)
+	raw := wire.AppendEnded(serialized(wire.AppendResponse(o.spare(), r)), cmp.Or(o.env.nowMs, 1)) // 0 would mark a copy
 	if !cfg.History || v.GetTxn().GetCall() == nil {
 		return raw
 	}

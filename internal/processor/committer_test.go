@@ -219,12 +219,14 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 	}
 	defer reader.Close()
 	await(t, "two flushes deliver all changes", func() bool {
-		var last uint64
+		changes := 0
 		_, err := reader.ReadTo(t.Context(), r.partitionsOf("storage")[0], 0, func(r record.Record) error {
-			last = r.Sequence
+			if r.Key[0] != 0 { // not an outcome record
+				changes++
+			}
 			return nil
 		})
-		return err == nil && last == 1+appends
+		return err == nil && changes == 1+appends
 	})
 }
 

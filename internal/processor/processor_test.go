@@ -43,7 +43,7 @@ type rig struct {
 	processors sync.Map // the keys are all started *Processor values
 	submitted  atomic.Int64
 	relayed    atomic.Int64
-	owner atomic.Pointer[kafka.Owner] // if set, it replaces the submit method
+	owner      atomic.Pointer[kafka.Owner] // if set, it replaces the submit method
 	// functions is shared by the client and the processors. Add to it before a processor starts.
 	functions function.Set
 	external  []concern.Command // commands in addition to those of enginetest.ListDefinition

@@ -94,10 +94,13 @@ func (db *memoryDatabase) apply(r *rig, changes uint64) {
 				}
 				c := &rkcyv1.Change{}
 				err := proto.Unmarshal(rec.Value, c)
-				rows[c.GetKey()], at.Number = c.GetAfter(), rec.Sequence
+				at.Number = rec.Sequence
+				if c.GetKey() != "" {
+					rows[c.GetKey()], total = c.GetAfter(), total+1
+				}
 				return err
 			})
-			position.Applied[storage.Partition{Concern: "list", Partition: tp.Partition}], total = at, total+at.Number
+			position.Applied[storage.Partition{Concern: "list", Partition: tp.Partition}] = at
 		}
 		return total == changes
 	})

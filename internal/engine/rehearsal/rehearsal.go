@@ -43,7 +43,8 @@ type Config struct {
 // Rehearsal is a platform in memory. It is a protocol.Router and a txnclient.Sender. It has no clock,
 // and is used by one goroutine at a time.
 type Rehearsal struct {
-	keys     idempotency.Table // replaces the database's idempotency table
+	keys     idempotency.Table           // replaces the database's idempotency table
+	outcomes map[txn.ID]*rkcyv1.Response // the last outcome record of each transaction
 	engine   *engine.Engine
 	concerns map[string]*engine.Concern // by process topic
 	// processes maps each storage topic to its process topic.
@@ -112,9 +113,10 @@ func New(cfg Config) (*Rehearsal, error) {
 		r.concerns[c.Topics.Process], r.state[d.Name] = c, map[string]*rkcyv1.Instance{}
 		r.processes[c.Topics.Storage], r.deleted[d.Name] = c.Topics.Process, record.DeletedVersions{}
 	}
+	r.outcomes = map[txn.ID]*rkcyv1.Response{}
 	r.engine = engine.New(engine.Config{
 		Concerns: r.concerns, ResponseTopic: responseTopic, Router: r, Logger: cfg.Logger,
-		Functions: cfg.Functions, StrictReplay: true, Observer: cfg.Observer,
+		Functions: cfg.Functions, StrictReplay: true, History: true, TraceCalls: true, Observer: cfg.Observer,
 		CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, StateRecords: math.MaxInt,
 	})
 	for topic, c := range r.concerns {
@@ -171,6 +173,9 @@ func (r *Rehearsal) Responses() [][]byte {
 	defer func() { r.responses = nil }()
 	return r.responses
 }
+
+// Outcome returns the last outcome record of a transaction, with the payloads and results of its calls, or nil.
+func (r *Rehearsal) Outcome(id txn.ID) *rkcyv1.Response { return r.outcomes[id] }
 
 // Changes returns the changes since the last call.
 func (r *Rehearsal) Changes() []Change {
@@ -248,6 +253,15 @@ func (r *Rehearsal) commit(b *engine.Batch) error {
 		}
 		if block := c.GetOutcomes(); block != nil {
 			r.keys.Insert(0, rec.Partition, []*rkcyv1.Change{c}, time.UnixMilli(block.GetTimeMs()))
+			records, err := idempotency.Records(block)
+			if err != nil {
+				return fmt.Errorf("rehearsal: %w", err)
+			}
+			for _, one := range records {
+				if one.GetOutcome().GetEndedMs() != 0 {
+					r.outcomes[txn.ID(one.GetTxnId())] = one.GetOutcome()
+				}
+			}
 			continue
 		}
 		if c.GetPending() != nil {

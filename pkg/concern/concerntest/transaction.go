@@ -1,6 +1,7 @@
 package concerntest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -62,7 +63,7 @@ func (x *Transaction[R]) progress() (p progress) {
 		}
 	}
 	s := r.submitted[x.ID]
-	calls, err := protocol.ResponseCalls(s.txn, s.response)
+	calls, err := protocol.ResponseCalls(s.txn, cmp.Or(r.rehearsal.Outcome(x.ID), s.response))
 	if err != nil || s.response == nil {
 		x.t.Fatalf("%s has no valid response: %v", x.step, err)
 	}
