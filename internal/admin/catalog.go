@@ -148,7 +148,7 @@ func (c catalog) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartitio
 		add(topology.KindStorage, names.StorageTopic(k.GetName()), k.GetPartitions())
 		add(topology.KindDeadLetter, names.DeadLetterTopic(k.GetName()), 1)
 	}
-	add(topology.KindResponse, names.ResponseTopic(), p.GetEdgeSlots())
+	add(topology.KindResponse, names.ResponseTopic(), p.GetResponsePartitions())
 	return tps
 }
 

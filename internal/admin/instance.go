@@ -32,7 +32,7 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 	}
 	out := &adminv1.ListInstancesResponse{}
 	var err error
-	out.NextPageToken, out.MissingIndex, err = s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
+	out.NextPageToken, out.MissingSqlIndex, err = s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
 		value := s.Types.Value(in.GetConcern(), i)
 		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version
 			value = m["value"]

@@ -47,7 +47,7 @@ func (s *Service) pausePartitions(ctx context.Context, reason string, scope *rkc
 		return nil, err
 	}
 	defer reader.Close()
-	reports := record.TopicPartition{Topic: s.Router.Names().EpochTopic()}
+	reports := record.TopicPartition{Topic: s.Router.Names().CutTopic()}
 	brokers, err := reader.Admin()
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func (s *Service) pausePartitions(ctx context.Context, reason string, scope *rkc
 	defer cancel()
 	if len(served) > 0 {
 		_ = reader.Follow(ctx, reports, next[reports], nil, func(r record.Record) { // served shows whether it has ended early
-			report := &rkcyv1.EpochReport{}
+			report := &rkcyv1.CutReport{}
 			_ = proto.Unmarshal(r.Value, report) // a record that is not a report releases nothing
 			for _, p := range report.GetPartitions() {
 				if !p.GetReleased() || p.GetConcern() != scope.GetConcern() || !served[p.GetPartition()] {

@@ -57,7 +57,7 @@ func (c catalog) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) {
 		}
 	}
 	if in.GetConcern() == "" {
-		add("response", names.ResponseTopic(), config.GetEdgeSlots(), time.Hour, "")
+		add("response", names.ResponseTopic(), config.GetResponsePartitions(), time.Hour, "")
 	}
 	if len(violations) > 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s", strings.Join(violations, "; "))

@@ -439,7 +439,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", choice, err)
 		}
 		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost").With(errdetail.Outcome, errdetail.OutcomeKept)
-		r.decision.End(attempt, &rkcyv1.Marker{Attempt: attempt, ReadEpoch: change.GetReadEpoch()})
+		r.decision.End(attempt, &rkcyv1.Marker{Attempt: attempt, CutNumber: change.GetCutNumber()})
 	case r.saga:
 		r.decision.End(attempt)
 	default:

@@ -114,7 +114,7 @@ type readPermits struct {
 func (p *readPermits) enter(ctx context.Context) (leave func(), err error) {
 	p.once.Do(func() {
 		p.staff, p.endUsers = make(chan struct{}, maxLogReads), make(chan struct{}, maxLogReads)
-		p.users.Slots = maxLogReadsPerUser
+		p.users.Permits = maxLogReadsPerUser
 	})
 	held, release := p.staff, func() {}
 	if caller := access.CallerFrom(ctx); caller.EndUser {

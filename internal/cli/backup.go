@@ -184,7 +184,7 @@ see "db restore" and "log recover".`,
 func connectClient(ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig, timeout time.Duration) (client backup.Client, closeClient func(), err error) {
 	router := topology.NewRouter(published)
 	session, err := submit.Open(submit.Config{
-		Log: log, ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: published.GetEdgeSlots(), Logger: log.Logger,
+		Log: log, ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: published.GetResponsePartitions(), Logger: log.Logger,
 		Client: txnclient.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {
@@ -315,9 +315,9 @@ type backupResult struct {
 	Environment string `json:"environment"`
 	// Log is the ID of the log that the backup belongs to.
 	Log string `json:"log"`
-	// ReadEpoch is the first read epoch whose transactions the backup lacks.
-	ReadEpoch uint64 `json:"read_epoch"`
-	// Time is when that read epoch began, by the clock of a processor.
+	// CutNumber is the first cut number whose transactions the backup lacks.
+	CutNumber uint64 `json:"cut_number"`
+	// Time is when that cut number began, by the clock of a processor.
 	Time *time.Time `json:"time,omitempty"`
 	// Files are the files of the backup, except for its manifest.
 	Files []string `json:"files"`
@@ -328,7 +328,7 @@ type backupResult struct {
 func backupResultOf(b *backup.Backup, target string) backupResult {
 	at := b.Position()
 	r := backupResult{
-		Directory: b.Dir, Target: target, Platform: at.Log.Platform, Environment: at.Log.Environment, Log: at.Log.ID, ReadEpoch: at.ReadEpoch,
+		Directory: b.Dir, Target: target, Platform: at.Log.Platform, Environment: at.Log.Environment, Log: at.Log.ID, CutNumber: at.CutNumber,
 		Files: b.Files(), Warnings: append([]string{}, b.Warnings()...),
 	}
 	if !at.Time.IsZero() {

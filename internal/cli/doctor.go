@@ -180,7 +180,7 @@ func (d *doctor) brokers(ctx context.Context) {
 	d.checkProcesses(ctx, version)
 }
 
-// checkLogTopics reports whether the process, state, journal, storage and epoch topics are intact, and adds
+// checkLogTopics reports whether the process, state, journal, storage and cut topics are intact, and adds
 // a finding if not. "platform update" cannot repair the loss of such a topic by creating an empty one,
 // because the other topics depend on its records.
 func (d *doctor) checkLogTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.PlatformVersion) bool {

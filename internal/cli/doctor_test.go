@@ -124,7 +124,7 @@ func TestDoctorReportsMisconfigurations(t *testing.T) {
 		{published.GetName(), "1", "", "failed: the database was written from log 1,"},
 		{published.GetName(), published.GetLogId(), `a report is missing; run "log recover"`, "failed: the database has diverged from the log: a report is missing ►"},
 	} {
-		_, err := conn.Exec(t.Context(), `INSERT INTO rkcy_position (platform, environment, log_id, read_epoch, diverged) VALUES ($1, $2, $3, 0, $4)
+		_, err := conn.Exec(t.Context(), `INSERT INTO rkcy_position (platform, environment, log_id, cut_number, diverged) VALUES ($1, $2, $3, 0, $4)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUDED.log_id, diverged = EXCLUDED.diverged`, c.platform, published.GetEnvironment(), c.log, c.diverged)
 		if err != nil {
 			t.Fatal(err)
@@ -133,16 +133,16 @@ ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, log_id = EXCLUD
 	}
 
 	// A deleted topic of the log cannot be recreated.
-	epochs := cfg.Names().EpochTopic()
-	if err := admin.DeleteTopics(t.Context(), []string{epochs}); err != nil {
+	cutTopic := cfg.Names().CutTopic()
+	if err := admin.DeleteTopics(t.Context(), []string{cutTopic}); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the topic is deleted", func() error {
 		topics, err := admin.Topics(t.Context())
-		if _, exists := topics[epochs]; exists {
-			return fmt.Errorf("%s still exists", epochs)
+		if _, exists := topics[cutTopic]; exists {
+			return fmt.Errorf("%s still exists", cutTopic)
 		}
 		return err
 	})
-	expect(doctor(s, empty), "topics", "failed: topic "+epochs+" does not exist", `► stop all processes and run "game log recover"`)
+	expect(doctor(s, empty), "topics", "failed: topic "+cutTopic+" does not exist", `► stop all processes and run "game log recover"`)
 }

@@ -116,7 +116,7 @@ func TestGrants(t *testing.T) {
 		{"read", "UPDATE character SET rkcy_version = 1"}, {"read", "DELETE FROM rkcy_applied_offset"}, {"read", "CREATE TABLE x (n int)"},
 		{"storage", "DELETE FROM rkcy_applied_offset"}, {"storage", "DROP TABLE character"}, {"storage", "CREATE TABLE x (n int)"},
 		{"storage", "ALTER TABLE character ADD COLUMN x int"}, {"storage", "TRUNCATE character"},
-		{"read", "UPDATE rkcy_position SET read_epoch = 0"}, {"storage", "DELETE FROM rkcy_position"},
+		{"read", "UPDATE rkcy_position SET cut_number = 0"}, {"storage", "DELETE FROM rkcy_position"},
 	} {
 		conn, err := pgx.Connect(t.Context(), address[bad[0]])
 		if err != nil {

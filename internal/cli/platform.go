@@ -53,7 +53,7 @@ func versionLines(version *rkcyv1.PlatformVersion) []string {
 	lines := []string{
 		fmt.Sprintf("%s in %s, version %d, published %s by %s", p.GetName(), p.GetEnvironment(), version.GetVersion(),
 			time.UnixMilli(version.GetTimeMs()).Format(time.RFC3339), version.GetAuthor()),
-		fmt.Sprintf("replicas %d, of which %d in sync; %d edge slots", p.GetReplicationFactor(), p.GetMinInsyncReplicas(), p.GetEdgeSlots()),
+		fmt.Sprintf("replicas %d, of which %d in sync; %d response partitions", p.GetReplicationFactor(), p.GetMinInsyncReplicas(), p.GetResponsePartitions()),
 	}
 	if p.GetDevelopment() {
 		lines = append(lines, "development platform: \"platform replace\" may delete it")

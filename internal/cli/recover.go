@@ -235,9 +235,9 @@ type recoverResult struct {
 	Log string `json:"log"`
 	// Restored is true if the backup is restored to the primary database.
 	Restored bool `json:"restored"`
-	// ReadEpoch is the first read epoch of the old log whose transactions are lost.
-	ReadEpoch uint64 `json:"read_epoch"`
-	// Time is when that read epoch began, by the clock of a processor.
+	// CutNumber is the first cut number of the old log whose transactions are lost.
+	CutNumber uint64 `json:"cut_number"`
+	// Time is when that cut number began, by the clock of a processor.
 	Time *time.Time `json:"time,omitempty"`
 	// Lost describes the data that exists only in the old log and is discarded, one kind of loss per entry.
 	Lost []string `json:"lost"`
@@ -271,7 +271,7 @@ func recoverResultOf(plan *recovery.Plan, dryRun bool) recoverResult {
 		Platform: plan.Log.Platform, Environment: plan.Log.Environment, Resumed: list(plan.Resumed),
 		Lost: list(plan.Losses.Known), Unknown: list(plan.Losses.Unknown), Transactions: list(plan.Losses.Transactions),
 		Topics: list(plan.Removal.Topics), Groups: list(plan.Removal.Groups), Targets: list(plan.Rebound), Stale: list(plan.Stale), Paused: []string{},
-		Restored: plan.Restores, ReadEpoch: plan.From.ReadEpoch, Republished: list(plan.Republished), Warnings: list(plan.Warnings), Obligations: []string{},
+		Restored: plan.Restores, CutNumber: plan.From.CutNumber, Republished: list(plan.Republished), Warnings: list(plan.Warnings), Obligations: []string{},
 	}
 	if !plan.From.Time.IsZero() {
 		r.Time = new(plan.From.Time.UTC())

@@ -100,8 +100,8 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 	}
 	defer reader.Close()
 	var owner *rkcyv1.PartitionReport
-	_, err = reader.ReadTo(t.Context(), record.TopicPartition{Topic: names.EpochTopic()}, 0, func(r record.Record) error {
-		report := &rkcyv1.EpochReport{}
+	_, err = reader.ReadTo(t.Context(), record.TopicPartition{Topic: names.CutTopic()}, 0, func(r record.Record) error {
+		report := &rkcyv1.CutReport{}
 		err := proto.Unmarshal(r.Value, report)
 		for _, p := range report.GetPartitions() {
 			if p.GetConcern() == "character" && p.GetPartition() == 0 {
@@ -114,7 +114,7 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 		t.Fatalf("the last report of character[0] is %v, %v", owner, err)
 	}
 	owner.Changes = 7
-	if _, err := processor.WriteReport(t.Context(), producer, names.EpochTopic(), &rkcyv1.EpochReport{Partitions: []*rkcyv1.PartitionReport{owner}}); err != nil {
+	if _, err := processor.WriteReport(t.Context(), producer, names.CutTopic(), &rkcyv1.CutReport{Partitions: []*rkcyv1.PartitionReport{owner}}); err != nil {
 		t.Fatal(err)
 	}
 	s.awaitStatus(t, 1, "storage target main of character is stalled (reader_stopped", "change number 1,", "runbook partition-stalled")

@@ -143,21 +143,21 @@ func hasRead(v *rkcyv1.Visit, target *rkcyv1.Step) bool {
 		slices.ContainsFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetResult() != nil && protocol.SameInstance(s, target) })
 }
 
-func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Slot {
+func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Entry {
 	x.out.saveProgress(p, w.Visit)
 	w.Sequence, w.Origin = p.nextSequence(), x.out.origin.Suspended()
 	return p.locks.Enqueue(w)
 }
 
-// wake resumes the waiters of a slot in order, and stops at the first waiter that is still blocked.
-func (x *executor) wake(p *partition, s *locktable.Slot) {
+// wake resumes the waiters of an entry in order, and stops at the first waiter that is still blocked.
+func (x *executor) wake(p *partition, s *locktable.Entry) {
 	for p.locks.Contains(s) {
 		if x.out.mustPause() {
 			x.scheduleWake(p, s)
 			return
 		}
 		if s.Ready() && x.loader.isUntried(p, s.Key()) { // after a takeover, the instance may need loading first
-			x.loader.request(p, s.Key()).slot = s
+			x.loader.request(p, s.Key()).entry = s
 			return
 		}
 		w := p.locks.Next(s)
@@ -196,7 +196,7 @@ func (x *executor) expireWaiters(p *partition) {
 	if p.locks.ExpiryMs() >= x.env.nowMs || x.out.isFull() {
 		return
 	}
-	p.locks.Expire(x.env.nowMs, x.out.mustPause, func(w *locktable.Waiter, s *locktable.Slot) {
+	p.locks.Expire(x.env.nowMs, x.out.mustPause, func(w *locktable.Waiter, s *locktable.Entry) {
 		if w.Err != nil {
 			x.rejectInvalid(p, w.Visit, w.Err)
 		} else {

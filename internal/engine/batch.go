@@ -17,9 +17,9 @@ type Batch struct {
 	// before calling Marshal.
 	Offset int64
 
-	// Report, if not nil, goes to the epoch topic once the Messages of this and all earlier batches
+	// Report, if not nil, goes to the cut topic once the Messages of this and all earlier batches
 	// are delivered. It is not part of the journal record, because the next owner makes its own.
-	Report *rkcyv1.EpochReport
+	Report *rkcyv1.CutReport
 
 	// StateRecords go to the state topics. Only a checkpoint batch has any.
 	StateRecords []record.Record

@@ -42,7 +42,7 @@ func TestExternalCall(t *testing.T) {
 	x := newTable(t)
 	failures := 3
 	x.provider.respond = func(c concern.Call) error {
-		if x.paths("alpha/k0", x.edge.txns[c.TxnID()]) != 1 || x.part("beta").locks.Slots() > 0 {
+		if x.paths("alpha/k0", x.edge.txns[c.TxnID()]) != 1 || x.part("beta").locks.Entries() > 0 {
 			t.Error("the previous step has not committed, or a lock is held")
 		}
 		if failures--; failures >= 0 {

@@ -67,7 +67,7 @@ func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
 // transaction arrives later. It has no effect on a transaction that has passed its commit point.
 func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 	id, nowMs := txn.ID(c.GetTxnId()), x.env.nowMs
-	p.locks.Cancel(id, func(w *locktable.Waiter, s *locktable.Slot) {
+	p.locks.Cancel(id, func(w *locktable.Waiter, s *locktable.Entry) {
 		x.reject(p, w.Visit, errCancelled(w.Visit))
 		x.scheduleWake(p, s)
 	})

@@ -127,7 +127,7 @@ type Bid struct {
 	// the error from that write or from Decide.
 	Offset int64
 	Err    error
-	// ReportOffset is the offset of the bid's TakeoverReport in the epoch topic.
+	// ReportOffset is the offset of the bid's TakeoverReport in the cut topic.
 	ReportOffset int64
 }
 

@@ -101,7 +101,7 @@ type Config struct {
 	waitingBytes int64
 	// Each of these flags disables a safety mechanism, so that tests can verify that the simulation
 	// detects the resulting bug.
-	locksOff, overtakingOff, readEpochsOff, sizesOff bool
+	locksOff, overtakingOff, cutNumbersOff, sizesOff bool
 	keyLookupsOff, keyBoundsOff, evictUnflushedKeys  bool
 	progressOff, outcomesOff, relayEpochsOff         bool
 }
@@ -121,7 +121,7 @@ func (c Config) withDefaults() Config {
 	c.limits.record = cmp.Or(c.limits.record, c.RecordBytes, defaultRecordBytes)
 	c.waitingBytes = cmp.Or(c.waitingBytes, defaultWaitingBytes)
 	c.locksOff = c.locksOff || failpoint.Off(failpoint.Locks)
-	c.readEpochsOff = c.readEpochsOff || failpoint.Off(failpoint.ReadEpochs)
+	c.cutNumbersOff = c.cutNumbersOff || failpoint.Off(failpoint.CutNumbers)
 	if c.IdempotencyWindow == nil {
 		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }
 	}

@@ -108,8 +108,8 @@ func (d *dispatcher) process(m *message) {
 		return
 	}
 	d.enter(m)
-	if m.err == nil && !d.env.cfg.readEpochsOff {
-		d.out.observeReadEpoch(m.readEpoch())
+	if m.err == nil && !d.env.cfg.cutNumbersOff {
+		d.out.observeCutNumber(m.cutNumber())
 	}
 	wait := d.out.mustPause() || len(p.deferred) > 0
 	// Attempts are counted by transaction id, and a request that dies with its edge comes back under another id. While

@@ -260,8 +260,8 @@ func (x *table) wantFree() {
 		if p == nil {
 			continue // another worker owns it
 		}
-		if p.locks.Slots() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
-			x.t.Errorf("%s: %d slots, %d lock holders, %d live state records are left", c, p.locks.Slots(), p.locks.Holders(), liveState(p))
+		if p.locks.Entries() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
+			x.t.Errorf("%s: %d entries, %d lock holders, %d live state records are left", c, p.locks.Entries(), p.locks.Holders(), liveState(p))
 		}
 	}
 }

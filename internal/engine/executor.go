@@ -34,7 +34,7 @@ type executor struct {
 	run run
 	// local is the queue of visits that were forwarded in memory, bypassing the log.
 	local []localVisit
-	// wakeups lists the lock slots whose waiters may be able to proceed.
+	// wakeups lists the lock entries whose waiters may be able to proceed.
 	wakeups []wakeup
 }
 
@@ -46,8 +46,8 @@ type localVisit struct {
 }
 
 type wakeup struct {
-	part *partition
-	slot *locktable.Slot
+	part  *partition
+	entry *locktable.Entry
 }
 
 // forward passes a visit from p to the partition of its instance, in memory if possible and otherwise
@@ -89,7 +89,7 @@ func (x *executor) drain() {
 		switch {
 		case len(x.wakeups) > 0 && !x.out.isFull():
 			w := shift(&x.wakeups)
-			x.wake(w.part, w.slot)
+			x.wake(w.part, w.entry)
 		case len(x.loads.ready) > 0 && !x.out.isFull():
 			x.loads.resume(shift(&x.loads.ready))
 		case len(x.local) > 0:
@@ -115,7 +115,7 @@ func (x *executor) assertDrained() {
 	}
 }
 
-func (x *executor) scheduleWake(p *partition, s *locktable.Slot) {
+func (x *executor) scheduleWake(p *partition, s *locktable.Entry) {
 	x.wakeups = append(x.wakeups, wakeup{p, s})
 }
 

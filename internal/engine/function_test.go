@@ -109,7 +109,7 @@ func TestLocalFunctionRunsOnceWithoutLocks(t *testing.T) {
 		runs++
 		callLine(tx, "alpha/k1 Look")
 		result, err := lines("alpha/k0 Append", "alpha/k1 Append", "alpha/k0 Append")(tx)
-		if x.part("alpha").locks.Slots() > 0 {
+		if x.part("alpha").locks.Entries() > 0 {
 			t.Error("the function holds a lock")
 		}
 		return result, err
@@ -272,7 +272,7 @@ func TestRunIsDiscardedOnlyAFewTimes(t *testing.T) {
 	x.database.late = true
 	s := x.submitFunc(request{}, lines(calls...))
 	for range maxReloads {
-		if x.work("alpha"); x.part("alpha").locks.Slots() > 0 || len(x.part("alpha").loads.waiters) != 1 {
+		if x.work("alpha"); x.part("alpha").locks.Entries() > 0 || len(x.part("alpha").loads.waiters) != 1 {
 			t.Fatal("the run has left a lock, or its visit does not wait")
 		}
 	}

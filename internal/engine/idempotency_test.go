@@ -29,7 +29,7 @@ func wantRepeat(t *testing.T, s, first *simTxn) {
 	}
 	want := proto.CloneOf(first.response)
 	want.TxnId, want.OriginalTxnId, want.Calls = s.id[:], first.id[:], nil // a retry makes no calls
-	want.ReadEpoch = max(want.GetReadEpoch(), s.response.GetReadEpoch())   // a later response may have a later read epoch
+	want.CutNumber = max(want.GetCutNumber(), s.response.GetCutNumber())   // a later response may have a later cut number
 	if !proto.Equal(s.response, want) {
 		t.Errorf("response = %v, want %v", s.response, want)
 	}

@@ -32,7 +32,7 @@ func TestIndexRevisionWaitsForInheritedIntents(t *testing.T) {
 		}
 	}
 	lock(txn.NewID(), "b")
-	p.locks.Release(inherited, 0, func(*locktable.Lock, *locktable.Slot) bool { return true })
+	p.locks.Release(inherited, 0, func(*locktable.Lock, *locktable.Entry) bool { return true })
 	if report := p.report(maxUnresolved); !p.needsReport() || report.GetIndexRevision() != 1 {
 		t.Errorf("without inherited write intents, the report is %v", report)
 	}

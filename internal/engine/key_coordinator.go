@@ -40,8 +40,8 @@ const (
 type partitionKeys struct {
 	running   *idempotency.Running
 	completed *idempotency.Store
-	// readEpoch is the read epoch of the records in the block that the completed store is currently filling.
-	readEpoch uint64
+	// cutNumber is the cut number of the records in the block that the completed store is currently filling.
+	cutNumber uint64
 	// scanMs is when the Bloom filter of the completed store was last rebuilt, in Unix ms.
 	scanMs int64
 }
@@ -343,18 +343,18 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		})
 		return true, false
 	}
-	// If cuts wait for this record (see idempotency.IsAwaited), write it in the read epoch of its transaction,
+	// If cuts wait for this record (see idempotency.IsAwaited), write it in the cut number of its transaction,
 	// so that a database applies the record and the transaction's changes atomically. Write any other record
-	// in the current read epoch, because a database may already have applied the transaction's read epoch.
-	readEpoch := k.out.readEpoch
+	// in the current cut number, because a database may already have applied the transaction's cut number.
+	cutNumber := k.out.cutNumber
 	if idempotency.IsAwaited(rec) && !k.env.cfg.outcomesOff {
-		readEpoch = response.GetReadEpoch()
+		cutNumber = response.GetCutNumber()
 	}
 	if v != nil && stored == response {
-		k.out.store(p, readEpoch, running.End(key), rec, k.out.outcome(v, response))
+		k.out.store(p, cutNumber, running.End(key), rec, k.out.outcome(v, response))
 		return true, true
 	}
-	k.out.store(p, readEpoch, running.End(key), rec, serialized(wire.AppendResponse(k.out.spare(), stored)))
+	k.out.store(p, cutNumber, running.End(key), rec, serialized(wire.AppendResponse(k.out.spare(), stored)))
 	return true, false
 }
 

@@ -42,7 +42,7 @@ func TestMissBlocksNoOtherTransaction(t *testing.T) {
 	x.rest()
 	wantCode(t, cached, 0)
 	x.wantWaiting(command, function, unhinted)
-	if n := x.part("alpha").locks.Slots(); n > 0 {
+	if n := x.part("alpha").locks.Entries(); n > 0 {
 		t.Errorf("%d instances are locked during the load", n)
 	}
 	x.releaseLoads()

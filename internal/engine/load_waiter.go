@@ -230,8 +230,8 @@ func (lw *loadWaiters) restore(p *partition, stateKey string, s *rkcyv1.Suspende
 // afterFetch schedules the work that has waited for a fetch.
 func (lw *loadWaiters) afterFetch(f *fetch) {
 	p := f.part
-	if f.slot != nil {
-		lw.executor.scheduleWake(p, f.slot)
+	if f.entry != nil {
+		lw.executor.scheduleWake(p, f.entry)
 	}
 	p.loads.timers -= len(f.timers)
 	for _, t := range f.timers {

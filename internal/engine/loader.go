@@ -47,12 +47,12 @@ type fetch struct {
 	// The remaining fields hold the work that resumes when the fetch ends. waiters may include removed waiters.
 	waiters []*loadWaiter
 	timers  []*timers.Timer
-	slot    *locktable.Slot
+	entry   *locktable.Entry
 }
 
 // isAwaited reports whether a visit waits for the fetch.
 func (f *fetch) isAwaited() bool {
-	return len(f.timers) > 0 || f.slot != nil || slices.ContainsFunc(f.waiters, func(w *loadWaiter) bool { return !w.removed })
+	return len(f.timers) > 0 || f.entry != nil || slices.ContainsFunc(f.waiters, func(w *loadWaiter) bool { return !w.removed })
 }
 
 // loader decides what to read from the database, and applies the results. The caller of the engine makes the queries;

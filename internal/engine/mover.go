@@ -100,7 +100,7 @@ func (m *Mover) Change(r record.Record) error {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 	}
 	if block := c.GetOutcomes(); block != nil {
-		return m.moveBlock(block, c.GetReadEpoch())
+		return m.moveBlock(block, c.GetCutNumber())
 	}
 	if c.GetPending() != nil { // do not move Pending records: only storage workers need them, and those read all generations
 		return nil
@@ -173,11 +173,11 @@ func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Recor
 	return out
 }
 
-// Report returns the final epoch report of the old partitions, which declares them released. The settled
-// argument holds their final positions, indexed by partition. The report must be in the epoch topic before the
+// Report returns the final cut report of the old partitions, which declares them released. The settled
+// argument holds their final positions, indexed by partition. The report must be in the cut topic before the
 // new generation is published.
-func (m *Mover) Report(settled []Settled) *rkcyv1.EpochReport {
-	r := &rkcyv1.EpochReport{Closes: true}
+func (m *Mover) Report(settled []Settled) *rkcyv1.CutReport {
+	r := &rkcyv1.CutReport{Closes: true}
 	for i := range m.move.FromPartitions {
 		s := settled[i]
 		r.Partitions = append(r.Partitions, &rkcyv1.PartitionReport{
@@ -343,7 +343,7 @@ func (m *Mover) errGap(partition int, g *gap) error {
 
 // moveBlock redistributes a block of idempotency records that the primary database does not have yet. It
 // builds one new block for each new partition that coordinates any of the keys.
-func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, readEpoch uint64) error {
+func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, cutNumber uint64) error {
 	records, err := idempotency.Records(block)
 	if err != nil {
 		return fmt.Errorf("storage topic %s: %w", m.move.From.Storage, err)
@@ -366,7 +366,7 @@ func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, readEpoch uint64) error {
 		// then remain valid for these keys.
 		moved := builders[i].Finish(block.GetTimeMs())
 		moved.History = block.GetHistory()
-		r := blockRecord(m.move.To.Storage, i, m.numbers[i], readEpoch, moved)
+		r := blockRecord(m.move.To.Storage, i, m.numbers[i], cutNumber, moved)
 		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)
 		if err := m.grow(int64(len(r.Value))); err != nil {

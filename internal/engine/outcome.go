@@ -49,7 +49,7 @@ func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	if p.keys.completed.Bytes() > o.env.cfg.IdempotencyBytes/2 && v != nil && noEffect && !protocol.HasEffects(v) && !protocol.IsAccepted(v) {
 		return
 	}
-	o.store(p, o.readEpoch, idempotency.Digest{}, nil, o.outcome(v, r))
+	o.store(p, o.cutNumber, idempotency.Digest{}, nil, o.outcome(v, r))
 }
 
 // outcome serializes the outcome record for the response r to a visit, which may be nil. The result is valid until
@@ -67,10 +67,10 @@ func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 }
 
 // store adds an entry to the open block of p; see idempotency.Builder.Add.
-func (o *output) store(p *partition, readEpoch uint64, d idempotency.Digest, rec *rkcyv1.IdempotencyRecord, outcome []byte) {
-	if readEpoch != p.keys.readEpoch || len(outcome) > maxOutcomeBytes { // a large record gets its own block, which bounds the block's size
+func (o *output) store(p *partition, cutNumber uint64, d idempotency.Digest, rec *rkcyv1.IdempotencyRecord, outcome []byte) {
+	if cutNumber != p.keys.cutNumber || len(outcome) > maxOutcomeBytes { // a large record gets its own block, which bounds the block's size
 		o.finishBlock(p)
-		p.keys.readEpoch = readEpoch
+		p.keys.cutNumber = cutNumber
 	}
 	p.touched = true
 	o.bytes += p.keys.completed.Add(d, rec, outcome)
@@ -88,17 +88,17 @@ func (o *output) finishBlock(p *partition) {
 	}
 	block.History = o.env.cfg.History
 	p.changes++
-	o.effects.Changes = append(o.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.readEpoch, block))
-	o.reports.wanted = o.readEpoch + 1
+	o.effects.Changes = append(o.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.cutNumber, block))
+	o.reports.wanted = o.cutNumber + 1
 	if idempotency.Count(block) > 0 && !o.env.cfg.keyBoundsOff {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
 	}
 }
 
 // blockRecord returns the storage record for a block of outcome records.
-func blockRecord(topic string, partition int32, number, readEpoch uint64, block *rkcyv1.OutcomeBlock) record.Record {
+func blockRecord(topic string, partition int32, number, cutNumber uint64, block *rkcyv1.OutcomeBlock) record.Record {
 	return record.Record{
 		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(number),
-		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Outcomes: block, ReadEpoch: readEpoch})),
+		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Outcomes: block, CutNumber: cutNumber})),
 	}
 }

@@ -32,10 +32,10 @@ type output struct {
 
 	// origin identifies the input record that is being processed. New records continue its trace.
 	origin origin.Origin
-	// readEpoch is the highest read epoch that the engine has seen. The engine decides transactions
-	// in this read epoch.
-	readEpoch uint64
-	reports   epochReports
+	// cutNumber is the highest cut number that the engine has seen. The engine decides transactions
+	// in this cut number.
+	cutNumber uint64
+	reports   cutReports
 	outbound  outbound
 }
 
@@ -102,7 +102,7 @@ func (o *output) send(topic string, partition int32, key []byte, r *rkcyv1.Proce
 func (o *output) sendVisit(topic string, partition int32, key string, v *rkcyv1.Visit) {
 	o.env.stats.Hops++
 	o.origin.Follow(v)
-	v.ReadEpoch = o.readEpoch
+	v.CutNumber = o.cutNumber
 	o.send(topic, partition, []byte(key), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 }
 
@@ -118,7 +118,7 @@ func (o *output) sendRecord(r record.Record) {
 
 // reply emits a response for an edge, unless to is nil. The response includes calls, if there are any.
 func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.Step) {
-	r.ReadEpoch = o.readEpoch
+	r.CutNumber = o.cutNumber
 	if to == nil {
 		return
 	}
@@ -151,10 +151,10 @@ func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool)
 	return response, nil
 }
 
-// write applies a committed change to its instance, and emits it. readEpoch is the read epoch in
+// write applies a committed change to its instance, and emits it. cutNumber is the cut number in
 // which the commit was decided.
-func (o *output) write(p *partition, change *rkcyv1.Change, readEpoch uint64) {
-	change.ReadEpoch, o.reports.wanted = readEpoch, o.readEpoch+1
+func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
+	change.CutNumber, o.reports.wanted = cutNumber, o.cutNumber+1
 	p.changes++
 	p.instances.Write(change.GetKey(), change.GetAfter(), p.changes, o.number)
 	p.timers.Wake(change.GetKey())

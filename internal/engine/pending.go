@@ -11,7 +11,7 @@ import (
 
 // A pending transaction is a delayed transaction, or a saga that has to wait for a timer, an external call, a
 // lock or the log. The engine writes the transaction's next visit to the storage topic as a Pending record, in
-// the same read epoch as the transaction's last change, and writes a tombstone when the transaction ends. A
+// the same cut number as the transaction's last change, and writes a tombstone when the transaction ends. A
 // recovery from the database can therefore resume the transaction, whichever cut the database has reached. A
 // saga that runs to its end without waiting needs neither record, except for saveOutcome. See docs/design/pending.md.
 
@@ -61,8 +61,8 @@ func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.
 
 func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {
 	p.changes++
-	p.touched, o.reports.wanted = true, o.readEpoch+1
-	value := serialized(wire.AppendChange(nil, &rkcyv1.Change{Pending: pending, ReadEpoch: o.readEpoch}))
+	p.touched, o.reports.wanted = true, o.cutNumber+1
+	value := serialized(wire.AppendChange(nil, &rkcyv1.Change{Pending: pending, CutNumber: o.cutNumber}))
 	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(p.changes), value)
 	r.Sequence = p.changes
 	o.effects.Changes = append(o.effects.Changes, r)

@@ -18,7 +18,7 @@ import (
 
 // simCut is a state of the database from which a recovery could start.
 type simCut struct {
-	readEpoch uint64
+	cutNumber uint64
 	pending   map[txn.ID]*rkcyv1.SuspendedVisit
 }
 
@@ -33,7 +33,7 @@ func (db *simDatabase) storePending(p *rkcyv1.Pending) {
 // have the idempotency record exactly if it has the changes.
 func (ch *simChecker) recordCut() {
 	db := &ch.sim.database
-	cut := db.writer.readEpoch
+	cut := db.writer.cutNumber
 	ch.cuts = append(ch.cuts, simCut{cut, maps.Clone(db.pending)})
 	for _, x := range ch.sim.edge.keyed {
 		if !x.wrote && len(x.parts) == 0 || ch.sim.idempotency.customWindow != 0 {
@@ -42,9 +42,9 @@ func (ch *simChecker) recordCut() {
 		found, err := ch.sim.idempotency.table.Load([]string{x.key}, time.Time{})
 		ch.sim.must(err)
 		has := bytes.Equal(found[x.key].GetTxnId(), x.id[:])
-		changed := x.wrote && x.readEpoch < cut || len(x.parts) > 0 && x.parts[0].readEpoch < cut
+		changed := x.wrote && x.cutNumber < cut || len(x.parts) > 0 && x.parts[0].cutNumber < cut
 		if has && !changed || changed && !has && (db.pending[x.id] == nil || !x.saga && !x.accepted && x.notBefore.IsZero()) {
-			ch.sim.fail("the database at read epoch %d has changes of %v: %v; has its idempotency record: %v", cut, x.id, changed, has)
+			ch.sim.fail("the database at cut number %d has changes of %v: %v; has its idempotency record: %v", cut, x.id, changed, has)
 		}
 	}
 }
@@ -55,16 +55,16 @@ func (ch *simChecker) checkPending() (errs []error) {
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	for _, cut := range ch.cuts {
 		for _, x := range ch.sim.edge.order {
-			next, has := cut.pending[x.id], func(p *simPart) bool { return p.readEpoch < cut.readEpoch }
-			if next != nil && next.GetOutcome() == nil && x.wrote && x.readEpoch < cut.readEpoch {
-				report("the cut at read epoch %d has the changes of %v, and would run it again", cut.readEpoch, x.id)
+			next, has := cut.pending[x.id], func(p *simPart) bool { return p.cutNumber < cut.cutNumber }
+			if next != nil && next.GetOutcome() == nil && x.wrote && x.cutNumber < cut.cutNumber {
+				report("the cut at cut number %d has the changes of %v, and would run it again", cut.cutNumber, x.id)
 			}
 			if next == nil && slices.ContainsFunc(x.parts, has) && slices.ContainsFunc(x.parts, func(p *simPart) bool { return !has(p) }) {
-				report("the cut at read epoch %d has a part of saga %v, and would not finish it", cut.readEpoch, x.id)
+				report("the cut at cut number %d has a part of saga %v, and would not finish it", cut.cutNumber, x.id)
 			}
 			for _, p := range x.parts {
 				if resume := next.GetVisit().GetAttempt(); next != nil && has(p) != (p.attempt < resume) {
-					report("the cut at read epoch %d resumes saga %v at attempt %d; has attempt %d: %v", cut.readEpoch, x.id, resume, p.attempt, has(p))
+					report("the cut at cut number %d resumes saga %v at attempt %d; has attempt %d: %v", cut.cutNumber, x.id, resume, p.attempt, has(p))
 				}
 			}
 		}

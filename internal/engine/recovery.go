@@ -59,7 +59,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	}
 	for _, s := range r.Pending {
 		if outcome := proto.CloneOf(s.GetOutcome()); outcome != nil {
-			outcome.ReadEpoch, outcome.Commits = 0, nil // they belong to the old log
+			outcome.CutNumber, outcome.Commits = 0, nil // they belong to the old log
 			rec := runningRecord(s.GetVisit())
 			p := begin(rec)
 			p.saveDeferred(&rkcyv1.Deferred{Sequence: p.nextSequence(), Value: marshal(outcomeRecord(rec.GetKey(), outcome))})
@@ -108,8 +108,8 @@ func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
 		}
 	}
 	v = proto.CloneOf(v)
-	v.ReadEpoch, v.Txn.Accepted = 0, true
-	if v.GetSaga() != nil { // the locks and read epochs of the old log do not exist in the new one
+	v.CutNumber, v.Txn.Accepted = 0, true
+	if v.GetSaga() != nil { // the locks and cut numbers of the old log do not exist in the new one
 		v.Saga.Commits = nil
 	}
 	if to := v.GetTxn().GetReplyTo(); to != nil {

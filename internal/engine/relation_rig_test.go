@@ -465,8 +465,8 @@ func (k *relationRig) taken(want string) {
 func (k *relationRig) free() {
 	k.t.Helper()
 	for _, c := range k.concerns {
-		if p := k.part(c); p.locks.Slots() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
-			k.t.Errorf("%s: %d slots, %d holders and %d state records are left", c, p.locks.Slots(), p.locks.Holders(), liveState(p))
+		if p := k.part(c); p.locks.Entries() != 0 || p.locks.Holders() != 0 || liveState(p) != 0 {
+			k.t.Errorf("%s: %d entries, %d holders and %d state records are left", c, p.locks.Entries(), p.locks.Holders(), liveState(p))
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 func (x *executor) release(v *rkcyv1.Visit, commit bool) {
 	x.out.origin.Follow(v)
 	marker := func() *rkcyv1.Marker { // build a marker per use, so that one that is applied locally stays on the stack
-		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, ReadEpoch: x.out.readEpoch}
+		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: commit, CutNumber: x.out.cutNumber}
 	}
 	for _, at := range v.GetParticipants() {
 		if own := x.env.partitions[tpOf(at)]; own != nil && !x.env.logRouting && !x.out.isFull() && x.resolveLocks(own, marker()) {
@@ -54,14 +54,14 @@ func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (s
 // and releases its locks. A repeated marker does nothing. resolveLocks returns false if the batch has
 // filled up during a commit; the remaining locks then stay until the marker is applied again.
 func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
-	return p.locks.Release(txn.ID(m.GetTxnId()), m.GetAttempt(), func(l *locktable.Lock, s *locktable.Slot) bool {
+	return p.locks.Release(txn.ID(m.GetTxnId()), m.GetAttempt(), func(l *locktable.Lock, s *locktable.Entry) bool {
 		if m.GetCommit() && x.out.mustPause() {
 			return false
 		}
 		p.touched = true
 		if m.GetCommit() && l.Change != nil {
 			p.refreshIntent(l, x.env.cfg.limits.instance())
-			x.out.write(p, l.Change, m.GetReadEpoch())
+			x.out.write(p, l.Change, m.GetCutNumber())
 		}
 		x.scheduleWake(p, s)
 		return true

@@ -39,7 +39,7 @@ func TestSagaCommitsVisitByVisit(t *testing.T) {
 	s := x.submitAs(request{saga: true}, sagaOf3...)
 	x.work("alpha")
 	x.wantPaths(s, 1, "alpha/k0")
-	if p := x.part("alpha"); p.locks.Holders() != 0 || p.locks.Slots() != 0 {
+	if p := x.part("alpha"); p.locks.Holders() != 0 || p.locks.Entries() != 0 {
 		t.Error("the saga holds a lock")
 	}
 	other := x.send(time.Hour, "alpha/k0 Look")

@@ -48,8 +48,8 @@ func (ch *simChecker) checkKeys() (errs []error) {
 			want := proto.CloneOf(x.response)
 			want.TxnId, want.OriginalTxnId = original[:], nil
 			if !slices.ContainsFunc(append(slices.Clone(of.stuck), of.response), func(r *rkcyv1.Response) bool {
-				// The retry's response may belong to a later read epoch.
-				want.ReadEpoch = r.GetReadEpoch()
+				// The retry's response may belong to a later cut number.
+				want.CutNumber = r.GetCutNumber()
 				return proto.Equal(r, want)
 			}) {
 				report("%v, a repeat of %v, got %v and not %v", x.id, of.id, x.response, of.response)

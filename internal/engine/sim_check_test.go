@@ -56,8 +56,8 @@ func (ch *simChecker) check() error {
 				ch.sim.cluster.restore(w)
 			}
 			for _, p := range w.engine.env.sorted {
-				if p.locks.Slots() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
-					report("%v: %d slots, %d lock holders, %d live state records are left (restored: %v)", p.tp, p.locks.Slots(), p.locks.Holders(), liveState(p), again)
+				if p.locks.Entries() > 0 || p.locks.Holders() > 0 || liveState(p) > 0 {
+					report("%v: %d entries, %d lock holders, %d live state records are left (restored: %v)", p.tp, p.locks.Entries(), p.locks.Holders(), liveState(p), again)
 				}
 			}
 		}
@@ -66,7 +66,7 @@ func (ch *simChecker) check() error {
 		return errors.Join(errs...)
 	}
 	if _, err := ch.serialize(true); err != nil {
-		return fmt.Errorf("with read epochs: %w", err)
+		return fmt.Errorf("with cut numbers: %w", err)
 	}
 	order, err := ch.serialize(false)
 	if err != nil {
@@ -76,11 +76,11 @@ func (ch *simChecker) check() error {
 }
 
 // serialize returns an order of the committed transactions that respects writes, reads and real
-// time, or an error if there is none. If readEpochs is set, the order must also respect read
-// epochs, because a snapshot can be taken between any two read epochs. Real time then constrains
+// time, or an error if there is none. If cutNumbers is set, the order must also respect cut
+// numbers, because a snapshot can be taken between any two cut numbers. Real time then constrains
 // only writers, since a transaction that only reads one instance may read it while another
 // transaction has it locked.
-func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
+func (ch *simChecker) serialize(cutNumbers bool) ([]*simTxn, error) {
 	before := map[*simTxn]map[*simTxn]bool{} // predecessors of each transaction
 	edge := func(a, b *simTxn) {
 		if a == nil || b == nil || a == b {
@@ -144,7 +144,7 @@ func (ch *simChecker) serialize(readEpochs bool) ([]*simTxn, error) {
 	for _, a := range done {
 		for _, b := range done {
 			writes := a.wrote && b.wrote
-			if a.responseClock < b.submitted && (writes || !readEpochs) || readEpochs && writes && a.readEpoch < b.readEpoch {
+			if a.responseClock < b.submitted && (writes || !cutNumbers) || cutNumbers && writes && a.cutNumber < b.cutNumber {
 				edge(a, b)
 			}
 		}
@@ -434,9 +434,9 @@ func TestSimulationFinds(t *testing.T) {
 		"reads that overtake markers": func(s *sim) {
 			s.edge.plain, s.edge.readers, s.bugs.overtakingOff, s.database.fast = true, true, true, true
 		},
-		"read epochs are not propagated":      func(s *sim) { s.bugs.readEpochsOff = true },
+		"cut numbers are not propagated":      func(s *sim) { s.bugs.cutNumbersOff = true },
 		"sagas whose progress is not saved":   func(s *sim) { s.bugs.progressOff = true },
-		"outcomes in a later read epoch":      func(s *sim) { s.bugs.outcomesOff = true },
+		"outcomes in a later cut number":      func(s *sim) { s.bugs.outcomesOff = true },
 		"reports that ignore locks":           func(s *sim) { s.bugs.reportsIgnoreLocks = true },
 		"reports before messages":             func(s *sim) { s.slowDown(); s.bugs.earlyReports = true },
 		"barriers that are not awaited":       func(s *sim) { s.bugs.earlyBarriers = true },

@@ -26,11 +26,11 @@ type simOutbox struct {
 type simItem struct {
 	record.Record
 	response bool
-	bulk     bool                // goes to a state or storage topic, so responses need not wait for it
-	relay    *simRelay           // is also sent directly
-	report   *rkcyv1.EpochReport // goes to the epoch topic, after all earlier messages
-	batch    *Batch              // the batch that ends here
-	from     int64               // journal offset after that batch
+	bulk     bool              // goes to a state or storage topic, so responses need not wait for it
+	relay    *simRelay         // is also sent directly
+	report   *rkcyv1.CutReport // goes to the cut topic, after all earlier messages
+	batch    *Batch            // the batch that ends here
+	from     int64             // journal offset after that batch
 	last     map[record.TopicPartition]int64
 }
 
@@ -113,7 +113,7 @@ func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
 	if b.Report != nil && cl.sim.bugs.earlyReports {
 		cl.report(b.Report)
 	} else if b.Report != nil {
-		w.out.items = append(w.out.items, simItem{Record: record.Record{Topic: "epoch"}, response: true, report: b.Report})
+		w.out.items = append(w.out.items, simItem{Record: record.Record{Topic: "cut"}, response: true, report: b.Report})
 	}
 	w.out.items = append(w.out.items, simItem{batch: b, from: w.next, last: last})
 }
@@ -306,7 +306,7 @@ func (cl *simCluster) adopt(w *simWorker, calm bool) {
 		}
 		if report := TakeoverReport([]*Bid{b}); report != nil {
 			b.ReportOffset = cl.report(report)
-			w.epochs.Add(b.ReportOffset, report)
+			w.cutTopic.Add(b.ReportOffset, report)
 		}
 		p.beginEpoch(b)
 		w.engine.out.beginAfter(b.ReportOffset)

@@ -49,8 +49,8 @@ func TestSimulationLostMarkers(t *testing.T) {
 		if err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
-		if got, want := s.database.writer.readEpoch, s.checker.frontier.ReadEpoch(); got != want {
-			t.Fatalf("seed %d: the database stays at read epoch %d, want %d", seed, got, want)
+		if got, want := s.database.writer.cutNumber, s.checker.frontier.CutNumber(); got != want {
+			t.Fatalf("seed %d: the database stays at cut number %d, want %d", seed, got, want)
 		}
 		tears += s.brokers.loss.tears
 	}

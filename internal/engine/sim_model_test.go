@@ -118,8 +118,8 @@ type model struct {
 	touched map[string]bool
 	// writers holds the last unit that changed each instance.
 	writers map[string]*execution
-	// readEpochs holds, for each instance, the highest read epoch of a unit that has used it and has changes.
-	readEpochs map[string]uint64
+	// cutNumbers holds, for each instance, the highest cut number of a unit that has used it and has changes.
+	cutNumbers map[string]uint64
 	// units holds the units so far.
 	units map[unitID]*modelUnit
 }
@@ -237,12 +237,12 @@ func (m *model) run(x *execution) *modelUnit {
 }
 
 // checkChanges compares the changes of the unit that has just run with those that the engine has committed. It also
-// verifies that the unit's read epoch is not earlier than that of any unit on which it depends.
+// verifies that the unit's cut number is not earlier than that of any unit on which it depends.
 func (m *model) checkChanges(x *execution, changes []committedChange) error {
 	written, visits := map[string]bool{}, map[uint32]bool{}
 	for _, c := range changes {
-		if written[c.at] || visits[c.GetVisit()] || c.GetReadEpoch() != x.readEpoch {
-			return fmt.Errorf("its change of %s repeats an instance or a visit number, or is not in read epoch %d", c.at, x.readEpoch)
+		if written[c.at] || visits[c.GetVisit()] || c.GetCutNumber() != x.cutNumber {
+			return fmt.Errorf("its change of %s repeats an instance or a visit number, or is not in cut number %d", c.at, x.cutNumber)
 		}
 		written[c.at], visits[c.GetVisit()] = true, true
 		if !m.isItem(c.at) {
@@ -255,13 +255,13 @@ func (m *model) checkChanges(x *execution, changes []committedChange) error {
 		switch w := m.writers[at]; {
 		case wrote && !written[at]:
 			return fmt.Errorf("it has not changed %s, unlike the model", at)
-		case w != nil && w.readEpoch > x.readEpoch, wrote && m.readEpochs[at] > x.readEpoch:
-			return fmt.Errorf("it is in read epoch %d, but uses %s after a unit of a later one", x.readEpoch, at)
+		case w != nil && w.cutNumber > x.cutNumber, wrote && m.cutNumbers[at] > x.cutNumber:
+			return fmt.Errorf("it is in cut number %d, but uses %s after a unit of a later one", x.cutNumber, at)
 		case wrote:
 			m.writers[at] = x
 		}
 		if len(changes) > 0 {
-			m.readEpochs[at] = max(m.readEpochs[at], x.readEpoch)
+			m.cutNumbers[at] = max(m.cutNumbers[at], x.cutNumber)
 		}
 	}
 	return nil
@@ -371,7 +371,7 @@ func (p *simPrograms) check() error {
 			p.sim.must(err)
 		}
 	}
-	m := &model{programs: p, items: maps.Clone(p.initial), writers: map[string]*execution{}, readEpochs: map[string]uint64{}, units: map[unitID]*modelUnit{}}
+	m := &model{programs: p, items: maps.Clone(p.initial), writers: map[string]*execution{}, cutNumbers: map[string]uint64{}, units: map[unitID]*modelUnit{}}
 	if err := m.runUnits(steps); err != nil {
 		return err
 	}

@@ -15,15 +15,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// This file models the epoch topic and the storage worker. Reports arrive late, twice and out of
+// This file models the cut topic and the storage worker. Reports arrive late, twice and out of
 // order, and the storage worker restarts from the database's position. The checker verifies that the
-// database always holds exactly the transactions of the read epochs before its own. That those form a
+// database always holds exactly the transactions of the cut numbers before its own. That those form a
 // prefix of the serial order is part of the final checks.
 
 // simWriter is the state of the storage worker.
 type simWriter struct {
-	// readEpoch and saved are the position in the database.
-	readEpoch uint64
+	// cutNumber and saved are the position in the database.
+	cutNumber uint64
 	saved     []byte
 	// frontier and collector are nil before the first run, and after a restart.
 	frontier  *frontier.Frontier
@@ -48,7 +48,7 @@ func TestSimulationSlowSender(t *testing.T) {
 	}
 }
 
-// permitReport lets a worker read some reports of the epoch topic, and usually allows its next batch
+// permitReport lets a worker read some reports of the cut topic, and usually allows its next batch
 // to have a report of its own.
 func (cl *simCluster) permitReport(w *simWorker, calm bool) {
 	if cl.sim.table {
@@ -57,16 +57,16 @@ func (cl *simCluster) permitReport(w *simWorker, calm bool) {
 	reports := cl.sim.brokers.reports
 	for i := range reports {
 		if calm || i < len(reports)-cl.sim.rng.IntN(3) {
-			w.epochs.Add(int64(i), reports[i])
+			w.cutTopic.Add(int64(i), reports[i])
 		}
 	}
 	if calm || cl.sim.rng.IntN(4) > 0 {
-		w.engine.out.reports.log = new(w.epochs)
+		w.engine.out.reports.log = new(w.cutTopic)
 	}
 }
 
-// report appends a report to the epoch topic, and returns its offset.
-func (cl *simCluster) report(r *rkcyv1.EpochReport) int64 {
+// report appends a report to the cut topic, and returns its offset.
+func (cl *simCluster) report(r *rkcyv1.CutReport) int64 {
 	if bugs := cl.sim.bugs; bugs.reportsIgnoreLocks || bugs.earlyBarriers {
 		r = proto.CloneOf(r)
 		for _, p := range r.GetPartitions() {
@@ -128,7 +128,7 @@ func (db *simDatabase) persist(all bool) {
 			for int(w.frontier.Next()) < len(s.brokers.reports) && (all || s.rng.IntN(30) > 0) {
 				s.must(w.frontier.Add(s.marshal(s.brokers.reports[w.frontier.Next()])))
 			}
-			if w.frontier.ReadEpoch() == w.readEpoch {
+			if w.frontier.CutNumber() == w.cutNumber {
 				return
 			}
 			w.collector.Begin(w.frontier)
@@ -171,7 +171,7 @@ func (db *simDatabase) restartWriter() {
 	var err error
 	w.frontier, err = frontier.Decode(w.saved)
 	db.sim.must(err)
-	w.collector, w.collecting = frontier.NewCollector(storage.Position{ReadEpoch: w.readEpoch, Frontier: w.saved, Applied: applied}, db.sim.rng.IntN(2000)), false
+	w.collector, w.collecting = frontier.NewCollector(storage.Position{CutNumber: w.cutNumber, Frontier: w.saved, Applied: applied}, db.sim.rng.IntN(2000)), false
 }
 
 // applyCut applies the finished cut, checks the database, and tells the workers how far it is.
@@ -190,8 +190,8 @@ func (db *simDatabase) applyCut(partitions map[storage.Partition]record.TopicPar
 	var err error
 	w.saved, err = w.frontier.Encode()
 	s.must(err)
-	w.readEpoch, w.collecting = w.frontier.ReadEpoch(), false
-	s.say("the database is at read epoch %d", w.readEpoch)
+	w.cutNumber, w.collecting = w.frontier.CutNumber(), false
+	s.say("the database is at cut number %d", w.cutNumber)
 	if s.brokers.loss != nil { // a transaction can be missing entirely, so the cut need not be a prefix
 		s.brokers.loss.recordCut(batches)
 		db.notifyWorkers()
@@ -248,7 +248,7 @@ func (db *simDatabase) notifyWorkers() {
 	}
 }
 
-// checkCut fails unless each row is the last committed version of its instance from a read epoch that
+// checkCut fails unless each row is the last committed version of its instance from a cut number that
 // the database has.
 func (ch *simChecker) checkCut(partitions map[storage.Partition]record.TopicPartition) {
 	db := &ch.sim.database
@@ -256,23 +256,23 @@ func (ch *simChecker) checkCut(partitions map[storage.Partition]record.TopicPart
 	for _, p := range slices.SortedFunc(maps.Keys(partitions), storage.Partition.Compare) {
 		for _, c := range ch.feed[partitions[p]] {
 			at := p.Concern + "/" + c.GetKey()
-			if c.GetReadEpoch() < db.writer.readEpoch {
+			if c.GetCutNumber() < db.writer.cutNumber {
 				want[at] = c.GetAfter()
 			} else if _, earlier := want[at]; !earlier && proto.Equal(db.rows[at], c.GetAfter()) && c.GetAfter().GetVersion() > 1 {
-				ch.sim.fail("the database at read epoch %d has a version of %s from read epoch %d", db.writer.readEpoch, at, c.GetReadEpoch())
+				ch.sim.fail("the database at cut number %d has a version of %s from cut number %d", db.writer.cutNumber, at, c.GetCutNumber())
 			}
 		}
 	}
 	for _, at := range slices.Sorted(maps.Keys(want)) {
 		if !proto.Equal(db.rows[at], want[at]) {
-			ch.sim.fail("the database at read epoch %d has version %d of %s, want version %d", db.writer.readEpoch, db.rows[at].GetVersion(), at, want[at].GetVersion())
+			ch.sim.fail("the database at cut number %d has version %d of %s, want version %d", db.writer.cutNumber, db.rows[at].GetVersion(), at, want[at].GetVersion())
 		}
 	}
 }
 
-// checkReadEpoch fails if a change is committed to a read epoch that the reports have declared complete.
-func (ch *simChecker) checkReadEpoch(c *rkcyv1.Change) {
-	if complete := ch.frontier.ReadEpoch(); c.GetReadEpoch() < complete && ch.sim.brokers.loss == nil {
-		ch.sim.fail("a change of %s joins read epoch %d, but all read epochs before %d were reported as complete", c.GetKey(), c.GetReadEpoch(), complete)
+// checkCutNumber fails if a change is committed to a cut number that the reports have declared complete.
+func (ch *simChecker) checkCutNumber(c *rkcyv1.Change) {
+	if complete := ch.frontier.CutNumber(); c.GetCutNumber() < complete && ch.sim.brokers.loss == nil {
+		ch.sim.fail("a change of %s joins cut number %d, but all cut numbers before %d were reported as complete", c.GetKey(), c.GetCutNumber(), complete)
 	}
 }

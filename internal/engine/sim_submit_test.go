@@ -143,7 +143,7 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	ed.txns[x.id] = x
 	ed.order = append(ed.order, x)
 	first := protocol.FirstVisit(t, []string{"", "", "1", "2"}[x.id[3]%4], ed.sim)
-	first.ReadEpoch, first.CheckIdempotency = ed.knownReadEpoch, x.key != ""
+	first.CutNumber, first.CheckIdempotency = ed.knownCutNumber, x.key != ""
 	if x.key != "" && x.id[3]%4 < 2 {
 		first.Target = nil
 	} else if x.key == "" && x.reversed && !x.saga && len(x.steps) > 1 {

@@ -155,8 +155,8 @@ type simEdge struct {
 	retried map[txn.ID]int
 	// positionRequests lists the position requests sent so far.
 	positionRequests []simPositionRequest
-	// knownReadEpoch is the highest read epoch in a response.
-	knownReadEpoch uint64
+	// knownCutNumber is the highest cut number in a response.
+	knownCutNumber uint64
 }
 
 // simCluster models the workers of package processor and their consumer group.
@@ -175,8 +175,8 @@ type simCluster struct {
 	stateRecords int
 	// stats is the sum over the discarded engines.
 	stats Stats
-	// lateReports holds the epoch reports that are on their way to the log.
-	lateReports []*rkcyv1.EpochReport
+	// lateReports holds the cut reports that are on their way to the log.
+	lateReports []*rkcyv1.CutReport
 	// If slowSender is true, the first worker delivers its effects only in the last fifth of each
 	// slowSenderPeriod, so that barriers have time to overtake its markers.
 	slowSender bool
@@ -199,8 +199,8 @@ type simBrokers struct {
 	offsets map[record.TopicPartition]Checkpoint
 	// writers counts the writer ids in use.
 	writers uint64
-	// reports is the epoch topic.
-	reports []*rkcyv1.EpochReport
+	// reports is the cut topic.
+	reports []*rkcyv1.CutReport
 }
 
 // simDatabase models the primary storage target and its writer.
@@ -229,7 +229,7 @@ type simChecker struct {
 	// feed lists the committed changes of each storage partition.
 	feed  map[record.TopicPartition][]*rkcyv1.Change
 	parts map[txn.ID]*simPart
-	// frontier follows the epoch topic without delay, as the fastest possible storage worker would.
+	// frontier follows the cut topic without delay, as the fastest possible storage worker would.
 	frontier *frontier.Frontier
 	// cuts lists the states that the database has had.
 	cuts []simCut
@@ -244,8 +244,8 @@ type simBugs struct {
 	earlyResponses, earlyCalls, forgetful                bool
 	blindCatchUp                                         bool
 	readsPastLocks, readsPastCommits, overtakingOff      bool
-	readEpochsOff, progressOff, outcomesOff              bool
-	// These weaken the epoch reports; see simCluster.report.
+	cutNumbersOff, progressOff, outcomesOff              bool
+	// These weaken the cut reports; see simCluster.report.
 	reportsIgnoreLocks, earlyReports, earlyBarriers bool
 	// tearsOff applies a cut although it has only part of a transaction.
 	tearsOff bool
@@ -294,9 +294,9 @@ type simWorker struct {
 	writer  uint64
 	next    int64
 	out     *simOutbox
-	// epochs is its knowledge of the epoch topic.
-	epochs EpochLog
-	reads  simReads
+	// cutTopic is its knowledge of the cut topic.
+	cutTopic CutLog
+	reads    simReads
 	// copies holds its warm copies of partitions.
 	copies map[record.TopicPartition]*simCopy
 }
@@ -327,8 +327,8 @@ type simTxn struct {
 	notBefore time.Time
 	key       string // idempotency key
 	print     string
-	// readEpoch is the read epoch of its changes. It is valid only if wrote is set.
-	readEpoch uint64
+	// cutNumber is the cut number of its changes. It is valid only if wrote is set.
+	cutNumber uint64
 	wrote     bool
 	// parts lists the changes that the visits of a saga made, in order.
 	parts []*simPart
@@ -490,7 +490,7 @@ func (cl *simCluster) newEngine() *Engine {
 		History: true, TraceCalls: true,
 		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
 		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim, CacheBytes: int64(cl.sim.rng.IntN(4000)),
-		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, readEpochsOff: cl.sim.bugs.readEpochsOff,
+		StateRecords: cl.stateRecords, Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff, overtakingOff: cl.sim.bugs.overtakingOff, cutNumbersOff: cl.sim.bugs.cutNumbersOff,
 		progressOff: cl.sim.bugs.progressOff, outcomesOff: cl.sim.bugs.outcomesOff, relayEpochsOff: cl.sim.bugs.relayEpochsOff,
 		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, SaveCheckpoint: cl.saveCheckpoint,
@@ -541,7 +541,7 @@ func (ch *simChecker) remember(r record.Record) {
 	concern, _, _ := strings.Cut(strings.TrimPrefix(r.Topic, "storage."), ".")
 	c := &rkcyv1.Change{}
 	ch.sim.unmarshal(r.Value, c)
-	ch.checkReadEpoch(c)
+	ch.checkCutNumber(c)
 	ch.sim.brokers.loss.checkChange(ch.sim, c)
 	if p := c.GetPending(); p != nil && ch.sim.table { // without cuts, only the order of commits shows which record is the last
 		ch.sim.database.storePending(p)
@@ -576,16 +576,16 @@ func (ch *simChecker) remember(r record.Record) {
 		if states := ch.history[at]; len(states) > 0 {
 			part.before = states[len(states)-1].is
 		}
-		part.id, part.submitted, part.readEpoch, part.wrote = x.id, x.submitted, c.GetReadEpoch(), true
+		part.id, part.submitted, part.cutNumber, part.wrote = x.id, x.submitted, c.GetCutNumber(), true
 		part.id[0] ^= byte(c.GetVisit() + 1) //nolint:gosec // a transaction has too few visits to overflow
 		x.parts = append(x.parts, part)
 		ch.parts[part.id] = part
 		st.by = part.id
 	} else if x != nil {
-		if x.wrote && x.readEpoch != c.GetReadEpoch() && !ch.sim.table { // a table does not mark its sagas
-			ch.sim.fail("%v has changes in two read epochs", x.id)
+		if x.wrote && x.cutNumber != c.GetCutNumber() && !ch.sim.table { // a table does not mark its sagas
+			ch.sim.fail("%v has changes in two cut numbers", x.id)
 		}
-		x.readEpoch, x.wrote = c.GetReadEpoch(), true
+		x.cutNumber, x.wrote = c.GetCutNumber(), true
 	}
 	ch.history[at] = append(ch.history[at], st)
 }
@@ -604,7 +604,7 @@ func (br *simBrokers) read(tp record.TopicPartition, from int64) []record.Record
 func (ed *simEdge) respond(value []byte) {
 	r := &rkcyv1.Response{}
 	ed.sim.unmarshal(value, r)
-	ed.knownReadEpoch = max(ed.knownReadEpoch, r.GetReadEpoch())
+	ed.knownCutNumber = max(ed.knownCutNumber, r.GetCutNumber())
 	if r.GetPartition() != nil {
 		ed.positionRequests[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].response = r
 		return

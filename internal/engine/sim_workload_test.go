@@ -70,7 +70,7 @@ type execution struct {
 	version int
 	// sagaVersion is the version with which the saga started.
 	sagaVersion      int
-	batch, readEpoch uint64
+	batch, cutNumber uint64
 	timeMs           int64
 }
 
@@ -172,7 +172,7 @@ func (l *executionLog) Finished(e Execution) {
 	v := e.Visit
 	x := &execution{
 		unitID: unitID{txn.ID(v.GetTxn().GetId()), int(v.GetSaga().GetPosition()), protocol.Undoing(v)}, attempt: v.GetAttempt(), version: -1,
-		sagaVersion: int(v.GetSaga().GetVersion()), batch: l.engine.out.number, readEpoch: l.engine.out.readEpoch, timeMs: l.engine.env.nowMs,
+		sagaVersion: int(v.GetSaga().GetVersion()), batch: l.engine.out.number, cutNumber: l.engine.out.cutNumber, timeMs: l.engine.env.nowMs,
 	}
 	if unit := protocol.Unit(v); unit != nil {
 		x.call = &rkcyv1.Step{Concern: unit.GetConcern(), Key: unit.GetKey(), Command: unit.GetCommand(), Function: unit.GetFunction(), Payload: bytes.Clone(unit.GetPayload())}
@@ -206,12 +206,12 @@ func (p *simPrograms) remember(at string, c *rkcyv1.Change) {
 	p.sim.edge.txns[txn.ID(c.GetTxnId())].rememberChange(c)
 }
 
-// rememberChange records the read epoch of one of the transaction's changes.
+// rememberChange records the cut number of one of the transaction's changes.
 func (x *simTxn) rememberChange(c *rkcyv1.Change) {
 	if x.saga {
-		x.parts = append(x.parts, &simPart{simTxn: simTxn{readEpoch: c.GetReadEpoch()}, attempt: c.GetAttempt()})
+		x.parts = append(x.parts, &simPart{simTxn: simTxn{cutNumber: c.GetCutNumber()}, attempt: c.GetAttempt()})
 	} else {
-		x.readEpoch, x.wrote = c.GetReadEpoch(), true
+		x.cutNumber, x.wrote = c.GetCutNumber(), true
 	}
 }
 
@@ -232,8 +232,8 @@ func (p *simPrograms) forgetWakes(e *Engine) {
 // recoverFromCut loses the log and all workers, and starts a new log from whichever cut the database has.
 func (p *simPrograms) recoverFromCut() {
 	s := p.sim
-	db, cut := &s.database, s.database.writer.readEpoch
-	s.say("the log is lost, and the platform recovers from read epoch %d", cut)
+	db, cut := &s.database, s.database.writer.cutNumber
+	s.say("the log is lost, and the platform recovers from cut number %d", cut)
 	r := Recovery{Concerns: map[string]*Concern{}, Coordinator: s.IdempotencyCoordinator(), ResponsePartitions: 1, Bounds: &rkcyv1.IdempotencyBounds{}}
 	for _, c := range s.concerns {
 		r.Concerns[c] = s.served[processTopic(c)]
@@ -257,7 +257,7 @@ func (p *simPrograms) recoverFromCut() {
 	s.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
 	s.checker.cuts, s.checker.feed = nil, map[record.TopicPartition][]*rkcyv1.Change{}
 	clear(s.edge.lanes)
-	s.edge.redriven, s.edge.positionRequests, s.edge.knownReadEpoch = nil, nil, 0
+	s.edge.redriven, s.edge.positionRequests, s.edge.knownCutNumber = nil, nil, 0
 	s.cluster.zombies, s.cluster.lateReports = nil, nil
 	s.relays = simRelays{sim: s, on: s.relays.on} // the new platform is a different cluster
 	for i := range s.cluster.workers {
@@ -267,14 +267,14 @@ func (p *simPrograms) recoverFromCut() {
 	s.cluster.rebalance(true)
 }
 
-// rollBack forgets what has happened in the read epochs from cut on. Everything else moves to the first read epoch.
+// rollBack forgets what has happened in the cut numbers from cut on. Everything else moves to the first cut number.
 func (p *simPrograms) rollBack(cut uint64) {
 	ed := &p.sim.edge
-	p.executions = slices.DeleteFunc(p.executions, func(x *execution) bool { return x.readEpoch >= cut })
+	p.executions = slices.DeleteFunc(p.executions, func(x *execution) bool { return x.cutNumber >= cut })
 	for _, x := range p.executions {
-		x.readEpoch = 0
+		x.cutNumber = 0
 	}
-	maps.DeleteFunc(p.responses, func(_ txn.ID, r *rkcyv1.Response) bool { return r.GetReadEpoch() >= cut })
+	maps.DeleteFunc(p.responses, func(_ txn.ID, r *rkcyv1.Response) bool { return r.GetCutNumber() >= cut })
 	for _, x := range ed.order {
 		x.wrote, x.parts, x.last, x.stuck, x.responses = false, nil, nil, nil, 0
 		if x.response = p.responses[x.id]; x.response != nil {
@@ -282,10 +282,10 @@ func (p *simPrograms) rollBack(cut uint64) {
 		}
 	}
 	ed.order = slices.DeleteFunc(ed.order, func(x *simTxn) bool { return x.response == nil && p.sim.database.pending[x.id] == nil })
-	p.changes = slices.DeleteFunc(p.changes, func(c committedChange) bool { return c.GetReadEpoch() >= cut })
+	p.changes = slices.DeleteFunc(p.changes, func(c committedChange) bool { return c.GetCutNumber() >= cut })
 	for i, c := range p.changes {
 		p.changes[i].Change = proto.CloneOf(c.Change)
-		p.changes[i].ReadEpoch = 0
+		p.changes[i].CutNumber = 0
 	}
 }
 
@@ -335,8 +335,8 @@ func TestSimulationPrograms(t *testing.T) {
 			t.Fatalf("run it again with -sim.seed=%d: %v", seed, err)
 		}
 		if loss := s.brokers.loss; loss != nil {
-			if got, want := s.database.writer.readEpoch, s.checker.frontier.ReadEpoch(); got != want {
-				t.Fatalf("seed %d: the database stays at read epoch %d, want %d", seed, got, want)
+			if got, want := s.database.writer.cutNumber, s.checker.frontier.CutNumber(); got != want {
+				t.Fatalf("seed %d: the database stays at cut number %d, want %d", seed, got, want)
 			}
 			seen["torn saga"] += loss.sagaTears
 		}

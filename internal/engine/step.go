@@ -42,10 +42,10 @@ type Input struct {
 	// Concerns get filters of their existing keys.
 	Stamps map[string]string
 
-	// EpochLog is the worker's knowledge of the epoch topic. If it is not nil, the batch being built may end with
-	// an epoch report, which announces the read epochs that the worker has closed. The caller limits the rate of
+	// CutLog is the worker's knowledge of the cut topic. If it is not nil, the batch being built may end with
+	// an cut report, which announces the cut numbers that the worker has closed. The caller limits the rate of
 	// these reports by leaving the field nil.
-	EpochLog *EpochLog
+	CutLog *CutLog
 
 	// Config is the current set of config instances for handlers. Pass it with every Step.
 	Config *concern.ConfigSet
@@ -79,7 +79,7 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 		now := in.Now()
 		e.env.nowMs, e.env.logRouting = now.UnixMilli(), in.LogRouting
 		e.syncDatabase(&in)
-		d.fenced, e.out.reports.log = in.Fenced, cmp.Or(in.EpochLog, e.out.reports.log)
+		d.fenced, e.out.reports.log = in.Fenced, cmp.Or(in.CutLog, e.out.reports.log)
 		queued := len(d.queue)
 		d.enqueue(in.Records, in.Submissions)
 		e.prefetch(d.queue[queued:])
@@ -247,7 +247,7 @@ func (e *Engine) Delivered(b *Batch, last map[record.TopicPartition]int64, j Jou
 	return checkpoints
 }
 
-// shift removes and returns the first element of a queue. An empty queue keeps its last slot for reuse.
+// shift removes and returns the first element of a queue. An empty queue keeps its last element for reuse.
 func shift[T any](queue *[]T) (first T) {
 	q := *queue
 	if first, q[0] = q[0], first; len(q) == 1 {

@@ -212,7 +212,7 @@ func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 		case e.lock != nil, e.change != nil && i > 0 && x.out.mustPause():
 			x.lock(v, e)
 		case e.change != nil:
-			x.out.write(e.part, e.change, x.out.readEpoch)
+			x.out.write(e.part, e.change, x.out.cutNumber)
 		}
 	}
 	v.Visit += r.visits()

@@ -20,10 +20,10 @@ func (at Position) Done() int64 {
 	return at.Offset
 }
 
-// AppliedPosition encodes a database's applied offset, and the read epoch that the database had reached at
+// AppliedPosition encodes a database's applied offset, and the cut number that the database had reached at
 // that offset, as a Position. Storage workers commit it to their consumer group to publish their progress.
-func AppliedPosition(a record.AppliedOffset, readEpoch uint64) Position {
-	return Position{Offset: a.Next, Metadata: fmt.Sprint(a.Number, " ", readEpoch)}
+func AppliedPosition(a record.AppliedOffset, cutNumber uint64) Position {
+	return Position{Offset: a.Next, Metadata: fmt.Sprint(a.Number, " ", cutNumber)}
 }
 
 // AppliedOffset returns the applied offset that was passed to AppliedPosition. It returns the zero
@@ -33,17 +33,17 @@ func (at Position) AppliedOffset() record.AppliedOffset {
 	return a
 }
 
-// ReadEpoch returns the read epoch that was passed to AppliedPosition, or 0 if the offset is missing
+// CutNumber returns the cut number that was passed to AppliedPosition, or 0 if the offset is missing
 // or was reset.
-func (at Position) ReadEpoch() uint64 {
-	_, readEpoch := at.applied()
-	return readEpoch
+func (at Position) CutNumber() uint64 {
+	_, cutNumber := at.applied()
+	return cutNumber
 }
 
-func (at Position) applied() (a record.AppliedOffset, readEpoch uint64) {
-	if _, err := fmt.Sscan(at.Metadata, &a.Number, &readEpoch); err != nil || !at.IsGenuine() {
+func (at Position) applied() (a record.AppliedOffset, cutNumber uint64) {
+	if _, err := fmt.Sscan(at.Metadata, &a.Number, &cutNumber); err != nil || !at.IsGenuine() {
 		return record.AppliedOffset{}, 0
 	}
 	a.Next = at.Offset
-	return a, readEpoch
+	return a, cutNumber
 }

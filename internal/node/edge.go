@@ -55,7 +55,7 @@ func (n *Node) newEdge() (err error) {
 func (n *Node) sessionConfig(router *topology.Router) submit.Config {
 	types := n.cfg.Application.Types()
 	return submit.Config{
-		Log: n.cfg.log(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetEdgeSlots(), Logger: n.cfg.Logger,
+		Log: n.cfg.log(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetResponsePartitions(), Logger: n.cfg.Logger,
 		Client: txnclient.Config{
 			Router: router, Describe: types.Describe,
 			RecordBytes: router.RecordBytes, EdgeID: n.edgeID, Now: n.cfg.Now,
@@ -121,7 +121,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *co
 // startTriggers starts the schedules and sources, which call the services of the edge.
 func (n *Node) startTriggers(ctx context.Context, router *topology.Router, c *components) {
 	triggers := &trigger.Runner{
-		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, ReadEpoch: n.runner.ReadEpoch, Member: n.id,
+		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, CutNumber: n.runner.CutNumber, Member: n.id,
 		SessionTimeout: n.cfg.SessionTimeout, Now: n.cfg.Now, Logger: n.cfg.Logger,
 	}
 	n.triggers.Store(triggers)

@@ -182,7 +182,7 @@ func (r *processorRole) followConfigs(ctx context.Context, names topology.Names,
 func (r *processorRole) run(ctx context.Context, m *member.Member, v *rkcyv1.PlatformVersion) error {
 	for _, c := range v.GetConfig().GetConcerns() {
 		for _, retired := range c.GetRetired() {
-			r.targets[r.cfg.Platform.Primary().GetName()].Require(retired.GetReadEpoch())
+			r.targets[r.cfg.Platform.Primary().GetName()].Require(retired.GetCutNumber())
 		}
 	}
 	p, err := processor.New(r.config(m, v))
@@ -206,7 +206,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		SlotTopic:      m.SlotTopic,
 		Journal:        router.Journal,
 		ResponseTopic:  names.ResponseTopic(),
-		EpochTopic:     names.EpochTopic(),
+		CutTopic:       names.CutTopic(),
 		TargetGroup:    names.TargetGroup(primary.GetName()),
 		Position:       r.guard.Position,
 		History:        r.cfg.history() > 0,

@@ -84,5 +84,5 @@ func listInstances(ctx context.Context, db query.Target, p platformfile.Config, 
 	for _, i := range page.Instances {
 		each(i.Key, i.Instance)
 	}
-	return page.Next, page.MissingIndex, nil
+	return page.Next, page.MissingSQLIndex, nil
 }

@@ -23,7 +23,7 @@ import (
 //     record. A successful append is the commit point. The batch's messages are then relayed, and the
 //     worker learns the result, publishes the changes to direct reads and starts external calls.
 //  3. Respond (committer.sendLoop and respondLoop). Messages that their receivers have not committed are
-//     appended to the log. Once the brokers have acknowledged those, the responses and the epoch report
+//     appended to the log. Once the brokers have acknowledged those, the responses and the cut report
 //     are released. If no message is outstanding, stage 2 does this.
 //  4. Flush (committer.flushLoop). Changes and state records have no waiting
 //     caller, so those of several batches are sent together. When the brokers have acknowledged all
@@ -54,7 +54,7 @@ import (
 type commitPipeline struct {
 	member   *member
 	recorder *stepRecorder
-	reporter *epochReporter
+	reporter *cutReporter
 	relay    *relay
 
 	// committer is nil while the worker has no journal. Any goroutine may load it. Restore goroutines

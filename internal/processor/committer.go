@@ -62,8 +62,8 @@ type committer struct {
 	// the producer for flushed effects, and has a longer linger time. Both belong to the worker's member struct.
 	fast, bulk *kafka.Producer
 	relay      *relay
-	// report passes the epoch report of a batch to the epoch topic. It must not block.
-	report func(*rkcyv1.EpochReport)
+	// report passes the cut report of a batch to the cut topic. It must not block.
+	report func(*rkcyv1.CutReport)
 
 	// ctx ends when the committer is closed or fails. Its cause is the failure.
 	ctx  context.Context //nolint:containedctx // this context sets the lifetime of all sends
@@ -129,7 +129,7 @@ type responseQueue struct {
 	sent []*kafka.Delivery
 }
 
-func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.EpochReport)) *committer {
+func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.CutReport)) *committer {
 	c := &committer{
 		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1), capacity: semaphore.NewWeighted(maxUndeliveredBytes),
 		sendQueue:    make(chan *committedBatch, maxUndeliveredBatches),

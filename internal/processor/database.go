@@ -232,7 +232,7 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 		for tp, at := range positions {
 			// Call Require before the engine learns the applied offset. The engine may then evict the instances whose
 			// changes were applied, so later loads must fail on a database that lacks those changes.
-			d.member.cfg.Loader.Require(at.ReadEpoch())
+			d.member.cfg.Loader.Require(at.CutNumber())
 			applied[processOf[tp]] = at.AppliedOffset().Number
 		}
 		d.mu.Lock()

@@ -16,7 +16,7 @@ import (
 func BenchmarkDirectRead(b *testing.B) {
 	router := &rig{partitions: 1}
 	cfg := Config{
-		Group: "g", TargetGroup: "t", ResponseTopic: "r", EpochTopic: "e", Router: router, Loader: emptyDatabase{},
+		Group: "g", TargetGroup: "t", ResponseTopic: "r", CutTopic: "e", Router: router, Loader: emptyDatabase{},
 		Journal:  func(string, int32) record.TopicPartition { return record.TopicPartition{Topic: "j"} },
 		Concerns: []Served{{Definition: enginetest.ListDefinition("list"), Partitions: 1, Topics: engine.Topics{Process: "p", State: "s", Storage: "c", DeadLetter: "d"}}},
 	}

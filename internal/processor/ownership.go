@@ -132,8 +132,8 @@ func (w *worker) changeJournal() {
 }
 
 // release removes partitions from the engine. If the commit pipeline drains first, release writes final
-// checkpoints, so that the next owner need not replay the journal. It also reports the release to the epoch
-// topic, so that storage workers can apply later read epochs without waiting for a report from the next owner.
+// checkpoints, so that the next owner need not replay the journal. It also reports the release to the cut
+// topic, so that storage workers can apply later cut numbers without waiting for a report from the next owner.
 // It returns true if that report was written.
 func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 	for _, tp := range tps {
@@ -159,8 +159,8 @@ func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 // consumer does not fetch the partition until adopt starts it.
 //
 // A paused or stopped partition is taken over as well, but then released instead of started. Its last owner
-// may have died without reporting a release to the epoch topic, and storage workers cannot apply later read
-// epochs until some worker reports on the partition.
+// may have died without reporting a release to the cut topic, and storage workers cannot apply later cut
+// numbers until some worker reports on the partition.
 func (w *worker) restore(tp record.TopicPartition) {
 	w.p.views.close(tp)
 	w.calls.reset(tp)
@@ -219,7 +219,7 @@ func (w *worker) adopt() {
 
 // bidFor tries to become the owner of each restored partition by placing a bid: it appends a checkpoint with the
 // partition's next epoch, which wins if it is the first of that epoch. It reports the partitions that it has won
-// to the epoch topic, and returns the bids with their outcomes.
+// to the cut topic, and returns the bids with their outcomes.
 func (w *worker) bidFor(ready []restoredPartition, position engine.JournalPosition) []*engine.Bid {
 	bids := make([]*engine.Bid, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}

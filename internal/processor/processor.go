@@ -29,8 +29,8 @@ import (
 type Loader interface {
 	KeyLoader
 	// Require makes all later reads fail with errcode.Unavailable while the database has not reached
-	// a read epoch, as happens when it is restored from a backup. It ignores a lower epoch than before.
-	Require(readEpoch uint64)
+	// a cut number, as happens when it is restored from a backup. It ignores a lower epoch than before.
+	Require(cutNumber uint64)
 	// LoadWithDeleted returns the instances that exist for keys. Unless deleted is nil, it adds to it the last versions
 	// of the deleted instances that may have had one of the keys. It should return within a bounded time. An error
 	// aborts the transactions that need the instances, and should be a *txn.Error, with errcode.Unavailable if the
@@ -84,8 +84,8 @@ type Config struct {
 	Journal func(concern string, partition int32) record.TopicPartition
 	// ResponseTopic is the topic to which responses are written.
 	ResponseTopic string
-	// EpochTopic is the topic to which epoch reports are written. It has one partition.
-	EpochTopic string
+	// CutTopic is the topic to which cut reports are written. It has one partition.
+	CutTopic string
 	// TargetGroup is the consumer group of the primary target's storage workers. Its committed
 	// offsets are the applied offsets.
 	TargetGroup string
@@ -220,8 +220,8 @@ func (c Config) WithDefaults() Config {
 // Validate returns an error that lists every problem in c, or nil.
 func (c Config) Validate() error {
 	var errs []error
-	if slices.Contains([]string{c.Group, c.TargetGroup, c.ResponseTopic, c.EpochTopic}, "") {
-		errs = append(errs, errors.New("the fields Group, TargetGroup, ResponseTopic and EpochTopic are required"))
+	if slices.Contains([]string{c.Group, c.TargetGroup, c.ResponseTopic, c.CutTopic}, "") {
+		errs = append(errs, errors.New("the fields Group, TargetGroup, ResponseTopic and CutTopic are required"))
 	}
 	if c.Router == nil || c.Loader == nil || c.Journal == nil {
 		errs = append(errs, errors.New("the fields Router, Loader and Journal are required"))

@@ -119,7 +119,7 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	for _, kind := range []string{"process", "state", "storage", "dead-letter", "journal"} {
 		specs = append(specs, kafka.TopicSpec{Name: r.prefix + ".list." + kind, Partitions: int(partitions), Replication: 1})
 	}
-	for _, kind := range []string{"response", "epoch"} {
+	for _, kind := range []string{"response", "cut"} {
 		specs = append(specs, kafka.TopicSpec{Name: r.prefix + "." + kind, Partitions: 1, Replication: 1})
 	}
 	if _, err := admin.EnsureTopics(t.Context(), specs); err != nil {
@@ -181,7 +181,7 @@ func (r *rig) config(session time.Duration) Config {
 	lists.Commands = append(lists.Commands, r.external...)
 	return Config{
 		Stream: r.cfg, Group: r.prefix + ".process", TargetGroup: r.prefix + ".storage",
-		ResponseTopic: r.prefix + ".response", EpochTopic: r.prefix + ".epoch", Router: r, Functions: r.functions,
+		ResponseTopic: r.prefix + ".response", CutTopic: r.prefix + ".cut", Router: r, Functions: r.functions,
 		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load, Relay: r.relay,
 		SlotTopic: func() string { return r.slotTopic(r.slots.Load()) },
 		Journal:   func(_ string, partition int32) record.TopicPartition { return r.partitionsOf("journal")[partition] },

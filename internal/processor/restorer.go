@@ -204,10 +204,10 @@ func (m *member) appliedOffsets(ctx context.Context, tps []record.TopicPartition
 	for i, tp := range tps {
 		switch at := positions[logs[i]]; {
 		case at.IsGenuine():
-			m.cfg.Loader.Require(at.ReadEpoch())
+			m.cfg.Loader.Require(at.CutNumber())
 			applied[tp] = at.AppliedOffset()
 		case position != nil:
-			m.cfg.Loader.Require(position.ReadEpoch)
+			m.cfg.Loader.Require(position.CutNumber)
 			applied[tp] = record.AppliedOffset(position.Applied[m.p.storagePartition(tp)])
 		default:
 			unknown = append(unknown, logs[i])

@@ -124,8 +124,8 @@ func (r *rig) lastChange(partition int32) (number uint64) {
 // lastReport returns the last report of a partition's latest owner, or nil if there is none.
 func (r *rig) lastReport(partition int32) (last *rkcyv1.PartitionReport) {
 	r.t.Helper()
-	r.read(record.TopicPartition{Topic: r.prefix + ".epoch"}, func(rec record.Record) error {
-		report := &rkcyv1.EpochReport{}
+	r.read(record.TopicPartition{Topic: r.prefix + ".cut"}, func(rec record.Record) error {
+		report := &rkcyv1.CutReport{}
 		err := proto.Unmarshal(rec.Value, report)
 		for _, p := range report.GetPartitions() {
 			if p.GetPartition() == partition && p.GetEpoch() >= last.GetEpoch() {

@@ -53,7 +53,7 @@ type worker struct {
 	restorer     *restorer
 	calls        *callRunner
 	database     *database
-	reporter     *epochReporter
+	reporter     *cutReporter
 	recorder     *stepRecorder
 	watchdog     watchdog
 	stalls       stallSet
@@ -88,7 +88,7 @@ func newWorker(p *Processor) *worker {
 		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},
 		calls:        &callRunner{member: m, results: make(chan *engine.CallResult, 256), scopes: map[record.TopicPartition]callScope{}},
 		database:     newDatabase(m),
-		reporter:     &epochReporter{member: m, wake: make(chan struct{}, 1)},
+		reporter:     &cutReporter{member: m, wake: make(chan struct{}, 1)},
 		recorder:     newStepRecorder(p.telemetry),
 		watchdog:     watchdog{now: p.cfg.Now},
 		submissions:  make(chan []*engine.Submission, 256),
@@ -290,7 +290,7 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 func (w *worker) process(records []record.Record, direct []*engine.Submission) {
 	began := time.Now()
 	in := engine.Input{
-		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), EpochLog: w.reporter.permit(),
+		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), CutLog: w.reporter.permit(),
 		Records: records, Submissions: direct, CallResults: w.calls.take(), LogRouting: w.cfg.LogRouting(),
 	}
 	w.database.fill(&in)

@@ -10,7 +10,7 @@ import (
 func Erased(r *rkcyv1.Response) *rkcyv1.Response {
 	erased := &rkcyv1.Response{
 		TxnId: r.GetTxnId(), OriginalTxnId: r.GetOriginalTxnId(), Attempts: r.GetAttempts(), AbortedLocks: r.GetAbortedLocks(),
-		ReadEpoch: r.GetReadEpoch(), EndedMs: r.GetEndedMs(), SagaAttempt: r.GetSagaAttempt(), Commits: r.GetCommits(),
+		CutNumber: r.GetCutNumber(), EndedMs: r.GetEndedMs(), SagaAttempt: r.GetSagaAttempt(), Commits: r.GetCommits(),
 	}
 	if r.GetError() == nil {
 		return erased

@@ -148,7 +148,7 @@ var (
 	rejected    = &rkcyv1.Response{Attempts: 1, Error: failure}
 	stuck       = sagaError(errdetail.SagaStuck)
 	compensated = sagaError(errdetail.SagaCompensated)
-	committed   = &rkcyv1.Response{Attempts: 2, ReadEpoch: 7}
+	committed   = &rkcyv1.Response{Attempts: 2, CutNumber: 7}
 )
 
 func sagaError(state string) *rkcyv1.Response {

@@ -127,7 +127,7 @@ func (d *Decision) add(r *rkcyv1.Response, rank Rank) {
 		d.End(r.GetSagaAttempt(), r.GetCommits()...)
 		d.Response = r
 	case rank == RankCommitted:
-		d.End(attempt, &rkcyv1.Marker{Attempt: attempt, ReadEpoch: r.GetReadEpoch()})
+		d.End(attempt, &rkcyv1.Marker{Attempt: attempt, CutNumber: r.GetCutNumber()})
 		d.Response = r
 	case rank == RankAborted && r.GetAbortedLocks():
 		d.EndedThrough, d.Response = max(d.EndedThrough, attempt), r
@@ -171,7 +171,7 @@ func (d *Decision) commit(attempt uint32) *rkcyv1.Marker {
 // nil if it is unknown how that attempt ended.
 func (d *Decision) Marker(id txn.ID, attempt uint32) *rkcyv1.Marker {
 	if m := d.commit(attempt); m != nil {
-		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt, Commit: true, ReadEpoch: m.GetReadEpoch()}
+		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt, Commit: true, CutNumber: m.GetCutNumber()}
 	}
 	if attempt <= d.EndedThrough {
 		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt}

@@ -22,7 +22,7 @@ func TestOutcomeInAnyOrder(t *testing.T) {
 	saga := func(r *rkcyv1.Response, attempt uint32, commits ...uint32) *rkcyv1.Response {
 		r = &rkcyv1.Response{Attempts: 1, Error: r.GetError(), SagaAttempt: attempt}
 		for _, n := range commits {
-			r.Commits = append(r.Commits, &rkcyv1.Marker{Attempt: n, Commit: true, ReadEpoch: committed.GetReadEpoch()})
+			r.Commits = append(r.Commits, &rkcyv1.Marker{Attempt: n, Commit: true, CutNumber: committed.GetCutNumber()})
 		}
 		return r
 	}
@@ -76,7 +76,7 @@ func TestOutcomeInAnyOrder(t *testing.T) {
 // The visit of a saga proves how its earlier attempts ended, but not its own.
 func TestDecisionFromVisit(t *testing.T) {
 	v := firstVisit(txn.NewID())
-	v.Attempt, v.Saga = 3, &rkcyv1.Saga{Commits: []*rkcyv1.SentMarker{{Marker: &rkcyv1.Marker{Attempt: 2, Commit: true, ReadEpoch: committed.GetReadEpoch()}}}}
+	v.Attempt, v.Saga = 3, &rkcyv1.Saga{Commits: []*rkcyv1.SentMarker{{Marker: &rkcyv1.Marker{Attempt: 2, Commit: true, CutNumber: committed.GetCutNumber()}}}}
 	for mode, want := range map[rkcyv1.Mode]string{rkcyv1.Mode_MODE_SAGA: "ac?", rkcyv1.Mode_MODE_ISOLATED: "???"} {
 		var d txnlog.Decision
 		v.Txn.Mode = mode
@@ -93,7 +93,7 @@ func markers(d txnlog.Decision) (letters string) {
 			letters += "?"
 		case !m.GetCommit():
 			letters += "a"
-		case m.GetReadEpoch() == committed.GetReadEpoch():
+		case m.GetCutNumber() == committed.GetCutNumber():
 			letters += "c"
 		}
 	}

@@ -150,7 +150,7 @@ func TestBatchModes(t *testing.T) {
 	}
 }
 
-// On a busy edge, items use only the free slots and are not rejected.
+// On a busy edge, items use only the free permits and are not rejected.
 func TestBatchOnBusyEdgeIsNotRejected(t *testing.T) {
 	b := newBlocker()
 	f := &fake{read: b.read}

@@ -356,7 +356,7 @@ func TestConnectWatchNeedsCredentials(t *testing.T) {
 	}
 }
 
-// A watch whose request never arrives holds a slot only until the timeout, and does not delay a drain.
+// A watch whose request never arrives holds a permit only until the timeout, and does not delay a drain.
 func TestConnectWatchWithMissingBody(t *testing.T) {
 	for want, timeout := range map[string]time.Duration{"did not arrive in time": 200 * time.Millisecond, errreason.Reconnect: time.Hour} {
 		s := startServices(t, edge.Config{DefaultTimeout: timeout, DrainTimeout: time.Minute}, lastingService(t, counting))
@@ -365,7 +365,7 @@ func TestConnectWatchWithMissingBody(t *testing.T) {
 			t.Fatal(err)
 		}
 		if want == errreason.Reconnect {
-			eventually(t, "the watch has a slot", func() bool { return s.Status().Watches == 1 })
+			eventually(t, "the watch has a permit", func() bool { return s.Status().Watches == 1 })
 			s.stop()
 		}
 		_ = c.SetReadDeadline(time.Now().Add(30 * time.Second))
@@ -377,7 +377,7 @@ func TestConnectWatchWithMissingBody(t *testing.T) {
 		if _ = res.Body.Close(); err != nil || !strings.Contains(string(body), want) {
 			t.Errorf("%q, %v; want %s", body, err, want)
 		}
-		eventually(t, "the slot is free", func() bool { return s.Status().Watches == 0 })
+		eventually(t, "the permit is free", func() bool { return s.Status().Watches == 0 })
 	}
 }
 

@@ -273,7 +273,7 @@ func TestContractWithholdsCauses(t *testing.T) {
 	}
 }
 
-// All protocols share the in-flight limit, and release their slots.
+// All protocols share the in-flight limit, and release their permits.
 func TestContractInFlight(t *testing.T) {
 	for _, first := range ways() {
 		t.Run(first.name, func(t *testing.T) {
@@ -295,7 +295,7 @@ func TestContractInFlight(t *testing.T) {
 			close(b.release)
 			waiting.Wait()
 			for _, w := range ways() {
-				eventually(t, w.name+" has a slot", func() bool { // the slot is released after the response
+				eventually(t, w.name+" has a permit", func() bool { // the permit is released after the response
 					a, err := w.ask(t.Context(), s, ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"})
 					return err == nil && a.status == nil
 				})

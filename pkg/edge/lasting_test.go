@@ -321,7 +321,7 @@ func TestLastingLimits(t *testing.T) {
 			}
 			held = append(held, w)
 		}
-		// Take the edge's third slot.
+		// Take the edge's third permit.
 		w := s.watchHTTP("1 on")
 		if _, err := w.next(); err != nil {
 			t.Errorf("%s: another connection: %v", name, err)

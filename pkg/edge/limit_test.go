@@ -180,7 +180,7 @@ func TestInFlightLimit(t *testing.T) {
 	}
 	close(b.release)
 	waiting.Wait()
-	// Every slot has been released.
+	// Every permit has been released.
 	for range 10 {
 		if a := s.do(http.MethodGet, "/v1/players/4", ""); a.Code != 200 {
 			t.Fatalf("afterwards: %d %s", a.Code, a.Body)
@@ -312,7 +312,7 @@ func TestDisconnectCancelsRequest(t *testing.T) {
 	calls.Wait()
 }
 
-// A body that never arrives does not hold a slot forever.
+// A body that never arrives does not hold a permit forever.
 func TestSlowBody(t *testing.T) {
 	s := start(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	r, w := io.Pipe()
@@ -342,9 +342,9 @@ func TestSlowBodyWithLongTimeout(t *testing.T) {
 	eventually(t, "the place comes back", func() bool { return s.do(http.MethodGet, "/v1/players/1", "").Code == http.StatusOK })
 }
 
-// gRPC calls the handler before the request arrives. If it never arrives, the slot is released
+// gRPC calls the handler before the request arrives. If it never arrives, the permit is released
 // regardless of the deadline.
-func TestMissingGRPCRequestReleasesSlot(t *testing.T) {
+func TestMissingGRPCRequestReleasesPermit(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	conn := s.dial()
 	for name, deadline := range map[string]time.Duration{"none": 0, "far away": time.Hour} {
@@ -371,8 +371,8 @@ func TestMissingGRPCRequestReleasesSlot(t *testing.T) {
 	})
 }
 
-// A watch whose request never arrives releases its slot too.
-func TestMissingWatchRequestReleasesSlot(t *testing.T) {
+// A watch whose request never arrives releases its permit too.
+func TestMissingWatchRequestReleasesPermit(t *testing.T) {
 	s := startServices(t, edge.Config{MaxWatches: 1, DefaultTimeout: 200 * time.Millisecond}, lastingService(t, counting))
 	conn := s.dial()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

@@ -35,7 +35,7 @@ func TestRateLimitHeaders(t *testing.T) {
 	}
 	defer close(b.release)
 	check(s.do(http.MethodGet, "/v1/players/p", "", "Origin", "https://game.example"), 429, `"in-flight";r=0;t=1`, "1")
-	// Health checks take no slot.
+	// Health checks take no permit.
 	if a := s.do(http.MethodGet, "/healthz", ""); a.Code != http.StatusOK || a.Header.Get("RateLimit") != "" {
 		t.Errorf("%d %v", a.Code, a.Header)
 	}

@@ -61,7 +61,7 @@ func TestStalledReaderIsDisconnected(t *testing.T) {
 		data, err := ws.codec.Marshal(read(t, ws.codec, strconv.Itoa(int(time.Now().UnixNano())), "big"))
 		return err != nil || ws.Write(t.Context(), ws.kind(), data) != nil
 	})
-	eventually(t, "the slot comes back", func() bool {
+	eventually(t, "the permit comes back", func() bool {
 		return s.do(http.MethodPost, "/v1/players", "{}").Code == http.StatusOK
 	})
 }

@@ -52,11 +52,11 @@ func (l Log) String() string {
 type Position struct {
 	// Log is the log that the target is bound to. If it is zero, the next update binds the target.
 	Log Log
-	// ReadEpoch is the first read epoch whose transactions the target lacks. The target has all changes of
-	// all earlier read epochs. Read epochs are ticks of a logical clock: all changes of a transaction
-	// belong to the same read epoch, so the target holds only whole transactions.
-	ReadEpoch uint64
-	// Time is when ReadEpoch began, according to the clock of a processor.
+	// CutNumber is the first cut number whose transactions the target lacks. The target has all changes of
+	// all earlier cut numbers. Cut numbers are ticks of a logical clock: all changes of a transaction
+	// belong to the same cut number, so the target holds only whole transactions.
+	CutNumber uint64
+	// Time is when CutNumber began, according to the clock of a processor.
 	Time time.Time
 	// Frontier is the state from which a storage worker resumes. It is opaque to the target.
 	Frontier []byte
@@ -87,7 +87,7 @@ func (p Position) Check(log Log) error {
 
 // Update takes a target from one consistent state to the next.
 type Update struct {
-	// From is the read epoch that the target must have before the update.
+	// From is the cut number that the target must have before the update.
 	From uint64
 	// To is the position after the update. Its Applied map lists only the offsets that change.
 	To Position
@@ -135,7 +135,7 @@ var ErrTooManyRejected = fmt.Errorf("%w: too many rejected rows", ErrPermanent)
 // Target is a database that stores instances. Implementations must be safe for concurrent use.
 type Target interface {
 	// Apply writes the changes and the new position in one database transaction. It returns ErrStale
-	// if the target is at another read epoch, is bound to another log, or has diverged. An error that
+	// if the target is at another cut number, is bound to another log, or has diverged. An error that
 	// a retry cannot fix wraps ErrPermanent.
 	//
 	// A change whose row the database rejects, for example because it violates a constraint, does not

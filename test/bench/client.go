@@ -84,7 +84,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	_, _ = rand.Read(id[:]) // never fails
 	// The node's own edge may read the same response partition. That is harmless, because the edge
 	// and this client ignore each other's responses.
-	slot := record.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
+	replies := record.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
 
 	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[record.TopicPartition]int{}}
 	deliver := func(answer []byte) {
@@ -116,7 +116,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 		return nil, err
 	}
 	c.client, err = txnclient.New(txnclient.Config{
-		Router: router, Sender: c.producer, ReplyPartition: slot.Partition, EdgeID: c.edge,
+		Router: router, Sender: c.producer, ReplyPartition: replies.Partition, EdgeID: c.edge,
 	})
 	if err != nil {
 		return nil, err
@@ -133,7 +133,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	ended := make(chan struct{})
 	c.wg.Go(func() {
 		defer close(ended)
-		c.fault = c.reader.Follow(follow, slot, kafka.OffsetEnd, func() { close(started) }, func(r record.Record) { deliver(r.Value) })
+		c.fault = c.reader.Follow(follow, replies, kafka.OffsetEnd, func() { close(started) }, func(r record.Record) { deliver(r.Value) })
 	})
 	select {
 	case <-started:

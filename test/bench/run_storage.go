@@ -20,8 +20,8 @@ import (
 )
 
 // writeChanges writes count consecutive changes for each instance to the character storage topic,
-// with sequence numbers and epoch reports as a processor would write them. Each batch of changes is
-// one read epoch.
+// with sequence numbers and cut reports as a processor would write them. Each batch of changes is
+// one cut number.
 func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, count int) error {
 	p := cfg.platform()
 	published, err := registry.Current(ctx, node.Stream(p, "bench", r.logger), p.Names())
@@ -40,18 +40,18 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 	id := txn.NewID()
 	const batch = 5000
 	records := make([]record.Record, 0, batch)
-	// readEpoch is the read epoch of the next changes. It equals the offset of the last report in the
-	// epoch topic.
-	var readEpoch uint64
+	// cutNumber is the cut number of the next changes. It equals the offset of the last report in the
+	// cut topic.
+	var cutNumber uint64
 	report := func() error {
-		e := &rkcyv1.EpochReport{ReadEpoch: readEpoch, Closes: true, TimeMs: time.Now().UnixMilli()}
+		e := &rkcyv1.CutReport{CutNumber: cutNumber, Closes: true, TimeMs: time.Now().UnixMilli()}
 		for i, number := range numbers {
 			e.Partitions = append(e.Partitions, &rkcyv1.PartitionReport{
 				Concern: concernName, Generation: names.Generation(concernName), Epoch: 1, Writer: 1, Changes: number,
 				Partition: int32(i), Count: int32(len(numbers)), //nolint:gosec // the values are too small to overflow
 			})
 		}
-		_, err := processor.WriteReport(ctx, producer, names.EpochTopic(), e)
+		_, err := processor.WriteReport(ctx, producer, names.CutTopic(), e)
 		return err
 	}
 	flush := func() error {
@@ -59,11 +59,11 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 			return err
 		}
 		records = records[:0]
-		readEpoch++
+		cutNumber++
 		return report()
 	}
-	// Write the first two epoch reports as a processor would: one that announces its takeover of the
-	// partitions, and one, from the empty flush, that begins the read epoch of the first changes.
+	// Write the first two cut reports as a processor would: one that announces its takeover of the
+	// partitions, and one, from the empty flush, that begins the cut number of the first changes.
 	if err := report(); err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 			}
 			raw, err := proto.Marshal(&rkcyv1.Change{
 				Key: c.GetId(), After: &rkcyv1.Instance{Value: value, Version: uint64(version) + 1}, TxnId: id[:], //nolint:gosec // the value is too small to overflow
-				ReadEpoch: readEpoch, Attempt: 1, Visit: uint32(i*count + version), //nolint:gosec // a small number, distinct so that no change looks like a duplicate
+				CutNumber: cutNumber, Attempt: 1, Visit: uint32(i*count + version), //nolint:gosec // a small number, distinct so that no change looks like a duplicate
 			})
 			if err != nil {
 				return err

@@ -121,7 +121,7 @@ func deadlock(ctx context.Context, dsn string) {
 		return
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	_, _ = conn.Exec(ctx, "BEGIN; SELECT id FROM chaos_left FOR UPDATE; SELECT pg_sleep(0.2); SELECT read_epoch FROM rkcy_position FOR UPDATE; ROLLBACK")
+	_, _ = conn.Exec(ctx, "BEGIN; SELECT id FROM chaos_left FOR UPDATE; SELECT pg_sleep(0.2); SELECT cut_number FROM rkcy_position FOR UPDATE; ROLLBACK")
 }
 
 // checkDeadlocked returns an error unless PostgreSQL has detected a deadlock in the database.

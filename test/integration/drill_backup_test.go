@@ -355,7 +355,7 @@ func TestDrillReplayUnderLoadInterrupted(t *testing.T) {
 	d.loseDatabase()
 	d.restore(dir)
 	args := []string{"--backup", dir, "--until", until.Format(time.RFC3339Nano), "--yes"}
-	d.execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (read_epoch > 0)")
+	d.execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (cut_number > 0)")
 	if r := d.tryRecover(args...); r.code == 0 || !strings.Contains(r.stderr, "run again") {
 		t.Fatalf("recover has exit code %d, want a failure in its last step:\n%s%s", r.code, r.stdout, r.stderr)
 	}

@@ -153,7 +153,7 @@ func TestDrillPartitionsAdded(t *testing.T) {
 // Without a topic that the others depend on, only a recovery leads back to a green status.
 func TestDrillLogTopicDeleted(t *testing.T) {
 	longDrill(t)
-	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindEpoch, topology.KindPlatform} {
+	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindCut, topology.KindPlatform} {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
 			d, p := newDrill(t, "")
@@ -177,7 +177,7 @@ func TestDrillLogTopicDeleted(t *testing.T) {
 // An empty topic with the right name and settings does not pass for the deleted one.
 func TestDrillLogTopicRecreated(t *testing.T) {
 	longDrill(t)
-	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindStorage, topology.KindEpoch} {
+	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindJournal, topology.KindStorage, topology.KindCut} {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
 			d, p := newDrill(t, "")
@@ -205,7 +205,7 @@ func TestDrillLogTopicRecreated(t *testing.T) {
 // Records that are still needed are deleted, by hand or by a retention limit that was set by hand.
 func TestDrillRecordsDeleted(t *testing.T) {
 	longDrill(t)
-	for _, kind := range []topology.Kind{topology.KindState, topology.KindStorage, topology.KindEpoch} {
+	for _, kind := range []topology.Kind{topology.KindState, topology.KindStorage, topology.KindCut} {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
 			d, p := newDrill(t, "")

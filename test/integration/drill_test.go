@@ -344,7 +344,7 @@ func TestDrillRecoverInterrupted(t *testing.T) {
 	d, p := newDrill(t, "")
 	d.ledger.during(p, p.kill)
 	d.runRecover("--dry-run")
-	d.execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (read_epoch > 0)")
+	d.execute("ALTER TABLE rkcy_position ADD CONSTRAINT interrupt CHECK (cut_number > 0)")
 	if r := d.command("log", "recover", "--yes"); r.code == 0 || !strings.Contains(r.stderr, "run again") {
 		t.Fatalf("recover has exit code %d, want a failure in its last step:\n%s%s", r.code, r.stdout, r.stderr)
 	}

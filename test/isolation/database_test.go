@@ -268,7 +268,7 @@ func TestSnapshots(t *testing.T) {
 			return
 		}
 	}
-	t.Error("negative control: no anomaly was found in a database that applies incomplete read epochs")
+	t.Error("negative control: no anomaly was found in a database that applies incomplete cut numbers")
 }
 
 // A transaction that requires the version that a query returned does not overwrite concurrent updates.

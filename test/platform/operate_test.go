@@ -426,7 +426,7 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 		go func() {
 			for {
 				// Retry if the edge was full because one of the short requests below was using this
-				// request's slot.
+				// request's permit.
 				if _, err := p.FundCharacter(long, fund(10)); status.Code(err) != codes.Unavailable {
 					done <- err
 					return

@@ -363,7 +363,7 @@ func TestResolveUsesResponseHistoryAndChanges(t *testing.T) {
 			_, ok, _ := ended.Find(t.Context(), parsed)
 			return ok
 		})
-		w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetEdgeSlots())
+		w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetResponsePartitions())
 		return id
 	}
 	id = loseMarkerAndResponse()
@@ -392,7 +392,7 @@ func TestResolveKeepsEarlierDecision(t *testing.T) {
 	id := w.lose("character", isSecondVisit, func() { go func() { done <- w.trade(abandoned, 10, 0) }() })
 	abandon()
 	<-done
-	w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetEdgeSlots()) // now no evidence contradicts a commit
+	w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetResponsePartitions()) // now no evidence contradicts a commit
 	if _, err := w.operator.Begin(t.Context(), "test", "decide", "transaction "+id+": abort", nil); err != nil {
 		t.Fatal(err)
 	}

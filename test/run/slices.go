@@ -98,9 +98,9 @@ var checkedSuites = []string{
 
 // The tests of other packages that push leaves to check.
 const (
-	browserTests = "^TestBrowser"                        // they run Chromium
+	browserTests = "^TestBrowser"                                              // they run Chromium
 	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|ReadmeCommands)$" // they build and run the examples
-	projectTests = "^TestNew$"                           // it builds a new project
+	projectTests = "^TestNew$"                                                 // it builds a new project
 )
 
 // once makes each call leave out the packages that an earlier call tests.

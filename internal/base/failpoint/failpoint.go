@@ -73,10 +73,10 @@ const (
 	// ListSession makes a list request wait until the database has applied the writes that were
 	// acknowledged to its caller.
 	ListSession Switch = "list-session"
-	// ReadEpochs makes workers adopt the read epochs in the messages they receive. A worker reads
+	// CutNumbers makes workers adopt the cut numbers in the messages they receive. A worker reads
 	// this switch when it takes over a partition.
-	ReadEpochs Switch = "read-epochs"
-	// ConsistentCuts makes a storage worker hold back the changes of incomplete read epochs.
+	CutNumbers Switch = "cut-numbers"
+	// ConsistentCuts makes a storage worker hold back the changes of incomplete cut numbers.
 	ConsistentCuts Switch = "consistent-cuts"
 	// WireCheck rejects a transaction that needs a later protocol version. Disabling it simulates a
 	// process that implements that version.

@@ -85,17 +85,17 @@ func (f *File) object(n ast.Node, m protoreflect.Message, path string) {
 			f.fault(e.Key, at, "unknown field%s; valid fields are %s", suggest.Hint(name, strings.Split(names, ", ")), names)
 			continue
 		}
-		slot := fd.FullName()
+		target := fd.FullName()
 		if one := fd.ContainingOneof(); one != nil {
-			slot = one.FullName()
+			target = one.FullName()
 		}
-		if other, twice := seen[slot]; twice {
+		if other, twice := seen[target]; twice {
 			if other != name { // exact duplicates were reported by Parse
 				f.fault(e.Key, at, "conflicts with %s, which is already set", other)
 			}
 			continue
 		}
-		seen[slot] = name
+		seen[target] = name
 		f.lines[at] = lineOf(e.Key)
 		f.field(e.Value, m, fd, at)
 	}

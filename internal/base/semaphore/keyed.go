@@ -6,11 +6,11 @@ import (
 	"sync"
 )
 
-// Keyed is a counting semaphore for each key. Only keys that hold or await a slot use memory. It is safe for
+// Keyed is a counting semaphore for each key. Only keys that hold or await a permit use memory. It is safe for
 // concurrent use.
 type Keyed[K comparable] struct {
-	// Slots is the number of slots for each key. It must be positive, and must not change after the first Acquire.
-	Slots int
+	// Permits is the number of permits for each key. It must be positive, and must not change after the first Acquire.
+	Permits int
 
 	mu    sync.Mutex
 	byKey map[K]*entry
@@ -19,11 +19,11 @@ type Keyed[K comparable] struct {
 // entry is the semaphore of one key.
 type entry struct {
 	held chan struct{}
-	// callers counts the callers that hold or await a slot. Keyed.mu guards it.
+	// callers counts the callers that hold or await a permit. Keyed.mu guards it.
 	callers int
 }
 
-// Acquire waits for one of the key's slots. If it succeeds, the caller must call release exactly once. If ctx is done
+// Acquire waits for one of the key's permits. If it succeeds, the caller must call release exactly once. If ctx is done
 // first, it returns context.Cause(ctx).
 func (s *Keyed[K]) Acquire(ctx context.Context, key K) (release func(), err error) {
 	e := s.join(key)
@@ -47,7 +47,7 @@ func (s *Keyed[K]) join(key K) *entry {
 	}
 	e := s.byKey[key]
 	if e == nil {
-		e = &entry{held: make(chan struct{}, s.Slots)}
+		e = &entry{held: make(chan struct{}, s.Permits)}
 		s.byKey[key] = e
 	}
 	e.callers++

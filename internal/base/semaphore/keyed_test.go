@@ -10,7 +10,7 @@ import (
 
 func TestKeyedLimitsEachKeyAndForgetsIdleKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, errTimeout := Keyed[string]{Slots: 2}, errors.New("timeout")
+		s, errTimeout := Keyed[string]{Permits: 2}, errors.New("timeout")
 		acquire := func(key string, want error) (release func()) {
 			t.Helper()
 			ctx, cancel := context.WithTimeoutCause(t.Context(), time.Minute, errTimeout)

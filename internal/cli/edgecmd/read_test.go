@@ -29,7 +29,7 @@ func (r *reader) List(_ context.Context, in *edgev1.ListRequest) (*edgev1.ListRe
 	if in.GetFilter() == "" {
 		return &edgev1.ListResponse{}, nil
 	}
-	out := &edgev1.ListResponse{NextPageToken: "more", MissingIndex: "CREATE INDEX"}
+	out := &edgev1.ListResponse{NextPageToken: "more", MissingSqlIndex: "CREATE INDEX"}
 	for _, name := range []string{"Brock", "Thora"} {
 		character, err := anypb.New(&rpgv1.Character{Id: "c1", Fullname: name})
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// reportMargin is the number of records in the epoch topic (the workers' epoch reports) that are kept before
+	// reportMargin is the number of records in the cut topic (the workers' cut reports) that are kept before
 	// the slowest database's applied offset. The last report that a database has consumed is needed to check that
 	// the database matches the log. Reports contain no application data, so keeping them does not delay the
 	// erasure of deleted data from the log.
@@ -53,11 +53,11 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 		}
 		trim(changes, c.GetStorageRetentionMs())
 	}
-	reports := kafka.Retention{Topic: names.EpochTopic(), Partitions: 1, Margin: reportMargin}
+	reports := kafka.Retention{Topic: names.CutTopic(), Partitions: 1, Margin: reportMargin}
 	for _, target := range w.targets() {
 		reports.Groups = append(reports.Groups, names.TargetGroup(target))
 	}
-	trim(reports, topology.EpochRetentionMs(w.cfg.Router.Config()))
+	trim(reports, topology.CutRetentionMs(w.cfg.Router.Config()))
 }
 
 // readers returns the names of everything that reads the storage topic of c: the targets and its

@@ -188,7 +188,7 @@ func (c Config) Security() kafka.Security {
 // file does not set them.
 func (c Config) Proto() *rkcyv1.PlatformConfig {
 	p := &rkcyv1.PlatformConfig{
-		Name: c.GetName(), Environment: c.GetEnvironment(), EdgeSlots: c.GetEdge().GetSlots(),
+		Name: c.GetName(), Environment: c.GetEnvironment(), ResponsePartitions: c.GetEdge().GetResponsePartitions(),
 		ReplicationFactor: c.GetReplicationFactor(), MinInsyncReplicas: c.GetMinInsyncReplicas(), Development: c.GetDevelopment(), Schedules: c.GetSchedules(), Sources: c.GetSources(),
 		Callers: c.GetEdge().GetCallers(), IdempotencyWindowMs: quantity.RetentionMs(c.GetIdempotencyWindow()),
 		MaxMessageBytes: quantity.Size(c.GetKafka().GetMaxMessageBytes()), ActiveProcessors: c.activeProcessors(),

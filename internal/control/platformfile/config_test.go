@@ -30,7 +30,7 @@ const goodJSON = `{
 		{"name": "main", "dsn": "postgres:\/\/rpg:secret@db:5432\/rpg"},
 		{"name": "report", "type": "postgres", "role": "secondary", "dsn": "host=other dbname=rpg"}
 	]},
-	"edge": {"slots": 4, "http": ":8080", "grpc": "0.0.0.0:9090", "max_request_bytes": 524288, "max_in_flight": 100, "default_timeout": "2s", "allowed_origins": ["https://game.example"], "access_log": "1/100", "keepalive": {"http_idle": "1m", "max_age": "1h"}, "trusted_proxies": ["10.0.0.0/8", "::1"]},
+	"edge": {"response_partitions": 4, "http": ":8080", "grpc": "0.0.0.0:9090", "max_request_bytes": 524288, "max_in_flight": 100, "default_timeout": "2s", "allowed_origins": ["https://game.example"], "access_log": "1/100", "keepalive": {"http_idle": "1m", "max_age": "1h"}, "trusted_proxies": ["10.0.0.0/8", "::1"]},
 	"processor": {"cache_bytes": "1GiB", "workers": 4, "batch_max": 500}
 }`
 
@@ -55,7 +55,7 @@ func TestParse(t *testing.T) {
 					{Name: new("report"), Type: new("postgres"), Role: new("secondary"), Dsn: new("host=other dbname=rpg")},
 				}},
 				Edge: &platformv1.Edge{
-					Slots: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"), MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
+					ResponsePartitions: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"), MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
 					DefaultTimeout: new("2s"), AllowedOrigins: []string{"https://game.example"}, AccessLog: new("1/100"),
 					Keepalive: &platformv1.Keepalive{HttpIdle: new("1m"), MaxAge: new("1h")}, TrustedProxies: []string{"10.0.0.0/8", "::1"},
 					Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{},
@@ -125,7 +125,7 @@ storage:
       dsn: verysecret
     - {name: a, role: primary}
 edge:
-  slots: 0x7fffffffff
+  response_partitions: 0x7fffffffff
   http: here
   max_request_bytes: 3MiB
   max_in_flight: -1
@@ -171,7 +171,7 @@ processor: 7
 		`:30: storage.targets[1].dsn: is not a connection string`,
 		`:31: storage.targets[2].name: "a" is already the name of storage.targets[0]`,
 		`:31: storage.targets[2].role: is a second primary`,
-		`:33: edge.slots: 549755813887 is not a whole number of type int32`,
+		`:33: edge.response_partitions: 549755813887 is not a whole number of type int32`,
 		`:34: edge.http: "here" is not an address`,
 		`:35: edge.max_request_bytes: 3MiB is out of range; expected 1KiB to 2MiB`,
 		`:36: edge.max_in_flight: -1 is out of range`,

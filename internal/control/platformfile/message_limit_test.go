@@ -29,7 +29,7 @@ func TestMessageLimitIsValidated(t *testing.T) {
 }
 
 func TestPartitionReportFitsItsBound(t *testing.T) {
-	r := &rkcyv1.EpochReport{Partitions: []*rkcyv1.PartitionReport{{
+	r := &rkcyv1.CutReport{Partitions: []*rkcyv1.PartitionReport{{
 		Concern: strings.Repeat("x", 63), Generation: 9999, Partition: 4095, Count: 4096, Epoch: math.MaxUint32, Writer: math.MaxUint64,
 		Start: math.MaxUint64, Changes: math.MaxUint64, Barrier: math.MaxInt64, Locked: true, Released: true,
 	}}}

@@ -18,7 +18,7 @@ func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
 		Name: new(p.GetName()), Environment: new(p.GetEnvironment()), Development: new(p.GetDevelopment()),
 		ReplicationFactor: new(p.GetReplicationFactor()), MinInsyncReplicas: new(p.GetMinInsyncReplicas()),
 		IdempotencyWindow: duration(p.GetIdempotencyWindowMs()), Schedules: p.GetSchedules(), Sources: p.GetSources(),
-		Edge:    &platformv1.Edge{Slots: new(p.GetEdgeSlots()), Callers: p.GetCallers()},
+		Edge:    &platformv1.Edge{ResponsePartitions: new(p.GetResponsePartitions()), Callers: p.GetCallers()},
 		Storage: &platformv1.Storage{}, ActiveProcessors: new(topology.ActiveProcessorsText(p)), Routing: new(topology.Routing(p)),
 	}
 	if len(p.GetEventTopics()) > 0 {

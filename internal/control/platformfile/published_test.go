@@ -26,7 +26,7 @@ storage:
   targets:
     - {name: main, dsn: "postgres://shop:secret@db/shop"}
     - {name: copy, role: secondary}
-edge: {slots: 4, callers: [{caller: "*", rate: 10}]}
+edge: {response_partitions: 4, callers: [{caller: "*", rate: 10}]}
 schedules: [{name: nightly, cron: "0 3 * * *", method: shop.v1.Shop/Close, request: {days: 3, note: "a: b"}}]
 sources: [{name: deliveries, topic: deliveries, method: shop.v1.Shop/Deliver, from: earliest}]
 events: {topics: [{name: orders}]}

@@ -112,7 +112,7 @@ func (c Config) check() protofile.Faults {
 	k.kafka(c)
 	k.concerns(c.GetConcerns())
 	k.activeProcessors(c)
-	k.epochReport(c)
+	k.cutReport(c)
 	k.changeHandlers(c)
 	k.events(c.GetEvents())
 	k.targets(c.GetStorage().GetTargets())
@@ -195,8 +195,8 @@ func (k *checker) activeProcessors(c Config) {
 // partitionReportBytes bounds the size of an rkcyv1.PartitionReport, without the name of its Concern.
 const partitionReportBytes = 80
 
-// epochReport checks that the epoch report of a worker that owns all partitions fits in a message.
-func (k *checker) epochReport(c Config) {
+// cutReport checks that the cut report of a worker that owns all partitions fits in a message.
+func (k *checker) cutReport(c Config) {
 	size, partitions := 0, 0
 	for _, own := range c.GetConcerns() {
 		n := min(int(own.GetPartitions()), 4096) // a higher number is reported as out of range

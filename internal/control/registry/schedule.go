@@ -167,7 +167,7 @@ func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
 				next.BegunMs = r.GetBegunMs()
 			}
 			if next.EndedMs, next.TxnId, next.Error = r.GetEndedMs(), r.GetTxnId(), r.GetError(); next.GetEndedMs() > 0 {
-				next.Call, next.ReadEpoch = nil, r.GetReadEpoch()
+				next.Call, next.CutNumber = nil, r.GetCutNumber()
 			}
 			if next.GetError() != nil && next.GetPlannedMs() <= x.GetAttemptedMs() { // the next run would hide the failure
 				s.Obligations = WithObligations(s.Obligations, RunObligation(next, "failed when it was repeated after a recovery"))

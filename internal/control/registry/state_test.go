@@ -43,7 +43,7 @@ func state(t *testing.T, log kafka.Config, names topology.Names) *registry.State
 func TestConcurrentPublishersHaveOneWinner(t *testing.T) {
 	log := kafkatest.Config(t)
 	name := kafkatest.Name(t, "operators")
-	text := "name: " + name + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
+	text := "name: " + name + "\nedge: {response_partitions: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
 	registrytest.Update(t, log, text)
 	for round := range 3 {
 		const operators = 4

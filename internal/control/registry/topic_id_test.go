@@ -21,7 +21,7 @@ import (
 func TestPublishWaitsForTopicIDs(t *testing.T) {
 	cluster, log := registrytest.Cluster(t, 1)
 	_, first := registrytest.Update(t, log, registrytest.Small)
-	cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: topology.NewNames(first.GetConfig()).EpochTopic(), Err: kerr.UnknownTopicOrPartition, Count: 3})
+	cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: topology.NewNames(first.GetConfig()).CutTopic(), Err: kerr.UnknownTopicOrPartition, Count: 3})
 	next := &rkcyv1.PlatformVersion{Version: 2, Config: first.GetConfig()}
 	if err := registry.Publish(t.Context(), log, next); err != nil || len(next.GetTopicIds()) != 6 || !maps.Equal(next.GetTopicIds(), first.GetTopicIds()) {
 		t.Errorf("got %v, %v; want %v", next.GetTopicIds(), err, first.GetTopicIds())
@@ -48,7 +48,7 @@ func TestCheckTopics(t *testing.T) {
 	if err := registry.CheckTopics(t.Context(), admin, v); err != nil {
 		t.Errorf("with intact topics: %v", err)
 	}
-	v.TopicIds[names.EpochTopic()] = "earlier"
+	v.TopicIds[names.CutTopic()] = "earlier"
 	if err := registry.CheckTopics(t.Context(), admin, v); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("with a replaced topic: %v", err)
 	}

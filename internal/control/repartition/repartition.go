@@ -368,7 +368,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 			_, err = r.producer.Deliver(ctx, mover.Checkpoints(last)).Wait(ctx)
 		}
 		if err == nil {
-			_, err = processor.WriteReport(ctx, r.producer, r.old.EpochTopic(), mover.report)
+			_, err = processor.WriteReport(ctx, r.producer, r.old.CutTopic(), mover.report)
 		}
 		if err != nil {
 			return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
@@ -422,8 +422,8 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 type concernMove struct {
 	*engine.Mover
 	records []record.Record
-	// report is the last epoch report of the old partitions.
-	report *rkcyv1.EpochReport
+	// report is the last cut report of the old partitions.
+	report *rkcyv1.CutReport
 }
 
 // moveConcern reads a Concern's old partitions and computes the records for the new ones. It
@@ -442,9 +442,9 @@ func (r *Change) moveConcern(
 		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	appliedOffsets := make([]record.AppliedOffset, m.FromPartitions)
-	var readEpoch uint64
+	var cutNumber uint64
 	for i, tp := range storage {
-		appliedOffsets[i], readEpoch = applied[tp].AppliedOffset(), max(readEpoch, applied[tp].ReadEpoch())
+		appliedOffsets[i], cutNumber = applied[tp].AppliedOffset(), max(cutNumber, applied[tp].CutNumber())
 	}
 	// Find the end of each partition by appending a no-op record, which lands after everything that
 	// the processors have sent. Asking for the end offset is not safe, because a deposed leader
@@ -510,7 +510,7 @@ func (r *Change) moveConcern(
 	}
 	retired := c.GetRetired()[len(c.GetRetired())-1]
 	retired.StorageEnds, retired.TimeMs = mover.StorageEnds(), time.Now().UnixMilli()
-	retired.ReadEpoch = readEpoch
+	retired.CutNumber = cutNumber
 	var final []engine.Settled
 	for _, tp := range process {
 		retired.ProcessEnds = append(retired.ProcessEnds, r.offsets[tp])

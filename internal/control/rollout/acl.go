@@ -24,7 +24,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 	l := &aclList{principal: principal, names: c.Names()}
 	// Every process announces itself and reads the published configuration.
 	l.topic(topology.ReservedConcern, topology.KindPlatform, "Read", "Write")
-	l.topic(topology.ReservedConcern, topology.KindEpoch, "Read") // to check its database against the log
+	l.topic(topology.ReservedConcern, topology.KindCut, "Read") // to check its database against the log
 	l.add("group", l.names.MembersGroup(), false, "Read")
 	l.add("group", readerGroup, false, "Describe")
 	own := l.names.Prefix() + "."
@@ -42,7 +42,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		})
 		l.topic(topology.ReservedConcern, topology.KindJournal, "Read", "Write")
 		l.topic(topology.ReservedConcern, topology.KindResponse, "Write")
-		l.topic(topology.ReservedConcern, topology.KindEpoch, "Write")
+		l.topic(topology.ReservedConcern, topology.KindCut, "Write")
 		l.topic(topology.ReservedConcern, topology.KindConfig, "Read")
 		l.topic(topology.ReservedConcern, topology.KindSlot, "Read")
 		l.add("group", l.names.ProcessGroup(), false, "Read")

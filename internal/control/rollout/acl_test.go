@@ -30,8 +30,8 @@ func TestACLsOfRoles(t *testing.T) {
 				t.Errorf("%s: writes to %s: %v", role, topic, !want)
 			}
 		}
-		if !may(role, "topic", names.EpochTopic(), "Read") || may(role, "topic", names.EpochTopic(), "Write") != (role == "process" || role == registry.RoleAdmin) {
-			t.Errorf("%s: every role must read the epoch topic, and only processors and administrators may write to it", role)
+		if !may(role, "topic", names.CutTopic(), "Read") || may(role, "topic", names.CutTopic(), "Write") != (role == "process" || role == registry.RoleAdmin) {
+			t.Errorf("%s: every role must read the cut topic, and only processors and administrators may write to it", role)
 		}
 		for _, topic := range []string{names.PlatformTopic(), names.DeadLetterTopic("player"), names.StorageTopic("player")} {
 			if may(role, "topic", topic, "Delete") != (role == registry.RoleAdmin) {

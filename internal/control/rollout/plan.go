@@ -163,7 +163,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	}
 	keep("name", current.GetName(), wanted.GetName())
 	keep("environment", current.GetEnvironment(), wanted.GetEnvironment())
-	keep("edge.slots", current.GetEdgeSlots(), wanted.GetEdgeSlots())
+	keep("edge.response_partitions", current.GetResponsePartitions(), wanted.GetResponsePartitions())
 	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
 	change("min_insync_replicas", current.GetMinInsyncReplicas(), wanted.GetMinInsyncReplicas())
 	change("idempotency_window", quantity.RetentionText(topology.IdempotencyWindow(current).Milliseconds()), quantity.RetentionText(topology.IdempotencyWindow(wanted).Milliseconds()))

@@ -170,15 +170,15 @@ func prepare(ctx context.Context, log kafka.Config, names topology.Names, want f
 // platform topic was lost after the platform had run. Publishing a new version would hide that loss.
 // current is nil if nothing is published.
 func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, current *rkcyv1.PlatformVersion, topics map[string]int) error {
-	epochs := record.TopicPartition{Topic: names.EpochTopic()}
-	if current != nil || topics[epochs.Topic] == 0 {
+	cutTopic := record.TopicPartition{Topic: names.CutTopic()}
+	if current != nil || topics[cutTopic.Topic] == 0 {
 		return registry.CheckTopics(ctx, admin, current)
 	}
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{epochs})
+	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{cutTopic})
 	if err != nil {
 		return registry.Unavailable(err)
 	}
-	if ends[epochs] > 0 {
+	if ends[cutTopic] > 0 {
 		return txn.Errorf(errcode.FailedPrecondition, "the platform has run on these brokers, but topic %s or its records have been deleted; %s", names.PlatformTopic(), storage.RecoverRemedy)
 	}
 	return nil

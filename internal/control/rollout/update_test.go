@@ -56,7 +56,7 @@ func TestUpdate(t *testing.T) {
 	}
 	for name, n := range map[string]int{
 		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.DeadLetterTopic("player"): 1, names.JournalTopic(): 2,
-		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1, names.EpochTopic(): 1, names.SlotTopic(1): 1,
+		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1, names.CutTopic(): 1, names.SlotTopic(1): 1,
 	} {
 		if topics[name] != n {
 			t.Errorf("%s has %d partitions, want %d", name, topics[name], n)
@@ -73,8 +73,8 @@ func TestUpdate(t *testing.T) {
 		t.Errorf("second: %v\n%v", v, u.Actions)
 	}
 	// Caller limits can be added as well.
-	const callers = "  - {name: guild}\nedge: {slots: 3, callers: [%s]}\n"
-	without := strings.Replace(registrytest.Small, "edge: {slots: 3}\n", "", 1)
+	const callers = "  - {name: guild}\nedge: {response_partitions: 3, callers: [%s]}\n"
+	without := strings.Replace(registrytest.Small, "edge: {response_partitions: 3}\n", "", 1)
 	registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, share: 10}, {caller: "key:ci"}`))
 	u, v = registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, burst: 9}`))
 	if text := fmt.Sprint(u.Actions); len(v.GetConfig().GetCallers()) != 1 || text != "[publish version 4: "+
@@ -122,9 +122,9 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t,
-		"name: rpg\nedge: {slots: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n"))
+		"name: rpg\nedge: {response_partitions: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n"))
 	for _, want := range []string{
-		"edge.slots cannot be changed from 3 to 4",
+		"edge.response_partitions cannot be changed from 3 to 4",
 		"Concern guild cannot be removed",
 	} {
 		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), want) {
@@ -178,7 +178,7 @@ func TestUpdateKeepsPartitionKeys(t *testing.T) {
 func TestPlanDoesNotReplaceDeletedLogTopics(t *testing.T) {
 	_, v := registrytest.Update(t, registrytest.Broker(t, 1), registrytest.Small)
 	names, specs := topology.NewNames(v.GetConfig()), topology.Topics(v.GetConfig())
-	irreplaceable := []string{names.ProcessTopic("player"), names.StateTopic("player"), names.JournalTopic(), names.StorageTopic("player"), names.EpochTopic()}
+	irreplaceable := []string{names.ProcessTopic("player"), names.StateTopic("player"), names.JournalTopic(), names.StorageTopic("player"), names.CutTopic()}
 	for _, deleted := range specs {
 		topics := map[string]int{}
 		for _, spec := range specs {

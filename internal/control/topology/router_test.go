@@ -37,7 +37,7 @@ func TestNames(t *testing.T) {
 		n.PlatformTopic():                    "rkcy.rpg.test.platform.platform.0001",
 		n.ConfigTopic():                      "rkcy.rpg.test.platform.config.0001",
 		n.ProcessGroup():                     "rkcy.rpg.test.process",
-		n.EpochTopic():                       "rkcy.rpg.test.platform.epoch.0001",
+		n.CutTopic():                         "rkcy.rpg.test.platform.cut.0001",
 		n.TargetGroup("main"):                "rkcy.rpg.test.storage.main",
 		n.HandlerGroup("character", "mails"): "rkcy.rpg.test.storage.character.mails",
 	} {
@@ -82,7 +82,7 @@ func TestIdempotencyCoordinatorStays(t *testing.T) {
 	if home := topology.NewRouter(first.GetConfig()).IdempotencyCoordinator(); home != "player" {
 		t.Errorf("at first %q", home)
 	}
-	_, second := registrytest.Update(t, log, "name: rpg\nedge: {slots: 3}\nconcerns:\n  - {name: ally, partitions: 2}\n  - {name: player, partitions: 2}\n")
+	_, second := registrytest.Update(t, log, "name: rpg\nedge: {response_partitions: 3}\nconcerns:\n  - {name: ally, partitions: 2}\n  - {name: player, partitions: 2}\n")
 	if home := topology.NewRouter(second.GetConfig()).IdempotencyCoordinator(); home != "player" || second.GetVersion() != 2 {
 		t.Errorf("then %q, version %d", home, second.GetVersion())
 	}

@@ -60,8 +60,8 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		// Trimmed by maintenance, once no checkpoint needs the commits.
 		spec(n.JournalTopic(), JournalCount(p), map[string]string{"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll}),
 		// Trimmed by maintenance, along with the storage topics.
-		spec(n.EpochTopic(), 1, segmentRoll(EpochRetentionMs(p))),
-		spec(n.ResponseTopic(), p.GetEdgeSlots(), expiry(ResponseRetention.Milliseconds())),
+		spec(n.CutTopic(), 1, segmentRoll(CutRetentionMs(p))),
+		spec(n.ResponseTopic(), p.GetResponsePartitions(), expiry(ResponseRetention.Milliseconds())),
 	}
 	if len(p.GetSources()) > 0 {
 		specs = append(specs, spec(n.SourceTopic(), 1, expiry(sourceRetention.Milliseconds())))
@@ -83,10 +83,10 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 	return slices.Clip(specs)
 }
 
-// EpochRetentionMs returns the retention of the epoch topic in ms, or -1 if it is unlimited. It is the
-// longest retention of any storage topic, because a storage worker needs the epoch reports that cover a
+// CutRetentionMs returns the retention of the cut topic in ms, or -1 if it is unlimited. It is the
+// longest retention of any storage topic, because a storage worker needs the cut reports that cover a
 // change in order to apply it.
-func EpochRetentionMs(p *rkcyv1.PlatformConfig) (ms int64) {
+func CutRetentionMs(p *rkcyv1.PlatformConfig) (ms int64) {
 	for _, c := range p.GetConcerns() {
 		if c.GetStorageRetentionMs() <= 0 {
 			return -1
@@ -132,8 +132,8 @@ func RetentionMs(p *rkcyv1.PlatformConfig, topic string) int64 {
 			return quantity.RetentionMs(t.GetRetention())
 		}
 	}
-	if topic == n.EpochTopic() {
-		return EpochRetentionMs(p)
+	if topic == n.CutTopic() {
+		return CutRetentionMs(p)
 	}
 	if topic == n.ResponseTopic() {
 		return ResponseRetention.Milliseconds()

@@ -30,15 +30,15 @@ const (
 	KindStorage Kind = "storage"
 	// KindDeadLetter topics hold records that could not be processed.
 	KindDeadLetter Kind = "dead-letter"
-	// KindResponse is the topic of transaction outcomes. The edge.slots setting of the platform file is its
+	// KindResponse is the topic of transaction outcomes. The edge.response_partitions setting of the platform file is its
 	// partition count; if there are more edges than partitions, some edges share a partition.
 	KindResponse Kind = "response"
 	// KindSource is the topic of redriven source records.
 	KindSource Kind = "source"
 	// KindPlatform is the topic of the configuration, membership and audit log.
 	KindPlatform Kind = "platform"
-	// KindEpoch is the topic of the workers' reports on read epochs.
-	KindEpoch Kind = "epoch"
+	// KindCut is the topic of the workers' reports on cut numbers.
+	KindCut Kind = "cut"
 	// KindConfig is the topic of the instances of config Concerns.
 	KindConfig Kind = "config"
 	// KindSlot is the topic whose partitions the consumer group assigns to the processors; see SlotCount. It has no
@@ -86,7 +86,7 @@ func ParseTopic(topic string) (platform, environment, concern string, kind Kind,
 // such a topic is deleted, an empty one cannot take its place.
 func IsIrreplaceable(topic string) bool {
 	_, _, _, kind, _, _ := ParseTopic(topic)
-	return slices.Contains([]Kind{KindProcess, KindState, KindJournal, KindStorage, KindEpoch}, kind)
+	return slices.Contains([]Kind{KindProcess, KindState, KindJournal, KindStorage, KindCut}, kind)
 }
 
 func (n Names) topic(concern string, kind Kind) string {
@@ -127,8 +127,8 @@ func (n Names) SourceTopic() string { return n.topic(ReservedConcern, KindSource
 // PlatformTopic returns the topic of the published configuration.
 func (n Names) PlatformTopic() string { return n.topic(ReservedConcern, KindPlatform) }
 
-// EpochTopic returns the topic of epoch reports. It has one partition.
-func (n Names) EpochTopic() string { return n.topic(ReservedConcern, KindEpoch) }
+// CutTopic returns the topic of cut reports. It has one partition.
+func (n Names) CutTopic() string { return n.topic(ReservedConcern, KindCut) }
 
 // ConfigTopic returns the topic of the instances of config Concerns.
 func (n Names) ConfigTopic() string { return n.topic(ReservedConcern, KindConfig) }

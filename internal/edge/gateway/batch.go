@@ -28,8 +28,8 @@ const defaultParallel = 16
 // runBatch runs the items of a batch and returns one response per item. timeout applies if the
 // batch does not set one; 0 means that only ctx limits it.
 //
-// The caller must hold one request slot, which is enough to run the items sequentially. Each
-// additional worker needs another slot, and is started only if one is free. A busy edge therefore
+// The caller must hold one request permit, which is enough to run the items sequentially. Each
+// additional worker needs another permit, and is started only if one is free. A busy edge therefore
 // slows a batch down but never rejects its items.
 func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, timeout time.Duration) (*edgev1.BatchResponse, *status.Status) {
 	parallel, st := c.checkBatch(b)
@@ -53,7 +53,7 @@ func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, 
 	own := c.limit.callers.charge(accountOf(ctx, from), len(run.items)-1)
 	var helpers sync.WaitGroup
 	for range parallel - 1 {
-		if !c.limit.callers.tryExtraSlot(c.limit.pool, own) {
+		if !c.limit.callers.tryExtraPermit(c.limit.pool, own) {
 			break
 		}
 		helpers.Go(func() {

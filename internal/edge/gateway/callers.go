@@ -63,24 +63,24 @@ type callers struct {
 }
 
 type caller struct {
-	limit  *platformv1.CallerLimit // nil if no limit applies
-	bucket *rate.Limiter           // nil if the rate is unlimited
-	slots  map[*pool]int
-	// tenant is the tenant of an end user, or nil. It has all the slots of its users, so it is not evicted while
+	limit   *platformv1.CallerLimit // nil if no limit applies
+	bucket  *rate.Limiter           // nil if the rate is unlimited
+	permits map[*pool]int
+	// tenant is the tenant of an end user, or nil. It has all the permits of its users, so it is not evicted while
 	// they have any.
 	tenant *caller
 	// requests and rejected count the admitted and rejected requests over about the last minute.
 	requests, rejected decayingCounter
 }
 
-// pool is a fixed number of slots that all callers share. A slot permits one request in flight, one WebSocket
+// pool is a fixed number of permits that all callers share. A permit permits one request in flight, one WebSocket
 // or one watch (a long-lived server stream), depending on the pool. callers.mu guards the counters.
 type pool struct {
 	what  string
 	max   int
-	full  *status.Status // returned when every slot is taken
+	full  *status.Status // returned when every permit is taken
 	taken int
-	// shed counts the requests that were rejected because every slot was taken.
+	// shed counts the requests that were rejected because every permit was taken.
 	shed uint64
 }
 
@@ -151,9 +151,9 @@ func (c *callers) of(who account, now time.Time) *caller {
 		c.sweep(now)
 		own = c.track(who, now)
 	}
-	// The tenant's state may have been evicted since the user's last request. While the user has slots, it must
+	// The tenant's state may have been evicted since the user's last request. While the user has permits, it must
 	// not be replaced, because leave returns them to it.
-	if who.tenant != "" && len(own.slots) == 0 && c.known[who] == own {
+	if who.tenant != "" && len(own.permits) == 0 && c.known[who] == own {
 		own.tenant = c.track(account{name: kindTenant + ":" + who.tenant}, now)
 	}
 	return own
@@ -167,26 +167,26 @@ func (c *callers) track(who account, now time.Time) *caller {
 	}
 	own := c.known[who]
 	if own == nil {
-		own = &caller{slots: map[*pool]int{}}
+		own = &caller{permits: map[*pool]int{}}
 		own.setLimit(c.limitOf(who.name), now)
 		c.known[who] = own
 	}
 	return own
 }
 
-// sweep evicts the callers that have no slots and a full bucket, if the table has doubled or is full. Forgetting
+// sweep evicts the callers that have no permits and a full bucket, if the table has doubled or is full. Forgetting
 // such a caller does not change what it may do.
 func (c *callers) sweep(now time.Time) {
 	if len(c.known) < c.sweepAt || len(c.known) >= maxCallers && now.Sub(c.sweptAt).Abs() < sweepInterval {
 		return
 	}
 	maps.DeleteFunc(c.known, func(_ account, o *caller) bool {
-		return len(o.slots) == 0 && (o.bucket == nil || o.bucket.TokensAt(now) >= float64(o.bucket.Burst()))
+		return len(o.permits) == 0 && (o.bucket == nil || o.bucket.TokensAt(now) >= float64(o.bucket.Burst()))
 	})
 	c.sweepAt, c.sweptAt = min(max(fewCallers, 2*len(c.known)), maxCallers), now
 }
 
-// enter takes a slot in p for a caller. It returns an error status if the pool is full or
+// enter takes a permit in p for a caller. It returns an error status if the pool is full or
 // the caller is over its limit.
 func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
 	c.mu.Lock()
@@ -211,9 +211,9 @@ func (c *callers) enter(p *pool, who account) (*caller, *status.Status) {
 	return own, nil
 }
 
-// tryExtraSlot takes an extra slot for a request that was already admitted, and reports whether one was
+// tryExtraPermit takes an extra permit for a request that was already admitted, and reports whether one was
 // available. It does not count against the caller's rate.
-func (c *callers) tryExtraSlot(p *pool, own *caller) bool {
+func (c *callers) tryExtraPermit(p *pool, own *caller) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if p.taken >= p.max || own.full(p) || own.tenant != nil && own.tenant.full(p) {
@@ -228,8 +228,8 @@ func (c *callers) leave(p *pool, own *caller) {
 	defer c.mu.Unlock()
 	p.taken--
 	for o := own; o != nil; o = o.tenant {
-		if o.slots[p]--; o.slots[p] == 0 {
-			delete(o.slots, p)
+		if o.permits[p]--; o.permits[p] == 0 {
+			delete(o.permits, p)
 		}
 	}
 }
@@ -248,7 +248,7 @@ func (c *callers) charge(who account, n int) *caller {
 func (o *caller) take(p *pool) {
 	p.taken++
 	for ; o != nil; o = o.tenant {
-		o.slots[p]++
+		o.permits[p]++
 	}
 }
 
@@ -264,22 +264,22 @@ func (o *caller) spend(n int, now time.Time) {
 	}
 }
 
-// full reports whether the caller's limit denies it another slot in p.
+// full reports whether the caller's limit denies it another permit in p.
 func (o *caller) full(p *pool) bool { return o.atMaximum(p) || o.aboveShare(p) }
 
-// atMaximum reports whether the caller holds as many slots in p as its limit allows, however empty p is.
+// atMaximum reports whether the caller holds as many permits in p as its limit allows, however empty p is.
 func (o *caller) atMaximum(p *pool) bool {
-	return o.limit.GetConcurrent() > 0 && o.slots[p] >= int(o.limit.GetConcurrent())
+	return o.limit.GetConcurrent() > 0 && o.permits[p] >= int(o.limit.GetConcurrent())
 }
 
-// aboveShare reports whether the caller must be denied another slot in p for fairness: p would be more
-// than three quarters full, and the caller already holds its share, the percentage of p's slots that its
+// aboveShare reports whether the caller must be denied another permit in p for fairness: p would be more
+// than three quarters full, and the caller already holds its share, the percentage of p's permits that its
 // limit allows.
 func (o *caller) aboveShare(p *pool) bool {
-	return o.limit != nil && 4*(p.taken+1) > 3*p.max && o.slots[p] >= max(1, p.max*int(o.limit.GetShare())/100)
+	return o.limit != nil && 4*(p.taken+1) > 3*p.max && o.permits[p] >= max(1, p.max*int(o.limit.GetShare())/100)
 }
 
-// admissionError returns an error status if the caller has too many slots in p or is over its rate.
+// admissionError returns an error status if the caller has too many permits in p or is over its rate.
 func (o *caller) admissionError(p *pool, now time.Time) *status.Status {
 	reject := func(wait time.Duration, kind, format string, args ...any) *status.Status {
 		entry := o.limit.GetCaller()
@@ -287,10 +287,10 @@ func (o *caller) admissionError(p *pool, now time.Time) *status.Status {
 			"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file", fmt.Sprintf(format, args...), entry))
 	}
 	if o.atMaximum(p) {
-		return reject(retryDelay, "concurrent", "the caller has %d %s, its maximum", o.slots[p], p.what)
+		return reject(retryDelay, "concurrent", "the caller has %d %s, its maximum", o.permits[p], p.what)
 	}
 	if o.aboveShare(p) {
-		return reject(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.slots[p], p.max, p.what)
+		return reject(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.permits[p], p.max, p.what)
 	}
 	if wait := o.wait(now); wait > 0 {
 		return reject(wait, "rate", "the caller sends more than %d requests per second", o.limit.GetRate())
@@ -341,7 +341,7 @@ func (s *Gateway) Callers(n int) []CallerUse {
 	var out []CallerUse
 	for who, own := range c.known {
 		u := CallerUse{
-			Caller: who.name, Limit: own.limit.GetCaller(), InFlight: own.slots[s.calls.limit.pool],
+			Caller: who.name, Limit: own.limit.GetCaller(), InFlight: own.permits[s.calls.limit.pool],
 			Requests: int(math.Round(own.requests.count(now))), Rejected: int(math.Round(own.rejected.count(now))),
 		}
 		if u.InFlight+u.Requests+u.Rejected > 0 {

@@ -16,7 +16,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// shop is a pool of request slots with a manual clock.
+// shop is a pool of request permits with a manual clock.
 type shop struct {
 	*callers
 	t        *testing.T
@@ -24,14 +24,14 @@ type shop struct {
 	requests *pool
 }
 
-func newShop(t *testing.T, slots int, limits ...*platformv1.CallerLimit) *shop {
+func newShop(t *testing.T, permits int, limits ...*platformv1.CallerLimit) *shop {
 	s := &shop{t: t, at: time.Unix(1e9, 0)}
 	s.callers = newCallers(func() time.Time { return s.at }, limits)
-	s.requests = newLimiter(s.callers, slots).pool
+	s.requests = newLimiter(s.callers, permits).pool
 	return s
 }
 
-// fill takes slots for the named caller, up to the given maximum, and returns the first rejection,
+// fill takes permits for the named caller, up to the given maximum, and returns the first rejection,
 // if any. An end user of a tenant is named user:NAME@TENANT.
 func (s *shop) fill(name string, most int) (taken []*caller, st *status.Status) {
 	name, tenant, _ := strings.Cut(name, "@")
@@ -45,11 +45,11 @@ func (s *shop) fill(name string, most int) (taken []*caller, st *status.Status) 
 	return taken, nil
 }
 
-func (s *shop) want(name string, most, slots int, reason string) []*caller {
+func (s *shop) want(name string, most, permits int, reason string) []*caller {
 	s.t.Helper()
 	taken, st := s.fill(name, most)
-	if len(taken) != slots || reason != "" && reasonOf(st) != reason || reason == "" && st != nil {
-		s.t.Errorf("%s got %d slots, then %v; want %d, then %q", name, len(taken), st, slots, reason)
+	if len(taken) != permits || reason != "" && reasonOf(st) != reason || reason == "" && st != nil {
+		s.t.Errorf("%s got %d permits, then %v; want %d, then %q", name, len(taken), st, permits, reason)
 	}
 	return taken
 }
@@ -157,8 +157,8 @@ func TestEndUsersAreChargedToTheirTenant(t *testing.T) {
 	alice := s.want("user:alice@acme", 10, 3, errreason.CallerLimit)
 	bob := s.want("user:bob@acme", 10, 2, errreason.CallerLimit)
 	other := s.want("user:alice@other", 10, 3, errreason.CallerLimit)
-	if s.tryExtraSlot(s.requests, bob[0]) || s.rejected["user:*"] != 2 || s.rejected["tenant:*"] != 1 {
-		t.Errorf("a batch got an extra slot, or the rejections are wrong: %v", s.rejected)
+	if s.tryExtraPermit(s.requests, bob[0]) || s.rejected["user:*"] != 2 || s.rejected["tenant:*"] != 1 {
+		t.Errorf("a batch got an extra permit, or the rejections are wrong: %v", s.rejected)
 	}
 	s.empty(slices.Concat(alice, bob, other))
 	// A user that outlives the state of its tenant joins the new state.

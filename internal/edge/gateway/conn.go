@@ -18,7 +18,7 @@ import (
 // conn is one WebSocket connection. It has a reader goroutine, a writer goroutine, and one
 // goroutine per running request.
 //
-//	reader ─► slot, goroutine ─► dispatch ─► outbox ─► writer
+//	reader ─► permit, goroutine ─► dispatch ─► outbox ─► writer
 //
 // The room channel is a counting semaphore. Each incoming frame holds one of its tokens until the response
 // has been written. The server therefore stops reading from a client that does not read its responses,
@@ -142,7 +142,7 @@ func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte
 	}
 }
 
-// begin starts a request or batch in a new goroutine, or rejects it if no slot is available.
+// begin starts a request or batch in a new goroutine, or rejects it if no permit is available.
 func (c *conn) begin(ctx context.Context, id string, run func(context.Context) *edgev1.ServerFrame) {
 	s := c.server
 	if id == "" {

@@ -22,7 +22,7 @@ type outgoing struct {
 func (c *conn) releaseToken() { <-c.room }
 
 // stream starts a watch, which is a server-streaming call without a deadline. A watch holds neither a
-// request slot nor a token in c.room, because it queues at most one message at a time and the number of
+// request permit nor a token in c.room, because it queues at most one message at a time and the number of
 // watches has a separate limit.
 func (c *conn) stream(ctx context.Context, e *edgev1.Envelope, m *method) {
 	id := e.GetRequestId()

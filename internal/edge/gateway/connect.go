@@ -112,7 +112,7 @@ func protocolOf(r *http.Request) string {
 func (s *connectServer) serve(c *connectCall, r *http.Request) {
 	c.request = r
 	if s.handlers[r.URL.Path] != nil && c.method.lasting {
-		// A watch takes its slot in an interceptor, and reads the body after that; see connectStream.readBody.
+		// A watch takes its permit in an interceptor, and reads the body after that; see connectStream.readBody.
 		st := checkRequest(r)
 		if st == nil {
 			c.timeout, st = timeoutIn(r.Header, 0)

@@ -3,9 +3,9 @@
 //
 // A request passes through these stages:
 //
-//	gRPC ─► gRPC server ───────────────────────────► address, trace, log, identity, role, slot, deadline ─┐
-//	HTTP ─► address, log, identity, slot, body ─► route ─────────────────────┐                            ├─► options, interceptors ─► method
-//	WebSocket, batch ─► slot, size ─► envelope ─► log ─► method by its name ─┴─► trace, role ─────────────┘
+//	gRPC ─► gRPC server ───────────────────────────► address, trace, log, identity, role, permit, deadline ─┐
+//	HTTP ─► address, log, identity, permit, body ─► route ─────────────────────┐                            ├─► options, interceptors ─► method
+//	WebSocket, batch ─► permit, size ─► envelope ─► log ─► method by its name ─┴─► trace, role ─────────────┘
 //
 // The stages are gRPC interceptors, listed in calls.intercept. HTTP requests are routed by the
 // methods' google.api.http options or, for Connect and gRPC-Web, by their names, and call them in

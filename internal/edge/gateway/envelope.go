@@ -59,7 +59,7 @@ func metadataOf(h http.Header, all bool) metadata.MD {
 }
 
 // dispatch runs the request in an envelope and always returns a response. The caller must hold a
-// request slot.
+// request permit.
 func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (response *edgev1.Response) {
 	ctx = c.access.begin(ctx)
 	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)

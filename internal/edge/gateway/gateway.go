@@ -33,7 +33,7 @@ type Gateway struct {
 	grpc    *grpc.Server
 	health  *health.Server
 	// builtin limits the number of open gRPC health and reflection streams. Because anyone can open them without
-	// credentials, they use a separate pool of slots, of the same size as the pool for the application's watches
+	// credentials, they use a separate pool of permits, of the same size as the pool for the application's watches
 	// (long-lived server streams).
 	builtin *watches
 
@@ -104,7 +104,7 @@ func (s *Gateway) register(list []Service) error {
 	for _, m := range services.methods {
 		s.calls.intercept(m)
 	}
-	for _, m := range builtin.methods { // they need no credentials or slot
+	for _, m := range builtin.methods { // they need no credentials or permit
 		m.overGRPC = m.stream
 		if m.unary != nil {
 			m.overGRPC = s.calls.unary(m)

@@ -111,8 +111,8 @@ type received struct {
 	timeout time.Duration // timeout for the method call
 }
 
-// bounded applies the edge's limits to a request: it takes a request slot, sets deadlines and reads
-// the size-limited body, and then calls the next handler. It takes the slot before reading or
+// bounded applies the edge's limits to a request: it takes a request permit, sets deadlines and reads
+// the size-limited body, and then calls the next handler. It takes the permit before reading or
 // allocating anything for the request.
 func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
 	caller, st := g.limit.callers.enter(g.limit.pool, accountOf(r.Context(), r.RemoteAddr))
@@ -132,7 +132,7 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 		return
 	}
 	timeout = g.allowedTimeout(r.Context(), timeout)
-	// The deadlines limit how long a slow client can hold a slot. A long timeout extends only the
+	// The deadlines limit how long a slow client can hold a permit. A long timeout extends only the
 	// time for the response, not the time to send the request.
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.cfg.DefaultTimeout)))

@@ -21,7 +21,7 @@ const (
 	inFlightPolicy   = `"in-flight"`
 )
 
-// limiter limits the requests in flight. A request holds a slot from its arrival until its
+// limiter limits the requests in flight. A request holds a permit from its arrival until its
 // response. The limiter counts running methods separately, because a method can keep running after
 // its request has ended.
 type limiter struct {
@@ -63,7 +63,7 @@ func (l *limiter) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamSer
 }
 
 // interceptClient is the interceptor that applies the request limits to a gRPC client. It takes an in-flight
-// slot for the request, or rejects the request if a limit is reached, and counts the method as running until
+// permit for the request, or rejects the request if a limit is reached, and counts the method as running until
 // it returns.
 func (l *limiter) interceptClient(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	own, st := l.callers.enter(l.pool, accountOf(stream.Context(), connectionOf(stream.Context())))
@@ -107,7 +107,7 @@ func (l *limiter) wait(ctx context.Context) int {
 	}
 }
 
-// describe sets the RateLimit headers: the server's limit on requests in flight, the free slots,
+// describe sets the RateLimit headers: the server's limit on requests in flight, the free permits,
 // and the caller's own rate limit. st is the status that rejected the request, or nil.
 func (l *limiter) describe(h http.Header, own *caller, st *status.Status) {
 	l.callers.mu.Lock()

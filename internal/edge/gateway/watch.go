@@ -46,7 +46,7 @@ func newWatches(cfg Config, c *callers, running *limiter, f errorMapper) *watche
 	return w
 }
 
-// enter takes a slot for a watch. conn identifies the connection, or is empty if it is unknown.
+// enter takes a permit for a watch. conn identifies the connection, or is empty if it is unknown.
 func (w *watches) enter(ctx context.Context, conn string) (*caller, *status.Status) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -31,7 +31,7 @@ type Database interface {
 	// Selection parses the filter of a live list.
 	Selection(concern, filter string) (pgtype.Selection, error)
 	// ListAll calls each for a superset of the instances that match a filter and that the caller may see. It reads
-	// one state of the database, and returns the read epoch and the Concern's applied offsets in that state.
+	// one state of the database, and returns the cut number and the Concern's applied offsets in that state.
 	ListAll(ctx context.Context, concern, filter string, rules *access.Rules, caller txn.Caller, each func(key string, instance *rkcyv1.Instance) error) (storage.Position, error)
 }
 

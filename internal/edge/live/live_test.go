@@ -311,7 +311,7 @@ func TestListResumesAfterRepartitioning(t *testing.T) {
 		old := w.config
 		w.do(func() {
 			w.config, w.log, w.numbers = proto.CloneOf(old), [partitions][]record.Record{}, [partitions]uint64{}
-			w.config.Concerns[0].Generation, w.config.Concerns[0].Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, ReadEpoch: 1}}
+			w.config.Concerns[0].Generation, w.config.Concerns[0].Retired = 2, []*rkcyv1.RetiredGeneration{{Generation: 1, CutNumber: 1}}
 		})
 		wantCode(t, c.failure(), errcode.Unavailable)
 		w.put("a", nil)

@@ -167,7 +167,7 @@ func (t *tracker) check(at storage.Position) error {
 		}
 	}
 	// The topic begins with only those changes of earlier generations that the database lacked at the switch.
-	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return at.ReadEpoch < g.GetReadEpoch() })
+	beforeSwitch := slices.ContainsFunc(t.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return at.CutNumber < g.GetCutNumber() })
 	if beforeSwitch || !t.tail.continues(t.applied(at)) {
 		return txn.Errorf(errcode.Unavailable, "the database is too far behind the log to start a live list of %s; try again, and run \"status\" if this persists", t.concern.GetName())
 	}

@@ -87,7 +87,7 @@ func newTracker(h *Hub, c *rkcyv1.ConcernConfig, topic string, newInstance func(
 	t := &tracker{
 		hub: h, concern: c, topic: topic, newInstance: newInstance, waiting: make(chan *list), progress: make(chan struct{}, 1),
 		cursors: make([]cursor, c.GetPartitions()), tail: newTail(c.GetPartitions(), h.cfg.TailBytes), index: newIndex(),
-		turns: semaphore.Keyed[txn.Caller]{Slots: turnsPerUser},
+		turns: semaphore.Keyed[txn.Caller]{Permits: turnsPerUser},
 	}
 	t.ctx, t.end = context.WithCancelCause(context.Background())
 	return t

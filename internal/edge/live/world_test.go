@@ -138,7 +138,7 @@ func (w *world) append(r record.Record) {
 func (w *world) apply() {
 	w.do(func() {
 		w.rows = maps.Clone(w.truth)
-		w.position = storage.Position{ReadEpoch: w.position.ReadEpoch + 1, Applied: map[storage.Partition]storage.AppliedOffset{}}
+		w.position = storage.Position{CutNumber: w.position.CutNumber + 1, Applied: map[storage.Partition]storage.AppliedOffset{}}
 		for p := range int32(partitions) {
 			of := storage.Partition{Concern: name, Generation: w.config.GetConcerns()[0].GetGeneration(), Partition: p}
 			w.position.Applied[of] = storage.AppliedOffset{Next: int64(len(w.log[p])), Number: w.numbers[p]}

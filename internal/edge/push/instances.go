@@ -104,7 +104,7 @@ type subscriber struct {
 }
 
 func newInstances(log Log, cfg Config) *instances {
-	h := &instances{cfg: cfg, log: log, topics: map[topicID]*topic{}, catchUps: make(chan struct{}, scanSlots)}
+	h := &instances{cfg: cfg, log: log, topics: map[topicID]*topic{}, catchUps: make(chan struct{}, scanPermits)}
 	h.feeds = changefeed.NewSet(log, cfg.Logger, h.take)
 	return h
 }

@@ -23,9 +23,9 @@ import (
 const (
 	// lookupTimeout bounds an offset lookup or a read of an instance.
 	lookupTimeout = 15 * time.Second
-	// scanSlots limits concurrent scans of the log.
-	scanSlots = 4
-	// catchUpTimeout bounds a subscription's scan of the log, including the wait for a slot. It can
+	// scanPermits limits concurrent scans of the log.
+	scanPermits = 4
+	// catchUpTimeout bounds a subscription's scan of the log, including the wait for a permit. It can
 	// be short because the client can resubscribe from the current state.
 	catchUpTimeout = 10 * time.Second
 )

@@ -32,7 +32,7 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		return nil, s.withhold(ctx, in.GetConcern(), err)
 	}
 	if caller.EndUser {
-		out.MissingIndex = ""
+		out.MissingSqlIndex = ""
 	}
 	return out, nil
 }
@@ -63,15 +63,15 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	}
 	out := &edgev1.ListResponse{}
 	var err error
-	out.NextPageToken, out.MissingIndex, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
+	out.NextPageToken, out.MissingSqlIndex, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
 		out.Instances = append(out.Instances, &edgev1.ReadResult{Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance)})
 	})
 	if err != nil {
 		return nil, err
 	}
-	if out.GetMissingIndex() != "" {
+	if out.GetMissingSqlIndex() != "" {
 		s.cfg.Logger.Warn("a list reads most of a large table",
-			"concern", in.GetConcern(), "filter", in.GetFilter(), "order_by", in.GetOrderBy(), "missing_index", out.GetMissingIndex())
+			"concern", in.GetConcern(), "filter", in.GetFilter(), "order_by", in.GetOrderBy(), "missing_sql_index", out.GetMissingSqlIndex())
 	}
 	return out, nil
 }

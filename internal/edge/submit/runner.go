@@ -32,10 +32,10 @@ func (r *Runner) Client() (*txnclient.Client, error) {
 	return nil, ErrStarting()
 }
 
-// ReadEpoch returns the highest read epoch seen in a response, or 0 if there has been none.
-func (r *Runner) ReadEpoch() uint64 {
+// CutNumber returns the highest cut number seen in a response, or 0 if there has been none.
+func (r *Runner) CutNumber() uint64 {
 	if c := r.client.Load(); c != nil {
-		return c.ReadEpoch()
+		return c.CutNumber()
 	}
 	return 0
 }

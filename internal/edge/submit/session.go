@@ -47,8 +47,8 @@ type Session struct {
 // Open returns a session. It succeeds even if the brokers are unavailable. The caller must call Run
 // and wait for Ready before it uses the client.
 func Open(cfg Config) (*Session, error) {
-	slot := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // the value is less than ResponsePartitions
-	s := &Session{cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: slot}, ready: make(chan struct{}), next: -1}
+	replies := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // the value is less than ResponsePartitions
+	s := &Session{cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: replies}, ready: make(chan struct{}), next: -1}
 	var owner kafka.Owner
 	if cfg.Owners != nil {
 		owner = s.submitDirectly
@@ -60,7 +60,7 @@ func Open(cfg Config) (*Session, error) {
 	if s.producer, err = kafka.NewAggregator(cfg.Log, owner); err != nil {
 		return nil, err
 	}
-	cfg.Client.Sender, cfg.Client.ReplyPartition = s.producer, slot
+	cfg.Client.Sender, cfg.Client.ReplyPartition = s.producer, replies
 	if s.client, err = txnclient.New(cfg.Client); err != nil {
 		s.producer.Close()
 		return nil, err

@@ -26,17 +26,17 @@ var ErrInvalidChange = errors.New("not a valid change")
 // instance, so its size does not depend on how often the instances have changed. The origin of that
 // change accounts for the changes that it overwrites. A creation never overwrites another one.
 //
-// A change of a later read epoch can precede the changes of the cut in its partition. The Collector
+// A change of a later cut number can precede the changes of the cut in its partition. The Collector
 // keeps such a change for a later cut, and the partition's applied offset stays before it. After a
 // restart, the Collector therefore reads some changes that the database has, and leaves them out.
 type Collector struct {
 	feeds map[storage.Partition]*feed
 	// sorted lists the same feeds by Concern, generation and partition.
 	sorted []*feed
-	// readEpoch is the first read epoch that the current or last cut excludes.
-	readEpoch uint64
-	// end is the offset in the epoch topic after the last report of that cut. Read epochs are offsets of that
-	// topic, so every change that those reports cover has a read epoch below end.
+	// cutNumber is the first cut number that the current or last cut excludes.
+	cutNumber uint64
+	// end is the offset in the cut topic after the last report of that cut. Cut numbers are offsets of that
+	// topic, so every change that those reports cover has a cut number below end.
 	end uint64
 	// err is the result of Err.
 	err error
@@ -50,7 +50,7 @@ type Collector struct {
 	attempts map[txn.ID][]Attempt
 	// torn is the set of unresolved attempts that have ended, according to the current cut.
 	torn map[Attempt]bool
-	// first is the read epoch that the database had when the Collector was created.
+	// first is the cut number that the database had when the Collector was created.
 	first uint64
 	// bytes is the total size of the changes that wait for a later cut, in feed.queue and feed.postponed of
 	// all feeds.
@@ -78,7 +78,7 @@ type feed struct {
 	// queue lists the changes that have been read but whose sequence numbers are above f.limit, so that they
 	// cannot belong to the current cut.
 	queue []*entry
-	// postponed lists the changes whose sequence numbers are at most f.limit, but whose read epoch is too late
+	// postponed lists the changes whose sequence numbers are at most f.limit, but whose cut number is too late
 	// for the current cut.
 	postponed []*entry
 	// blocks lists the idempotency records in the current cut.
@@ -163,12 +163,12 @@ func (e *entry) supersedes(other *entry) bool {
 
 func (e *entry) instance() instance { return instance{e.feed.partition.Concern, e.change.GetKey()} }
 
-// NewCollector returns a Collector that resumes at the read epoch and the applied offsets of a
+// NewCollector returns a Collector that resumes at the cut number and the applied offsets of a
 // database. It overflows if it has to postpone more than maxPostponed bytes of changes.
 func NewCollector(from storage.Position, maxPostponed int) *Collector {
 	c := &Collector{
 		feeds: map[storage.Partition]*feed{}, selected: map[instance]selection{}, pending: map[string]*entry{}, torn: map[Attempt]bool{},
-		first: from.ReadEpoch, maxPostponed: maxPostponed,
+		first: from.CutNumber, maxPostponed: maxPostponed,
 	}
 	for p, at := range from.Applied {
 		f := c.feed(p)
@@ -242,11 +242,11 @@ func (c *Collector) Add(p storage.Partition, r *record.Record) (bool, error) {
 	return true, nil
 }
 
-// Begin starts collecting the latest complete cut of the given Frontier. The Frontier's read epoch must not be
+// Begin starts collecting the latest complete cut of the given Frontier. The Frontier's cut number must not be
 // lower than that of any cut that the database has applied. If the current cut has not been finished, the new
 // one includes it.
 func (c *Collector) Begin(at *Frontier) {
-	c.readEpoch, c.end = at.ReadEpoch(), uint64(at.Next()) //nolint:gosec // an offset is not negative
+	c.cutNumber, c.end = at.CutNumber(), uint64(at.Next()) //nolint:gosec // an offset is not negative
 	for p, number := range at.Changes() {
 		f := c.feed(p)
 		f.limit = max(f.limit, number)
@@ -267,15 +267,15 @@ func (c *Collector) Begin(at *Frontier) {
 	}
 }
 
-// classify adds a change to the current cut, or postpones it if its read epoch is too late for that cut. The
+// classify adds a change to the current cut, or postpones it if its cut number is too late for that cut. The
 // change's sequence number must not be above e.feed.limit.
 func (c *Collector) classify(e *entry) {
 	f := e.feed
 	switch {
-	case e.change.GetReadEpoch() >= c.end:
+	case e.change.GetCutNumber() >= c.end:
 		c.err = fmt.Errorf("%w: change %d in partition %d of %s was made after it had been reported, so it has replaced a lost change",
 			ErrDiverged, e.number, f.partition.Partition, f.partition.Concern)
-	case e.change.GetReadEpoch() >= c.readEpoch && !failpoint.Off(failpoint.ConsistentCuts):
+	case e.change.GetCutNumber() >= c.cutNumber && !failpoint.Off(failpoint.ConsistentCuts):
 		c.overflowed = c.overflowed || c.postponedBytes > c.maxPostponed
 		// After an overflow, keep only the partition's first postponed change, which determines its applied
 		// offset.
@@ -291,7 +291,7 @@ func (c *Collector) classify(e *entry) {
 		// may be in a partition that is not read again, so reapplying this record could revive a
 		// transaction that has ended.
 		id := string(e.change.GetPending().GetTxnId())
-		if last := c.pending[id]; e.change.GetReadEpoch() >= c.first && (last == nil || e.supersedes(last)) {
+		if last := c.pending[id]; e.change.GetCutNumber() >= c.first && (last == nil || e.supersedes(last)) {
 			c.pending[id] = e
 		}
 	default:
@@ -301,10 +301,10 @@ func (c *Collector) classify(e *entry) {
 	c.checkResolved(e.change)
 }
 
-// hasApplied reports whether the database had a change when the Collector was created. The read epoch alone
-// does not show that, because resolving a lock can commit a change in a past read epoch.
+// hasApplied reports whether the database had a change when the Collector was created. The cut number alone
+// does not show that, because resolving a lock can commit a change in a past cut number.
 func (c *Collector) hasApplied(e *entry) bool {
-	return e.change.GetReadEpoch() < c.first && e.number <= e.feed.reported
+	return e.change.GetCutNumber() < c.first && e.number <= e.feed.reported
 }
 
 // Err returns an error that wraps ErrDiverged if the current cut contradicts the reports. Such a cut
@@ -375,8 +375,8 @@ func (c *Collector) Finish() (batches []storage.Batch, applied map[storage.Parti
 }
 
 // dropSuperseded drops each postponed change for which the current cut contains a later change of the same
-// instance. That order can arise when an operator commits a lock without evidence of its read epoch: the change comes
-// later in the log, but belongs to an earlier read epoch.
+// instance. That order can arise when an operator commits a lock without evidence of its cut number: the change comes
+// later in the log, but belongs to an earlier cut number.
 func (c *Collector) dropSuperseded(f *feed) {
 	if c.overflowed { // dropping the first entry would move the applied offset past changes that were not kept
 		return

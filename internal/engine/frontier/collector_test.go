@@ -31,12 +31,12 @@ type logged struct {
 	offset    int64
 	number    uint64
 	key       string
-	readEpoch uint64
+	cutNumber uint64
 }
 
 func (l logged) record(t *testing.T) *record.Record {
 	t.Helper()
-	c := &rkcyv1.Change{Key: l.key, ReadEpoch: l.readEpoch, After: &rkcyv1.Instance{Version: l.number}}
+	c := &rkcyv1.Change{Key: l.key, CutNumber: l.cutNumber, After: &rkcyv1.Instance{Version: l.number}}
 	if l.key == "" {
 		c.After, c.Outcomes = nil, &rkcyv1.OutcomeBlock{}
 	}
@@ -52,9 +52,9 @@ func add(t *testing.T, c *Collector, changes ...logged) {
 	}
 }
 
-func frontierAt(t *testing.T, readEpoch uint64, reported limits) *Frontier {
+func frontierAt(t *testing.T, cutNumber uint64, reported limits) *Frontier {
 	t.Helper()
-	state := &rkcyv1.Frontier{Next: 1000, ReadEpoch: readEpoch}
+	state := &rkcyv1.Frontier{Next: 1000, CutNumber: cutNumber}
 	for p, n := range reported {
 		state.Partitions = append(state.Partitions, &rkcyv1.FrontierPartition{
 			Report: &rkcyv1.PartitionReport{Concern: p.Concern, Generation: p.Generation, Partition: p.Partition, Changes: n},
@@ -83,7 +83,7 @@ func TestCollectorCuts(t *testing.T) {
 		// restart replaces the Collector with one that resumes at the applied offsets.
 		restart   bool
 		add       []logged
-		readEpoch uint64
+		cutNumber uint64
 		reported  limits
 
 		want       string
@@ -100,42 +100,42 @@ func TestCollectorCuts(t *testing.T) {
 	}{
 		"last change of each instance, and every idempotency block": {roomy, []cut{{
 			add:       []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "", 1}, {older, 2, 3, "b", 1}, {older, 3, 4, "", 1}, {older, 4, 5, "a", 1}},
-			readEpoch: 2, reported: limits{older: 5}, want: "1:b3 1:a5 block block", applied: offsets{older: {Next: 5, Number: 5}},
+			cutNumber: 2, reported: limits{older: 5}, want: "1:b3 1:a5 block block", applied: offsets{older: {Next: 5, Number: 5}},
 		}}},
 		"unreported change": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 2}}, readEpoch: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
-			{readEpoch: 3, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
+			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 2}}, cutNumber: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
+			{cutNumber: 3, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
 		}},
 		"postponed change": {roomy, []cut{
-			{add: unsorted, readEpoch: 2, reported: limits{older: 2}, want: "1:b2"},
-			{readEpoch: 3, reported: limits{older: 2}, want: "1:a1", applied: offsets{older: {Next: 2, Number: 2}}},
+			{add: unsorted, cutNumber: 2, reported: limits{older: 2}, want: "1:b2"},
+			{cutNumber: 3, reported: limits{older: 2}, want: "1:a1", applied: offsets{older: {Next: 2, Number: 2}}},
 		}},
 		"postponed change after a restart": {roomy, []cut{
-			{add: unsorted, readEpoch: 2, reported: limits{older: 2}, want: "1:b2"},
-			{restart: true, add: unsorted, readEpoch: 3, reported: limits{older: 2}, want: "1:a1 1:b2", applied: offsets{older: {Next: 2, Number: 2}}},
+			{add: unsorted, cutNumber: 2, reported: limits{older: 2}, want: "1:b2"},
+			{restart: true, add: unsorted, cutNumber: 3, reported: limits{older: 2}, want: "1:a1 1:b2", applied: offsets{older: {Next: 2, Number: 2}}},
 		}},
 		"superseded change": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "a", 1}}, readEpoch: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
-			{readEpoch: 3, reported: limits{older: 2}},
+			{add: []logged{{older, 0, 1, "a", 2}, {older, 1, 2, "a", 1}}, cutNumber: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 2, Number: 2}}},
+			{cutNumber: 3, reported: limits{older: 2}},
 		}},
 		"generations after a restart": {roomy, []cut{
-			{add: generations, readEpoch: 3, reported: limits{older: 2, newer: 1}, want: "2:b1"},
+			{add: generations, cutNumber: 3, reported: limits{older: 2, newer: 1}, want: "2:b1"},
 			{
-				restart: true, add: generations, readEpoch: 6, reported: limits{older: 2, newer: 1},
+				restart: true, add: generations, cutNumber: 6, reported: limits{older: 2, newer: 1},
 				want: "1:a1 2:b1", applied: offsets{older: {Next: 2, Number: 2}, newer: {Next: 1, Number: 1}},
 			},
 		}},
 		"overflow": {0, []cut{
-			{add: crowded, readEpoch: 2, reported: limits{older: 3}, want: "1:a3", overflowed: true},
-			{restart: true, add: crowded, readEpoch: 3, reported: limits{older: 3}, want: "1:b2 1:a3", applied: offsets{older: {Next: 3, Number: 3}}},
+			{add: crowded, cutNumber: 2, reported: limits{older: 3}, want: "1:a3", overflowed: true},
+			{restart: true, add: crowded, cutNumber: 3, reported: limits{older: 3}, want: "1:b2 1:a3", applied: offsets{older: {Next: 3, Number: 3}}},
 		}},
 		"duplicates": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 1}, {older, 2, 1, "a", 1}}, readEpoch: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 3, Number: 2}}},
-			{restart: true, add: []logged{{older, 1, 2, "a", 1}, {older, 3, 2, "a", 1}}, readEpoch: 3, reported: limits{older: 2}, applied: offsets{older: {Next: 4, Number: 2}}},
+			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 2, "a", 1}, {older, 2, 1, "a", 1}}, cutNumber: 2, reported: limits{older: 2}, want: "1:a2", applied: offsets{older: {Next: 3, Number: 2}}},
+			{restart: true, add: []logged{{older, 1, 2, "a", 1}, {older, 3, 2, "a", 1}}, cutNumber: 3, reported: limits{older: 2}, applied: offsets{older: {Next: 4, Number: 2}}},
 		}},
 		"gap": {roomy, []cut{
-			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 3, "c", 2}, {older, 2, 1, "a", 1}}, readEpoch: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
-			{add: []logged{{older, 3, 2, "b", 2}, {older, 4, 3, "c", 2}}, readEpoch: 3, reported: limits{older: 3}, want: "1:b2 1:c3", applied: offsets{older: {Next: 5, Number: 3}}},
+			{add: []logged{{older, 0, 1, "a", 1}, {older, 1, 3, "c", 2}, {older, 2, 1, "a", 1}}, cutNumber: 2, reported: limits{older: 1}, want: "1:a1", applied: offsets{older: {Next: 1, Number: 1}}},
+			{add: []logged{{older, 3, 2, "b", 2}, {older, 4, 3, "c", 2}}, cutNumber: 3, reported: limits{older: 3}, want: "1:b2 1:c3", applied: offsets{older: {Next: 5, Number: 3}}},
 		}},
 	} {
 		for _, readAhead := range []bool{false, true} {
@@ -149,7 +149,7 @@ func TestCollectorCuts(t *testing.T) {
 					if readAhead {
 						add(t, collector, step.add...)
 					}
-					collector.Begin(frontierAt(t, step.readEpoch, step.reported))
+					collector.Begin(frontierAt(t, step.cutNumber, step.reported))
 					if !readAhead {
 						add(t, collector, step.add...)
 					}
@@ -176,11 +176,11 @@ func TestExtendedCutIncludesTheUnfinishedOne(t *testing.T) {
 	c := NewCollector(storage.Position{}, 1<<20)
 	add(t, c, changes...)
 	for _, step := range []struct {
-		readEpoch, reported uint64
+		cutNumber, reported uint64
 		changes             int
 	}{{2, 4, 2}, {3, 5, 5}} {
-		if c.Begin(frontierAt(t, step.readEpoch, limits{older: step.reported})); c.CutBytes() != step.changes*size {
-			t.Errorf("the cut at read epoch %d has %d bytes, want %d", step.readEpoch, c.CutBytes(), step.changes*size)
+		if c.Begin(frontierAt(t, step.cutNumber, limits{older: step.reported})); c.CutBytes() != step.changes*size {
+			t.Errorf("the cut at cut number %d has %d bytes, want %d", step.cutNumber, c.CutBytes(), step.changes*size)
 		}
 	}
 	batches, applied := c.Finish()
@@ -240,7 +240,7 @@ func TestCollectorDetectsReplacedChange(t *testing.T) {
 	at := frontierAt(t, 5, limits{p: 1})
 	collector := NewCollector(storage.Position{}, 1<<20)
 	collector.Begin(at)
-	value := marshal(t, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 1}, ReadEpoch: uint64(at.Next())})
+	value := marshal(t, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 1}, CutNumber: uint64(at.Next())})
 	if _, err := collector.Add(p, &record.Record{Sequence: 1, Value: value}); err != nil {
 		t.Fatal(err)
 	}
@@ -280,11 +280,11 @@ func TestCollectorCombinesOrigins(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		collector := NewCollector(storage.Position{ReadEpoch: uint64(c.applied), Frontier: state}, 0)
+		collector := NewCollector(storage.Position{CutNumber: uint64(c.applied), Frontier: state}, 0)
 		collector.Begin(frontierAt(t, 10, reported(len(c.changes))))
 		for n := range c.changes {
 			i := (n + 1) % len(c.changes)
-			change := &rkcyv1.Change{Key: "a", ReadEpoch: uint64(i), Origin: map[byte]rkcyv1.Origin{'c': created, 'r': replaced}[c.changes[i]]}
+			change := &rkcyv1.Change{Key: "a", CutNumber: uint64(i), Origin: map[byte]rkcyv1.Origin{'c': created, 'r': replaced}[c.changes[i]]}
 			if c.changes[i] != 'd' {
 				change.After = &rkcyv1.Instance{Version: 1}
 			}

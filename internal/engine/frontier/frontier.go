@@ -1,10 +1,10 @@
 // Package frontier selects the changes that take a database from one consistent state to the next.
 //
-// Every transaction is decided in one read epoch, and never depends on a transaction of a later
-// one. The changes of all read epochs before some epoch therefore form a consistent cut. A
+// Every transaction is decided in one cut number, and never depends on a transaction of a later
+// one. The changes of all cut numbers before some cut number therefore form a consistent cut. A
 // [Frontier] follows the workers' reports to determine the latest such cut that is complete. A
-// [Collector] then picks its changes from the storage partitions, which are not sorted by read
-// epoch. docs/design/read-epochs.md describes the protocol.
+// [Collector] then picks its changes from the storage partitions, which are not sorted by cut
+// number. docs/design/cuts.md describes the protocol.
 //
 // Like the engine, the package does no I/O and has no clock. Its types are not safe for concurrent
 // use.
@@ -26,15 +26,15 @@ import (
 // ErrDiverged is wrapped by errors that prove that the brokers have lost acknowledged records.
 var ErrDiverged = errors.New("the log has lost acknowledged records")
 
-// maxClosed limits the length of rkcyv1.Frontier.Closed, the history of closed read epochs that closedBefore
+// maxClosed limits the length of rkcyv1.Frontier.Closed, the history of closed cut numbers that closedBefore
 // searches.
 const maxClosed = 64
 
-// Frontier computes the latest complete cut from the workers' reports in the epoch topic.
+// Frontier computes the latest complete cut from the workers' reports in the cut topic.
 //
-// It tracks two read epochs per partition. The partition has closed the epochs in which it decides no more
-// transactions. It has resolved the epochs for which it has also applied all markers and reported all changes.
-// The cut consists of the read epochs that every partition has resolved.
+// It tracks two cut numbers per partition. The partition has closed the cut numbers in which it decides no more
+// transactions. It has resolved the cut numbers for which it has also applied all markers and reported all changes.
+// The cut consists of the cut numbers that every partition has resolved.
 type Frontier struct {
 	state *rkcyv1.Frontier
 	index map[storage.Partition]*rkcyv1.FrontierPartition
@@ -59,10 +59,10 @@ func (f *Frontier) Encode() ([]byte, error) { return proto.Marshal(f.state) }
 // Next returns the offset of the next report.
 func (f *Frontier) Next() int64 { return f.state.GetNext() }
 
-// ReadEpoch returns the read epoch before which all changes have been reported.
-func (f *Frontier) ReadEpoch() uint64 { return f.state.GetReadEpoch() }
+// CutNumber returns the cut number before which all changes have been reported.
+func (f *Frontier) CutNumber() uint64 { return f.state.GetCutNumber() }
 
-// TimeMs returns the time of the report that last advanced ReadEpoch, in Unix ms.
+// TimeMs returns the time of the report that last advanced CutNumber, in Unix ms.
 func (f *Frontier) TimeMs() int64 { return f.state.GetTimeMs() }
 
 // Follows reports whether value is the last record that was passed to Add.
@@ -94,13 +94,13 @@ func (f *Frontier) Idle(p storage.Partition) bool {
 	return own.GetRetired() || own.GetReport().GetReleased() && !own.GetReport().GetLocked()
 }
 
-// Laggard returns the last report of a partition that keeps ReadEpoch from advancing, or nil if no
-// partition has been reported. It prefers a partition that has not closed its read epochs to one
+// Laggard returns the last report of a partition that keeps CutNumber from advancing, or nil if no
+// partition has been reported. It prefers a partition that has not closed its cut numbers to one
 // that only waits for markers, because the latter is usually waiting for the former.
 func (f *Frontier) Laggard() *rkcyv1.PartitionReport {
 	var worst *rkcyv1.FrontierPartition
 	for p := range f.current() {
-		if p.GetResolved() <= f.ReadEpoch() && (worst == nil || p.GetClosed() < worst.GetClosed()) {
+		if p.GetResolved() <= f.CutNumber() && (worst == nil || p.GetClosed() < worst.GetClosed()) {
 			worst = p
 		}
 	}
@@ -124,17 +124,17 @@ func (f *Frontier) Unresolved() map[Attempt]storage.Partition {
 func (f *Frontier) Add(value []byte) error {
 	s, offset := f.state, f.state.GetNext()
 	s.Next, s.Checksum = offset+1, checksum(value)
-	report := &rkcyv1.EpochReport{}
+	report := &rkcyv1.CutReport{}
 	if proto.Unmarshal(value, report) != nil {
 		return nil //nolint:nilerr // only workers write reports, and a worker never writes an invalid one
 	}
 	end := uint64(s.GetNext()) //nolint:gosec // an offset is not negative
-	if report.GetReadEpoch() >= end {
-		return fmt.Errorf("%w: a worker has seen offset %d of the epoch topic, but its report is at offset %d", ErrDiverged, report.GetReadEpoch()-1, offset)
+	if report.GetCutNumber() >= end {
+		return fmt.Errorf("%w: a worker has seen offset %d of the cut topic, but its report is at offset %d", ErrDiverged, report.GetCutNumber()-1, offset)
 	}
-	f.advanceReleased(end) // the report may give these partitions a new owner, who starts in a later read epoch
+	f.advanceReleased(end) // the report may give these partitions a new owner, who starts in a later cut number
 	for _, r := range report.GetPartitions() {
-		if err := f.update(r, report.GetReadEpoch(), end); err != nil {
+		if err := f.update(r, report.GetCutNumber(), end); err != nil {
 			return err
 		}
 	}
@@ -143,8 +143,8 @@ func (f *Frontier) Add(value []byte) error {
 	for p := range f.current() {
 		closed, resolved = min(closed, p.GetClosed()), min(resolved, p.GetResolved())
 	}
-	if resolved > s.GetReadEpoch() {
-		s.ReadEpoch, s.TimeMs = resolved, report.GetTimeMs()
+	if resolved > s.GetCutNumber() {
+		s.CutNumber, s.TimeMs = resolved, report.GetTimeMs()
 	}
 	f.recordClosed(closed)
 	return nil
@@ -161,9 +161,9 @@ func (f *Frontier) current() iter.Seq[*rkcyv1.FrontierPartition] {
 	}
 }
 
-// advanceReleased closes the read epochs before end, the end offset of the epoch topic, for each released
-// (ownerless) partition. If the partition has no locks, those epochs are also resolved. This is safe because
-// its next owner must first append a takeover report, and then starts in a read epoch beyond that report's
+// advanceReleased closes the cut numbers before end, the end offset of the cut topic, for each released
+// (ownerless) partition. If the partition has no locks, those cut numbers are also resolved. This is safe because
+// its next owner must first append a takeover report, and then starts in a cut number beyond that report's
 // offset.
 func (f *Frontier) advanceReleased(end uint64) {
 	for p := range f.current() {
@@ -175,8 +175,8 @@ func (f *Frontier) advanceReleased(end uint64) {
 	}
 }
 
-// update applies the report of one partition, which closes the read epochs before readEpoch.
-func (f *Frontier) update(r *rkcyv1.PartitionReport, readEpoch, end uint64) error {
+// update applies the report of one partition, which closes the cut numbers before cutNumber.
+func (f *Frontier) update(r *rkcyv1.PartitionReport, cutNumber, end uint64) error {
 	if f.index[partitionOf(r)] == nil {
 		f.retire(r)
 	}
@@ -195,10 +195,10 @@ func (f *Frontier) update(r *rkcyv1.PartitionReport, readEpoch, end uint64) erro
 	r.Changes = max(r.GetChanges(), last.GetChanges())                   // the reports of one owner can arrive out of order
 	r.IndexRevision = max(r.GetIndexRevision(), last.GetIndexRevision()) // no later owner can have a lower revision
 	mergeUnresolved(r, last)
-	p.Report, p.Closed = r, max(p.GetClosed(), readEpoch)
+	p.Report, p.Closed = r, max(p.GetClosed(), cutNumber)
 	p.Resolved = max(p.GetResolved(), f.closedBefore(r.GetBarrier()))
 	if !r.GetLocked() {
-		p.Resolved = max(p.GetResolved(), readEpoch)
+		p.Resolved = max(p.GetResolved(), cutNumber)
 	}
 	return nil
 }
@@ -268,15 +268,15 @@ func (f *Frontier) insert(p *rkcyv1.FrontierPartition) *rkcyv1.FrontierPartition
 	return p
 }
 
-// recordClosed records the read epoch that all partitions have closed as of the last report.
+// recordClosed records the cut number that all partitions have closed as of the last report.
 func (f *Frontier) recordClosed(closed uint64) {
 	s := f.state
-	if n := len(s.GetClosed()); n == 0 || closed > s.GetClosed()[n-1].GetReadEpoch() {
-		s.Closed = append(s.Closed, &rkcyv1.ClosedEpoch{Offset: s.GetNext(), ReadEpoch: closed})
+	if n := len(s.GetClosed()); n == 0 || closed > s.GetClosed()[n-1].GetCutNumber() {
+		s.Closed = append(s.Closed, &rkcyv1.ClosedCut{Offset: s.GetNext(), CutNumber: closed})
 	}
-	s.Closed = slices.DeleteFunc(s.Closed, func(c *rkcyv1.ClosedEpoch) bool { return c.GetReadEpoch() <= s.GetReadEpoch() })
+	s.Closed = slices.DeleteFunc(s.Closed, func(c *rkcyv1.ClosedCut) bool { return c.GetCutNumber() <= s.GetCutNumber() })
 	if n := len(s.GetClosed()); n > maxClosed {
-		// Dropping an entry is safe: closedBefore then returns an earlier read epoch for some offsets, which
+		// Dropping an entry is safe: closedBefore then returns an earlier cut number for some offsets, which
 		// only delays the cut. Drop the middle entry. The oldest entries are needed for barriers (see
 		// rkcyv1.Barrier) that are still queued in a long backlog, and the newest for barriers that have yet
 		// to be sent.
@@ -284,13 +284,13 @@ func (f *Frontier) recordClosed(closed uint64) {
 	}
 }
 
-// closedBefore returns the read epoch that all partitions had closed, according to the reports before the
-// given offset of the epoch topic: no partition decides any more transactions in an earlier read epoch. It
-// returns 0 if the retained history of closed read epochs does not go back that far.
+// closedBefore returns the cut number that all partitions had closed, according to the reports before the
+// given offset of the cut topic: no partition decides any more transactions in an earlier cut number. It
+// returns 0 if the retained history of closed cut numbers does not go back that far.
 func (f *Frontier) closedBefore(offset int64) uint64 {
 	for _, c := range slices.Backward(f.state.GetClosed()) {
 		if c.GetOffset() <= offset {
-			return c.GetReadEpoch()
+			return c.GetCutNumber()
 		}
 	}
 	return 0

@@ -31,9 +31,9 @@ type owner struct {
 	unlisted bool
 }
 
-// report is a record of the epoch topic, with the read epoch of the frontier after it.
+// report is a record of the cut topic, with the cut number of the frontier after it.
 type report struct {
-	readEpoch uint64
+	cutNumber uint64
 	of        []owner
 	want      uint64
 }
@@ -58,10 +58,10 @@ func decode(t *testing.T, raw []byte) *Frontier {
 
 func (r report) encode(t *testing.T, timeMs int64) []byte {
 	t.Helper()
-	m := &rkcyv1.EpochReport{ReadEpoch: r.readEpoch, TimeMs: timeMs}
+	m := &rkcyv1.CutReport{CutNumber: r.cutNumber, TimeMs: timeMs}
 	for _, o := range r.of {
 		var unresolved *rkcyv1.Unresolved
-		if o.locked && r.readEpoch > 0 && !o.unlisted {
+		if o.locked && r.cutNumber > 0 && !o.unlisted {
 			unresolved = &rkcyv1.Unresolved{}
 			for a := range bytes.FieldsSeq([]byte(o.unresolved)) {
 				unresolved.Attempts = append(unresolved.Attempts, &rkcyv1.Attempt{TxnId: a[:1], Number: uint32(a[1] - '0')})
@@ -82,7 +82,7 @@ func replay(t *testing.T, reports []report) *Frontier {
 	f := decode(t, nil)
 	for i, r := range reports {
 		offset := int64(i)
-		value, before, wantTime := r.encode(t, 1000+offset), f.ReadEpoch(), f.TimeMs()
+		value, before, wantTime := r.encode(t, 1000+offset), f.CutNumber(), f.TimeMs()
 		if err := f.Add(value); err != nil {
 			t.Fatalf("offset %d: %v", offset, err)
 		}
@@ -93,8 +93,8 @@ func replay(t *testing.T, reports []report) *Frontier {
 		if r.want > before {
 			wantTime = 1000 + offset
 		}
-		if f = decode(t, raw); f.ReadEpoch() != r.want || f.TimeMs() != wantTime || f.Next() != offset+1 {
-			t.Fatalf("offset %d: read epoch %d, time %d, next %d; want read epoch %d, time %d", offset, f.ReadEpoch(), f.TimeMs(), f.Next(), r.want, wantTime)
+		if f = decode(t, raw); f.CutNumber() != r.want || f.TimeMs() != wantTime || f.Next() != offset+1 {
+			t.Fatalf("offset %d: cut number %d, time %d, next %d; want cut number %d, time %d", offset, f.CutNumber(), f.TimeMs(), f.Next(), r.want, wantTime)
 		}
 		if !f.Follows(value) || f.Follows(r.encode(t, 1)) {
 			t.Fatalf("offset %d: Follows does not identify the last report", offset)
@@ -107,10 +107,10 @@ func TestFrontierAdvances(t *testing.T) {
 	first, second := []owner{{}}, []owner{{partition: 1}}
 	takeOne, takeBoth := report{0, first, 1}, report{0, []owner{{}, {partition: 1}}, 1}
 	for name, reports := range map[string][]report{
-		"to the lowest closed read epoch": {
+		"to the lowest closed cut number": {
 			takeBoth, {1, first, 1}, {2, first, 1}, {2, second, 2}, {4, second, 2}, {4, first, 4},
 		},
-		"until a new partition's first read epoch": {
+		"until a new partition's first cut number": {
 			takeOne, {0, second, 1}, {2, first, 2}, {3, first, 2}, {3, second, 3},
 		},
 		"past locks only with a barrier that follows all reports": {
@@ -158,8 +158,8 @@ func TestFrontierDetectsDivergence(t *testing.T) {
 		last     report
 		diverged bool
 	}{
-		"read epoch at its own offset":       {report{readEpoch: 2}, false},
-		"read epoch beyond its own offset":   {report{readEpoch: 3}, true},
+		"cut number at its own offset":       {report{cutNumber: 2}, false},
+		"cut number beyond its own offset":   {report{cutNumber: 3}, true},
 		"takeover with all changes":          {report{of: []owner{{takeovers: 2, start: 5, changes: 5}}}, false},
 		"takeover that has lost a change":    {report{of: []owner{{takeovers: 2, start: 4, changes: 9}}}, true},
 		"former owner with known changes":    {report{of: []owner{{changes: 3}}}, false},
@@ -186,7 +186,7 @@ func TestChangesSurviveReorderingAndRetirement(t *testing.T) {
 	}
 }
 
-func TestLaggardPrefersPartitionWithOpenReadEpoch(t *testing.T) {
+func TestLaggardPrefersPartitionWithOpenCutNumber(t *testing.T) {
 	if got := decode(t, nil).Laggard(); got != nil {
 		t.Errorf("an empty frontier waits for %v", got)
 	}
@@ -203,7 +203,7 @@ func TestLongWaitForBarrierKeepsStateSmall(t *testing.T) {
 		reports = append(reports, report{n, []owner{{locked: true}}, 1})
 	}
 	if n := len(replay(t, reports).state.GetClosed()); n != maxClosed {
-		t.Errorf("%d closed read epochs are kept, want %d", n, maxClosed)
+		t.Errorf("%d closed cut numbers are kept, want %d", n, maxClosed)
 	}
 	// Both the oldest and the newest barriers still take effect.
 	replay(t, append(reports, report{last, []owner{{locked: true, barrier: 4}}, 3}, report{last, []owner{{locked: true, barrier: last + 1}}, last}))
@@ -212,8 +212,8 @@ func TestLongWaitForBarrierKeepsStateSmall(t *testing.T) {
 func TestGarbageOnlyTakesUpItsOffset(t *testing.T) {
 	garbage := []byte{0xff, 0xff, 0xff}
 	f := replay(t, []report{{0, []owner{{}}, 1}})
-	if err := f.Add(garbage); err != nil || f.Next() != 2 || f.ReadEpoch() != 1 || !f.Follows(garbage) {
-		t.Errorf("next %d, read epoch %d, error %v", f.Next(), f.ReadEpoch(), err)
+	if err := f.Add(garbage); err != nil || f.Next() != 2 || f.CutNumber() != 1 || !f.Follows(garbage) {
+		t.Errorf("next %d, cut number %d, error %v", f.Next(), f.CutNumber(), err)
 	}
 	if _, err := Decode(garbage); err == nil {
 		t.Error("garbage was decoded as a frontier")
@@ -224,7 +224,7 @@ func TestUnresolvedTransactionsSurviveLateReportsAndNewOwners(t *testing.T) {
 	f := decode(t, nil)
 	for i, step := range []struct {
 		what      string
-		readEpoch uint64
+		cutNumber uint64
 		owner     owner
 		want      string
 	}{
@@ -241,7 +241,7 @@ func TestUnresolvedTransactionsSurviveLateReportsAndNewOwners(t *testing.T) {
 		{"one new partition without locks", 10, owner{repartitions: 1}, "a1 e0"},
 		{"the other new partition", 0, owner{repartitions: 1, partition: 1}, ""},
 	} {
-		if err := f.Add(report{readEpoch: step.readEpoch, of: []owner{step.owner}}.encode(t, int64(i))); err != nil {
+		if err := f.Add(report{cutNumber: step.cutNumber, of: []owner{step.owner}}.encode(t, int64(i))); err != nil {
 			t.Fatal(err)
 		}
 		f = decode(t, marshal(t, f.state))

@@ -29,7 +29,7 @@ func idOf(raw []byte) (id txn.ID) {
 	return id
 }
 
-// Tear describes a transaction that is only partly contained in a cut. One of its attempts has ended in a read epoch of
+// Tear describes a transaction that is only partly contained in a cut. One of its attempts has ended in a cut number of
 // the cut, but a partition still awaits the marker or outcome after a barrier that must have followed that message. The
 // log has therefore lost the message.
 type Tear struct {

@@ -70,9 +70,9 @@ func (l *Lock) stateKey() string {
 	return statelog.VisitKey(statelog.KindLock, l.Age.ID, l.Age.Attempt, l.Visit)
 }
 
-// Slot is the table's entry for one instance. It exists as long as the instance has lock holders or
+// Entry is the table's entry for one instance. It exists as long as the instance has lock holders or
 // waiters.
-type Slot struct {
+type Entry struct {
 	key   string
 	queue Queue[*Waiter]
 	// waiterBytes is the size of the waiting visits.
@@ -80,10 +80,10 @@ type Slot struct {
 }
 
 // Key returns the key of the instance.
-func (s *Slot) Key() string { return s.key }
+func (s *Entry) Key() string { return s.key }
 
 // Ready reports whether the first waiter can proceed.
-func (s *Slot) Ready() bool { return s.queue.Ready() }
+func (s *Entry) Ready() bool { return s.queue.Ready() }
 
 // Table is the lock table of one partition.
 type Table struct {
@@ -91,8 +91,8 @@ type Table struct {
 	log       *statelog.Log
 	instances *cache.Table
 
-	// slots maps instance keys to their slots.
-	slots map[string]*Slot
+	// entries maps instance keys to their entries.
+	entries map[string]*Entry
 	// locks lists the locks of each transaction, in the order in which they were acquired.
 	locks map[txn.ID][]*Lock
 	// fresh lists the locks that the batch being built has acquired.
@@ -107,19 +107,19 @@ type Table struct {
 func New(partition record.TopicPartition, log *statelog.Log, instances *cache.Table) *Table {
 	return &Table{
 		partition: partition, log: log, instances: instances,
-		slots: map[string]*Slot{}, locks: map[txn.ID][]*Lock{}, expiryMs: math.MaxInt64,
+		entries: map[string]*Entry{}, locks: map[txn.ID][]*Lock{}, expiryMs: math.MaxInt64,
 	}
 }
 
 // Holders returns the number of transactions that have locks.
 func (t *Table) Holders() int { return len(t.locks) }
 
-// Slots returns the number of instances that have holders or waiters.
-func (t *Table) Slots() int { return len(t.slots) }
+// Entries returns the number of instances that have holders or waiters.
+func (t *Table) Entries() int { return len(t.entries) }
 
 // Held reports whether any transaction has locked an instance.
 func (t *Table) Held(key string) bool {
-	s := t.slots[key]
+	s := t.entries[key]
 	return s != nil && s.queue.Held()
 }
 
@@ -136,7 +136,7 @@ func (t *Table) BytesOf(id txn.ID) int {
 
 // Find returns the lock of an attempt on an instance, or nil.
 func (t *Table) Find(age protocol.Age, key string) *Lock {
-	if t.slots[key] == nil {
+	if t.entries[key] == nil {
 		return nil // avoids a search through thousands of locks of a large transaction
 	}
 	for _, l := range t.locks[age.ID] {
@@ -149,7 +149,7 @@ func (t *Table) Find(age protocol.Age, key string) *Lock {
 
 // Exclusive returns the exclusive lock on an instance, or nil.
 func (t *Table) Exclusive(key string) *Lock {
-	if s := t.slots[key]; s != nil {
+	if s := t.entries[key]; s != nil {
 		for _, h := range s.queue.holders {
 			if h.Write {
 				return t.Find(h.Age, key)
@@ -174,7 +174,7 @@ func (t *Table) Locks() iter.Seq[*Lock] {
 
 // Ask decides whether a visit may run, has to wait, or has to restart. It changes nothing.
 func (t *Table) Ask(v *rkcyv1.Visit, key string, write bool) Decision {
-	if s := t.slots[key]; s != nil {
+	if s := t.entries[key]; s != nil {
 		return s.queue.Ask(requestOf(v, write))
 	}
 	return Granted
@@ -190,7 +190,7 @@ func requestOf(v *rkcyv1.Visit, write bool) Request {
 
 // Conflicts reports whether another transaction, or another attempt, holds a lock that conflicts with a visit.
 func (t *Table) Conflicts(v *rkcyv1.Visit, key string, write bool) bool {
-	s := t.slots[key]
+	s := t.entries[key]
 	return s != nil && s.queue.conflicts(requestOf(v, write))
 }
 
@@ -207,7 +207,7 @@ func (t *Table) Acquire(v *rkcyv1.Visit, visit uint32, key string, write bool, c
 	if l.Write = l.Write || write; change != nil {
 		l.Change = change
 	}
-	t.slot(key).queue.Grant(Request{Age: age, Write: l.Write})
+	t.entry(key).queue.Grant(Request{Age: age, Write: l.Write})
 	return l
 }
 
@@ -250,7 +250,7 @@ func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.C
 	}
 	t.add(l)
 	t.resize(l, sizeOf(l.Key, l.Change))
-	t.slot(l.Key).queue.Grant(Request{Age: l.Age, Write: l.Write})
+	t.entry(l.Key).queue.Grant(Request{Age: l.Age, Write: l.Write})
 	if l.Write {
 		t.instances.AddIntent(l.Key, id)
 	}
@@ -258,12 +258,12 @@ func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.C
 
 // Release releases the locks of one attempt of a transaction, calling resolve before it releases
 // each lock. If resolve returns false, that lock and all later ones are kept, and Release returns
-// false. The caller must wake the slots of the released locks.
-func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Slot) bool) (done bool) {
+// false. The caller must wake the entries of the released locks.
+func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Entry) bool) (done bool) {
 	done = true
 	var kept []*Lock
 	for _, l := range t.locks[id] {
-		s := t.slots[l.Key]
+		s := t.entries[l.Key]
 		if l.Age.Attempt == attempt && done {
 			done = resolve(l, s)
 		}
@@ -336,28 +336,28 @@ func accessOf(write bool) rkcyv1.Access {
 	return rkcyv1.Access_ACCESS_READ
 }
 
-// slot returns the slot of an instance, which it creates if necessary.
-func (t *Table) slot(key string) *Slot {
-	s := t.slots[key]
+// entry returns the entry of an instance, which it creates if necessary.
+func (t *Table) entry(key string) *Entry {
+	s := t.entries[key]
 	if s == nil {
-		s = &Slot{key: key}
-		t.slots[key] = s
+		s = &Entry{key: key}
+		t.entries[key] = s
 		t.instances.Pin(key)
 	}
 	return s
 }
 
-// Contains reports whether a slot is still in use.
-func (t *Table) Contains(s *Slot) bool { return t.slots[s.key] == s }
+// Contains reports whether an entry is still in use.
+func (t *Table) Contains(s *Entry) bool { return t.entries[s.key] == s }
 
-// Free removes a slot if it has neither holders nor waiters.
-func (t *Table) Free(s *Slot) {
+// Free removes an entry if it has neither holders nor waiters.
+func (t *Table) Free(s *Entry) {
 	if !s.queue.Empty() || !t.Contains(s) {
 		return
 	}
 	if s.waiterBytes != 0 {
 		invariant.Fail(t.partition, "instance %q has no waiters, but its waiter size is still %d bytes", s.key, s.waiterBytes)
 	}
-	delete(t.slots, s.key)
+	delete(t.entries, s.key)
 	t.instances.Unpin(s.key)
 }

@@ -29,7 +29,7 @@ func lock(table *Table, n int, key string) *Lock {
 	return l
 }
 
-func releaseAll(*Lock, *Slot) bool { return true }
+func releaseAll(*Lock, *Entry) bool { return true }
 
 func TestLockWithinOneBatchIsNotPersisted(t *testing.T) {
 	table := newTable()
@@ -80,7 +80,7 @@ func TestReleaseCanBeResumed(t *testing.T) {
 	if table.Release(id, 2, releaseAll); len(table.Of(id)) != 3 {
 		t.Error("the marker of another attempt has released locks")
 	}
-	if table.Release(id, 1, func(l *Lock, _ *Slot) bool { return l.Key != "b" }) || table.Held("a") || !table.Held("c") || table.BytesOf(id) != 20 {
+	if table.Release(id, 1, func(l *Lock, _ *Entry) bool { return l.Key != "b" }) || table.Held("a") || !table.Held("c") || table.BytesOf(id) != 20 {
 		t.Errorf("after a pause at b: %d locks of %d bytes", len(table.Of(id)), table.BytesOf(id))
 	}
 	if !table.Release(id, 1, releaseAll) || table.Holders() != 0 || table.log.Len() != 0 {
@@ -91,24 +91,24 @@ func TestReleaseCanBeResumed(t *testing.T) {
 func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
 	table := newTable()
 	lock(table, 9, "a")
-	var slot *Slot
+	var entry *Entry
 	for i, n := range []int{2, 1, 3, 4} {
-		slot = table.Enqueue(&Waiter{Sequence: uint64(i), Visit: visit(n), Key: "a", Write: true})
+		entry = table.Enqueue(&Waiter{Sequence: uint64(i), Visit: visit(n), Key: "a", Write: true})
 	}
 	var order []int64
-	end := func(w *Waiter, _ *Slot) { order = append(order, w.Visit.GetTxn().GetSubmitTimeMs()) }
+	end := func(w *Waiter, _ *Entry) { order = append(order, w.Visit.GetTxn().GetSubmitTimeMs()) }
 	table.Expire(2500, func() bool { return len(order) == 1 }, end)
 	if table.ExpiryMs() >= 2500 {
 		t.Error("a paused Expire is not due again")
 	}
 	table.Expire(2500, func() bool { return false }, end)
 	table.Cancel(age(4).ID, end)
-	if table.ExpiryMs() != 3000 || table.Next(slot) != nil {
+	if table.ExpiryMs() != 3000 || table.Next(entry) != nil {
 		t.Errorf("next expiry at %d, or a waiter passed the lock", table.ExpiryMs())
 	}
 	table.Release(age(9).ID, 1, releaseAll)
-	end(table.Next(slot), slot)
-	if table.Free(slot); !slices.Equal(order, []int64{2, 1, 4, 3}) || table.Slots() != 0 || table.WaiterBytes() != 0 || table.log.Len() != 0 {
-		t.Errorf("order %v; %d slots, %d bytes and %d state records are left", order, table.Slots(), table.WaiterBytes(), table.log.Len())
+	end(table.Next(entry), entry)
+	if table.Free(entry); !slices.Equal(order, []int64{2, 1, 4, 3}) || table.Entries() != 0 || table.WaiterBytes() != 0 || table.log.Len() != 0 {
+		t.Errorf("order %v; %d entries, %d bytes and %d state records are left", order, table.Entries(), table.WaiterBytes(), table.log.Len())
 	}
 }

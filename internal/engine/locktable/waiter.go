@@ -42,8 +42,8 @@ func (w *Waiter) stateKey() string {
 	return statelog.VisitKey(kind, txn.ID(w.Visit.GetTxn().GetId()), w.Visit.GetAttempt(), w.Visit.GetVisit())
 }
 
-// Enqueue adds a waiter and returns its slot.
-func (t *Table) Enqueue(w *Waiter) *Slot {
+// Enqueue adds a waiter and returns its entry.
+func (t *Table) Enqueue(w *Waiter) *Entry {
 	t.log.Set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
 		Sequence: w.Sequence, Visit: w.Visit, Key: w.Key, Access: accessOf(w.Write), Placeholder: w.Placeholder,
 	}}})
@@ -52,8 +52,8 @@ func (t *Table) Enqueue(w *Waiter) *Slot {
 
 // RestoreWaiter is like Enqueue for a waiter that is already in the state log. Restore the locks
 // first, and then the waiters in order.
-func (t *Table) RestoreWaiter(w *Waiter) *Slot {
-	s, r := t.slot(w.Key), requestOf(w.Visit, w.Write)
+func (t *Table) RestoreWaiter(w *Waiter) *Entry {
+	s, r := t.entry(w.Key), requestOf(w.Visit, w.Write)
 	if r.Placeholder = w.Placeholder; r.Placeholder { // if it overtook the waiter that caused its restart, it would restart forever
 		r.SingleRead = false
 	}
@@ -65,8 +65,8 @@ func (t *Table) RestoreWaiter(w *Waiter) *Slot {
 	return s
 }
 
-// Next removes and returns the first waiter of a slot if it can proceed. Otherwise it returns nil.
-func (t *Table) Next(s *Slot) *Waiter {
+// Next removes and returns the first waiter of an entry if it can proceed. Otherwise it returns nil.
+func (t *Table) Next(s *Entry) *Waiter {
 	w, ok := s.queue.Next()
 	if !ok {
 		return nil
@@ -76,9 +76,9 @@ func (t *Table) Next(s *Slot) *Waiter {
 }
 
 // Cancel removes the waiters of a transaction, except compensations, and calls the end callback for
-// each. The caller must wake their slots.
-func (t *Table) Cancel(id txn.ID, end func(*Waiter, *Slot)) {
-	for _, s := range t.slots {
+// each. The caller must wake their entries.
+func (t *Table) Cancel(id txn.ID, end func(*Waiter, *Entry)) {
+	for _, s := range t.entries {
 		for _, w := range s.queue.Remove(func(w Waiting[*Waiter]) bool { return w.Age.ID == id && !protocol.Undoing(w.Value.Visit) }) {
 			t.forget(s, w.Value)
 			end(w.Value, s)
@@ -91,8 +91,8 @@ func (t *Table) ExpiryMs() int64 { return t.expiryMs }
 
 // Expire removes the waiters whose deadline is before nowMs, in order of arrival, and calls the end
 // callback for each. It stops early if the pause callback returns true. The caller must wake the
-// slots.
-func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Slot)) {
+// entries.
+func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Entry)) {
 	t.expiryMs = math.MaxInt64
 	var late []*Waiter
 	for w := range t.Waiters() {
@@ -103,18 +103,18 @@ func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Slot))
 		}
 	}
 	slices.SortFunc(late, func(a, b *Waiter) int { return cmp.Compare(a.Sequence, b.Sequence) })
-	ended, slots := map[*Waiter]bool{}, map[*Slot]bool{}
+	ended, entries := map[*Waiter]bool{}, map[*Entry]bool{}
 	for _, w := range late {
 		if pause() {
 			t.expiryMs = nowMs - 1
 			break
 		}
-		s := t.slots[w.Key]
-		ended[w], slots[s] = true, true
+		s := t.entries[w.Key]
+		ended[w], entries[s] = true, true
 		t.forget(s, w)
 		end(w, s)
 	}
-	for s := range slots { // filter each queue only once, however many of its waiters have expired
+	for s := range entries { // filter each queue only once, however many of its waiters have expired
 		s.queue.Remove(func(w Waiting[*Waiter]) bool { return ended[w.Value] })
 	}
 }
@@ -122,7 +122,7 @@ func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Slot))
 // Waiters returns all waiters, in any order.
 func (t *Table) Waiters() iter.Seq[*Waiter] {
 	return func(yield func(*Waiter) bool) {
-		for _, s := range t.slots {
+		for _, s := range t.entries {
 			for _, w := range s.queue.waiters {
 				if !yield(w.Value) {
 					return
@@ -137,7 +137,7 @@ func (t *Table) WaiterBytes() int64 { return t.waiterBytes }
 
 // WaiterBytesOn returns the size of the visits that wait for an instance.
 func (t *Table) WaiterBytesOn(key string) int64 {
-	if s := t.slots[key]; s != nil {
+	if s := t.entries[key]; s != nil {
 		return s.waiterBytes
 	}
 	return 0
@@ -145,7 +145,7 @@ func (t *Table) WaiterBytesOn(key string) int64 {
 
 // HasWaiters reports whether at least n of the waiters and placeholders of an instance match.
 func (t *Table) HasWaiters(key string, n int, match func(*Waiter) bool) bool {
-	s := t.slots[key]
+	s := t.entries[key]
 	if s == nil || len(s.queue.waiters) < n {
 		return false
 	}
@@ -158,7 +158,7 @@ func (t *Table) HasWaiters(key string, n int, match func(*Waiter) bool) bool {
 }
 
 // forget deletes the state record of a waiter and stops counting its size.
-func (t *Table) forget(s *Slot, w *Waiter) {
+func (t *Table) forget(s *Entry, w *Waiter) {
 	t.waiterBytes -= w.bytes
 	s.waiterBytes -= w.bytes
 	t.log.Set(w.stateKey(), nil)

@@ -138,7 +138,7 @@ func plan(requests []storage.InboxRequest) (tasks []*task) {
 func (in *inbox) runRound(ctx context.Context, requests []storage.InboxRequest) (answers []storage.InboxResponse) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, maxConcurrent)
+	permits := make(chan struct{}, maxConcurrent)
 	deadline := time.Now().Add(roundTimeout)
 	for _, t := range plan(requests) {
 		wg.Go(func() {
@@ -148,8 +148,8 @@ func (in *inbox) runRound(ctx context.Context, requests []storage.InboxRequest) 
 				<-p.done
 				blocked = blocked || !p.final
 			}
-			slots <- struct{}{}
-			defer func() { <-slots }()
+			permits <- struct{}{}
+			defer func() { <-permits }()
 			var out []storage.InboxResponse
 			if blocked || time.Now().After(deadline) {
 				out = postpone(t.requests)

@@ -185,7 +185,7 @@ func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 		logger.Error("a schedule failed", "error", err)
 		end.Error = &rkcyv1.Error{Code: gateway.TxnCode(status.Code(err)), Message: status.Convert(err).Message()}
 	}
-	end.EndedMs, end.ReadEpoch = s.runner.Now().UnixMilli(), s.runner.ReadEpoch()
+	end.EndedMs, end.CutNumber = s.runner.Now().UnixMilli(), s.runner.CutNumber()
 	for {
 		if err = s.append(ctx, end); err == nil || ctx.Err() != nil {
 			return

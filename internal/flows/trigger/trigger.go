@@ -70,8 +70,8 @@ type Runner struct {
 	Names  topology.Names
 	// State returns the latest state of the platform topic.
 	State func() *registry.State
-	// ReadEpoch returns the highest read epoch in the responses that Server has received.
-	ReadEpoch func() uint64
+	// CutNumber returns the highest cut number in the responses that Server has received.
+	CutNumber func() uint64
 	// Member is the ID of this process in the platform topic.
 	Member         string
 	SessionTimeout time.Duration

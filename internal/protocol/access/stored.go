@@ -97,7 +97,7 @@ func ReadError(concern string, err error) (public *txn.Error, withheld bool) {
 	switch {
 	case e.Code == errcode.InvalidArgument, e.Details[errdetail.Field] != "", e.Details[errdetail.NotOwner] != "":
 		return e, false
-	case e.Details["missing_index"] != "":
+	case e.Details["missing_sql_index"] != "":
 		advice = "the list needs an index, which the edge's log names"
 	case e.Code == errcode.Unavailable, e.Code == errcode.DeadlineExceeded, e.Code == errcode.ResourceExhausted:
 		advice = "try again later"

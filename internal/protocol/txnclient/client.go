@@ -111,8 +111,8 @@ type Client struct {
 	waiting map[txn.ID]chan *rkcyv1.Response
 	writers map[instance]int // number of in-flight commands that write each instance
 	closed  bool
-	// readEpoch is the highest read epoch seen in a response. New transactions are stamped with it.
-	readEpoch atomic.Uint64
+	// cutNumber is the highest cut number seen in a response. New transactions are stamped with it.
+	cutNumber atomic.Uint64
 }
 
 // New returns a client.
@@ -344,7 +344,7 @@ type firstRecord struct {
 // to the key's coordinator partition.
 func (c *Client) firstRecord(t *rkcyv1.Transaction, partitionKey string) (r firstRecord, err error) {
 	v := protocol.FirstVisit(t, partitionKey, c.cfg.Router)
-	v.ReadEpoch = c.readEpoch.Load()
+	v.CutNumber = c.cutNumber.Load()
 	concern, key := protocol.Destination(v, c.cfg.Router)
 	r.key = key
 	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {
@@ -413,8 +413,8 @@ func (c *Client) leave(p submission) {
 	}
 }
 
-// ReadEpoch returns the highest read epoch seen in a response, or 0 if there has been none.
-func (c *Client) ReadEpoch() uint64 { return c.readEpoch.Load() }
+// CutNumber returns the highest cut number seen in a response, or 0 if there has been none.
+func (c *Client) CutNumber() uint64 { return c.cutNumber.Load() }
 
 // InFlight returns the number of transactions awaiting a response.
 func (c *Client) InFlight() int {
@@ -438,7 +438,7 @@ func (c *Client) Deliver(value []byte) error {
 	if err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
-	for known := c.readEpoch.Load(); r.GetReadEpoch() > known && !c.readEpoch.CompareAndSwap(known, r.GetReadEpoch()); known = c.readEpoch.Load() {
+	for known := c.cutNumber.Load(); r.GetCutNumber() > known && !c.cutNumber.CompareAndSwap(known, r.GetCutNumber()); known = c.cutNumber.Load() {
 	}
 	if c.cfg.OnResponse != nil && r.GetPartition() == nil {
 		c.cfg.OnResponse(r)

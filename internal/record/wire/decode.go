@@ -113,7 +113,7 @@ func ChangeInto(c *rkcyv1.Change, raw []byte) error {
 		case 6<<3 | varint:
 			c.EffectiveTimeMs = int64(r.number)
 		case 7<<3 | varint:
-			c.ReadEpoch = r.number
+			c.CutNumber = r.number
 		case 8<<3 | sized:
 			c.Before = r.bytes
 		case 12<<3 | varint:
@@ -161,7 +161,7 @@ func Response(raw []byte) (*rkcyv1.Response, error) {
 		case 5<<3 | varint:
 			out.Attempts = uint32(r.number)
 		case 9<<3 | varint:
-			out.ReadEpoch = r.number
+			out.CutNumber = r.number
 		case 10<<3 | varint:
 			out.Version = r.number
 		case 19<<3 | sized:
@@ -213,7 +213,7 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, err 
 		case 6<<3 | varint:
 			v.CheckIdempotency = r.number != 0
 		case 10<<3 | varint:
-			v.ReadEpoch = r.number
+			v.CutNumber = r.number
 		case 11<<3 | sized:
 			r.err = step(r.bytes, ensure(&v.Target), names)
 		case 16<<3 | sized:

@@ -102,7 +102,7 @@ func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	w.Number(4, uint64(c.Attempt))
 	w.Number(5, uint64(c.Visit))
 	w.Number(6, uint64(c.EffectiveTimeMs))
-	w.Number(7, c.ReadEpoch)
+	w.Number(7, c.CutNumber)
 	w.Number(12, uint64(c.Origin))
 	return w.Bytes, w.err
 }
@@ -120,7 +120,7 @@ func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	w.fixed(2, r.Edge)
 	w.Data(4, r.Value)
 	w.Number(5, uint64(r.Attempts))
-	w.Number(9, r.ReadEpoch)
+	w.Number(9, r.CutNumber)
 	w.Number(10, r.Version)
 	w.Number(18, uint64(r.SagaAttempt))
 	w.Text(19, r.Function)
@@ -200,7 +200,7 @@ func AppendVisit(to []byte, v *rkcyv1.Visit) ([]byte, error) {
 		if v.CheckIdempotency {
 			w.Number(6, 1)
 		}
-		w.Number(10, v.ReadEpoch)
+		w.Number(10, v.CutNumber)
 		if v.Target != nil {
 			w.steps(11, v.Target)
 		}

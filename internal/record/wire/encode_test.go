@@ -61,7 +61,7 @@ func checkEncode(t *testing.T, what string, m proto.Message) {
 		got, err = wire.AppendVisit([]byte("before"), v)
 		m = &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}
 	case *rkcyv1.Transaction:
-		first := &rkcyv1.Visit{Txn: v, Attempt: 1, CheckIdempotency: v.GetIdempotency() != nil, ReadEpoch: 1 << 40}
+		first := &rkcyv1.Visit{Txn: v, Attempt: 1, CheckIdempotency: v.GetIdempotency() != nil, CutNumber: 1 << 40}
 		got, err = wire.AppendVisit([]byte("before"), first)
 		m = &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: first}}
 	}

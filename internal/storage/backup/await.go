@@ -70,7 +70,7 @@ func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, a
 
 // acknowledged returns, for each partition, a sequence number that covers the changes of all
 // acknowledged transactions. It sends a position request to the owner of each partition, but takes the
-// numbers of idle partitions from the epoch topic, so that a paused or stopped platform can be backed
+// numbers of idle partitions from the cut topic, so that a paused or stopped platform can be backed
 // up.
 func (cfg Config) acknowledged(ctx context.Context, published *rkcyv1.PlatformConfig, at storage.Position) (map[storage.Partition]uint64, error) {
 	names := topology.NewNames(published)

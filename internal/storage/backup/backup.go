@@ -48,8 +48,8 @@ type manifest struct {
 	Platform    string    `json:"platform"`
 	Environment string    `json:"environment"`
 	Log         string    `json:"log"`
-	ReadEpoch   uint64    `json:"read_epoch"`
-	// Time is when ReadEpoch began, by the clock of a processor; see storage.Position.Time.
+	CutNumber   uint64    `json:"cut_number"`
+	// Time is when CutNumber began, by the clock of a processor; see storage.Position.Time.
 	Time     time.Time `json:"time,omitzero"`
 	Diverged string    `json:"diverged,omitempty"`
 	// Warnings describes what the backup may lack.
@@ -73,7 +73,7 @@ type appliedOffset struct {
 
 func (m *manifest) setPosition(at storage.Position) {
 	m.Platform, m.Environment, m.Log = at.Log.Platform, at.Log.Environment, at.Log.ID
-	m.ReadEpoch, m.Time, m.Diverged, m.Frontier = at.ReadEpoch, at.Time.UTC(), at.Diverged, at.Frontier
+	m.CutNumber, m.Time, m.Diverged, m.Frontier = at.CutNumber, at.Time.UTC(), at.Diverged, at.Frontier
 	for _, p := range slices.SortedFunc(maps.Keys(at.Applied), storage.Partition.Compare) {
 		m.Applied = append(m.Applied, appliedOffset{p.Concern, p.Generation, p.Partition, at.Applied[p].Next, at.Applied[p].Number})
 	}
@@ -145,7 +145,7 @@ func checksum(path string) (string, error) {
 func (b *Backup) Position() storage.Position {
 	m := &b.manifest
 	at := storage.Position{
-		Log: storage.Log{Platform: m.Platform, Environment: m.Environment, ID: m.Log}, ReadEpoch: m.ReadEpoch, Time: m.Time,
+		Log: storage.Log{Platform: m.Platform, Environment: m.Environment, ID: m.Log}, CutNumber: m.CutNumber, Time: m.Time,
 		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[storage.Partition]storage.AppliedOffset{},
 	}
 	for _, a := range m.Applied {

@@ -122,7 +122,7 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if at.Log != before.Log || at.ReadEpoch < before.ReadEpoch || at.Diverged != before.Diverged {
+	if at.Log != before.Log || at.CutNumber < before.CutNumber || at.Diverged != before.Diverged {
 		return txn.Errorf(errcode.Aborted, "the database was restored, recovered or marked as diverged during the backup; check \"status\", and try again")
 	}
 	if err := pg.CheckClientVersion(ctx, cfg.Target, version); txn.CodeOf(err) == errcode.FailedPrecondition {

@@ -213,7 +213,7 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string) map[string
 		}
 		c, _ := topology.ConcernOf(config, concern) // nil for the platform's own topics
 		switch kind {
-		case topology.KindEpoch, topology.KindConfig, topology.KindSlot: // they have no data of instances
+		case topology.KindCut, topology.KindConfig, topology.KindSlot: // they have no data of instances
 		case topology.KindProcess:
 			lifetimes[topic] = period(c.GetProcessRetentionMs())
 		case topology.KindStorage:

@@ -38,14 +38,14 @@ func wantStatements(t *testing.T, target *Target, want string) {
 	}
 }
 
-// writeInBulk writes batches as the next read epoch. It does not sift, which would hide a failure.
+// writeInBulk writes batches as the next cut number. It does not sift, which would hide a failure.
 func writeInBulk(t *testing.T, target *Target, batches ...storage.Batch) {
 	t.Helper()
 	at, err := target.Position(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := storage.Update{From: at.ReadEpoch, To: storage.Position{ReadEpoch: at.ReadEpoch + 1}, Batches: batches}
+	u := storage.Update{From: at.CutNumber, To: storage.Position{CutNumber: at.CutNumber + 1}, Batches: batches}
 	if err := target.apply(t.Context(), &u, false); err != nil {
 		t.Fatal(err)
 	}
@@ -165,7 +165,7 @@ func TestBulkUpdateIsAtomic(t *testing.T) {
 		t.Errorf("got %v, want a permanent error", err)
 	}
 	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, storage.ErrStale) {
-		t.Errorf("an update from read epoch 1 returned %v, want ErrStale", err)
+		t.Errorf("an update from cut number 1 returned %v, want ErrStale", err)
 	}
 	wantRows(t, target, "", "")
 }

@@ -52,13 +52,13 @@ func TestDumpAndRestoreAsOwner(t *testing.T) {
 	dsn := g.at(url.User("owner"), passwordFile, g.file, "pool_max_conns", "3", "sslpassword", "unused")
 	must[[]string](t)(Migrate(t.Context(), dsn, nil, nil))
 	target := openBare(t, dsn)
-	want := storage.Position{Log: storage.Log{Platform: "game", Environment: "test", ID: "own"}, ReadEpoch: 7}
+	want := storage.Position{Log: storage.Log{Platform: "game", Environment: "test", ID: "own"}, CutNumber: 7}
 	if err := target.Apply(t.Context(), storage.Update{To: want}); err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(t.TempDir(), "dump")
 	at, version, err := Dump(t.Context(), target, file)
-	if err != nil || at.Log != want.Log || at.ReadEpoch != want.ReadEpoch {
+	if err != nil || at.Log != want.Log || at.CutNumber != want.CutNumber {
 		t.Fatalf("the dump is at %+v, want %+v (%v)", at, want, err)
 	}
 	if err := Restore(t.Context(), target, file, version); !errors.Is(err, ErrNotEmpty) {
@@ -75,7 +75,7 @@ func TestDumpAndRestoreAsOwner(t *testing.T) {
 	if err := Restore(t.Context(), other, file, version); err != nil {
 		t.Fatal(err)
 	}
-	if at, err := other.Position(t.Context()); err != nil || at.Log != want.Log || at.ReadEpoch != want.ReadEpoch {
+	if at, err := other.Position(t.Context()); err != nil || at.Log != want.Log || at.CutNumber != want.CutNumber {
 		t.Errorf("the restored database is at %+v, want %+v (%v)", at, want, err)
 	}
 }

@@ -54,7 +54,7 @@ func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	if err != nil {
 		return nil, listError(in, err)
 	}
-	page.MissingIndex = missing
+	page.MissingSQLIndex = missing
 	page.Next, err = sealToken(t.log.Load(), in.Caller, page.Next)
 	return page, err
 }

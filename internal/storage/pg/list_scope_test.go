@@ -195,7 +195,7 @@ func TestListOfEndUserInLargeTable(t *testing.T) {
 		in := ruled(t, k, &rkcyv1.Visibility{Owner: []string{"left", "maybe_text"}}, endUser("u7", ""))
 		_, err := target.List(t.Context(), in)
 		const want = `CREATE INDEX ON thing ("left", id); CREATE INDEX ON thing (maybe_text, id);`
-		if err == nil || txn.AsError(err).Details["missing_index"] != want {
+		if err == nil || txn.AsError(err).Details["missing_sql_index"] != want {
 			t.Fatalf("%v; want the indexes %s", err, want)
 		}
 		execute(t, dsn, want+"ANALYZE thing")

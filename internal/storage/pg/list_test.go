@@ -257,13 +257,13 @@ func TestListNeedsIndex(t *testing.T) {
 			t.Errorf("%+v is not refused", in)
 			continue
 		}
-		index := txn.AsError(err).Details["missing_index"]
+		index := txn.AsError(err).Details["missing_sql_index"]
 		if txn.CodeOf(err) != errcode.FailedPrecondition || index == "" {
 			t.Errorf("%+v: %v", in, err)
 			continue
 		}
 		in.Slow = true
-		if page, err := list(in); err != nil || page.MissingIndex != index {
+		if page, err := list(in); err != nil || page.MissingSQLIndex != index {
 			t.Errorf("%+v: %v, %v", in, page, err)
 		}
 		in.Slow = false

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	selectReadEpoch   = `SELECT COALESCE(max(read_epoch), 0) FROM ` + positionTable
+	selectCutNumber   = `SELECT COALESCE(max(cut_number), 0) FROM ` + positionTable
 	selectAllRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1`
 )
 
@@ -75,8 +75,8 @@ func (f *filter) equality(first bool) (e pgtype.Equality, err error) {
 	return e, nil
 }
 
-// ListAll calls each for the instances on all pages of a list, from one state of the database, and returns the read
-// epoch and the Concern's applied offsets in that state. Rejected changes supersede their rows. The database cannot
+// ListAll calls each for the instances on all pages of a list, from one state of the database, and returns the cut
+// number and the Concern's applied offsets in that state. Rejected changes supersede their rows. The database cannot
 // filter these changes, so each also receives those that do not belong to the list. For an end user, the instances
 // are not masked, and may include invisible ones. ListAll stops if each fails.
 func (t *Target) ListAll(ctx context.Context, in ListRequest, each func(key string, instance *rkcyv1.Instance) error) (storage.Position, error) {
@@ -91,7 +91,7 @@ func (t *Target) ListAll(ctx context.Context, in ListRequest, each func(key stri
 	}
 	var rejected map[string]*rkcyv1.Instance
 	work := q.preamble(t)
-	work.Queue(selectReadEpoch).QueryRow(func(row pgx.Row) error { return row.Scan(&at.ReadEpoch) })
+	work.Queue(selectCutNumber).QueryRow(func(row pgx.Row) error { return row.Scan(&at.CutNumber) })
 	work.Queue(selectAppliedOffsets+` AND concern = $1`, in.Concern).Query(func(rows pgx.Rows) error { return collectApplied(rows, at.Applied) })
 	work.Queue(selectAllRejected, in.Concern).Query(func(rows pgx.Rows) (err error) {
 		rejected, err = collectRejected(rows)

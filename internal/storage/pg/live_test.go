@@ -114,7 +114,7 @@ func TestListAllReadsOneStateWithItsRejectedChanges(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil || !slices.Equal(got, []string{"a1", "c1", "b2"}) || at.ReadEpoch != 2 || at.Applied[partition] != (storage.AppliedOffset{Next: 7, Number: 11}) {
+	if err != nil || !slices.Equal(got, []string{"a1", "c1", "b2"}) || at.CutNumber != 2 || at.Applied[partition] != (storage.AppliedOffset{Next: 7, Number: 11}) {
 		t.Errorf("got %q at %+v, %v", got, at, err)
 	}
 }

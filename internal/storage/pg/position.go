@@ -20,16 +20,16 @@ const (
 	positionTable      = "rkcy_position"
 	appliedOffsetTable = "rkcy_applied_offset"
 
-	selectPosition = `SELECT platform, environment, log_id, read_epoch, time, frontier, diverged FROM ` + positionTable
-	selectBinding  = `SELECT platform, environment, log_id, read_epoch, diverged FROM ` + positionTable
-	// advancePosition is a compare-and-set. A missing row counts as read epoch 0. As in
+	selectPosition = `SELECT platform, environment, log_id, cut_number, time, frontier, diverged FROM ` + positionTable
+	selectBinding  = `SELECT platform, environment, log_id, cut_number, diverged FROM ` + positionTable
+	// advancePosition is a compare-and-set. A missing row counts as cut number 0. As in
 	// storage.Position.Check, a missing row or an empty log identity matches any log.
-	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, read_epoch, time, frontier, diverged)
+	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, cut_number, time, frontier, diverged)
 SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + positionTable + `)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
-read_epoch = EXCLUDED.read_epoch, time = EXCLUDED.time, frontier = EXCLUDED.frontier, diverged = EXCLUDED.diverged
+cut_number = EXCLUDED.cut_number, time = EXCLUDED.time, frontier = EXCLUDED.frontier, diverged = EXCLUDED.diverged
 WHERE (p.platform, p.environment, p.log_id) IN ((EXCLUDED.platform, EXCLUDED.environment, EXCLUDED.log_id), ('', '', ''))
-AND p.read_epoch = $8 AND p.diverged = ''`
+AND p.cut_number = $8 AND p.diverged = ''`
 
 	// selectAppliedOffsets reads the applied offsets of the storage topics. It omits two other kinds of rows in
 	// the same table: the offsets of the transaction history, whose names begin with ":", and the rows with
@@ -59,7 +59,7 @@ func queueReadPosition(work *pgx.Batch, p *storage.Position) {
 	p.Applied = map[storage.Partition]storage.AppliedOffset{}
 	work.Queue(selectPosition).Query(func(rows pgx.Rows) error {
 		var at *time.Time
-		_, err := pgx.ForEachRow(rows, []any{&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.ReadEpoch, &at, &p.Frontier, &p.Diverged}, func() error {
+		_, err := pgx.ForEachRow(rows, []any{&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &at, &p.Frontier, &p.Diverged}, func() error {
 			if at != nil {
 				p.Time = *at
 			}
@@ -89,7 +89,7 @@ func queuePosition(work *pgx.Batch, u *storage.Update) {
 	if !to.Time.IsZero() {
 		at = &to.Time
 	}
-	work.Queue(advancePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.ReadEpoch, at, to.Frontier, to.Diverged, u.From).Exec(func(tag pgconn.CommandTag) error {
+	work.Queue(advancePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, at, to.Frontier, to.Diverged, u.From).Exec(func(tag pgconn.CommandTag) error {
 		if tag.RowsAffected() != 1 {
 			return storage.ErrStale
 		}
@@ -115,19 +115,19 @@ func queuePosition(work *pgx.Batch, u *storage.Update) {
 func (t *Target) Bind(log storage.Log) { t.log.Store(&log) }
 
 // Require implements processor.Loader.
-func (t *Target) Require(readEpoch uint64) {
-	for have := t.required.Load(); readEpoch > have && !t.required.CompareAndSwap(have, readEpoch); have = t.required.Load() {
+func (t *Target) Require(cutNumber uint64) {
+	for have := t.required.Load(); cutNumber > have && !t.required.CompareAndSwap(have, cutNumber); have = t.required.Load() {
 	}
 }
 
 // queueCheck adds a statement that fails if the database cannot be used with the log passed to Target.Bind, or has
-// not reached the read epoch passed to Target.Require. It must precede the reads that it protects, in the same
+// not reached the cut number passed to Target.Require. It must precede the reads that it protects, in the same
 // batch or transaction. Those reads then run on the same server, and see a state that is at least as recent.
 func (t *Target) queueCheck(work *pgx.Batch) {
 	log, required := t.log.Load(), t.required.Load()
 	work.Queue(selectBinding).QueryRow(func(row pgx.Row) error {
 		var p storage.Position
-		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.ReadEpoch, &p.Diverged); err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged); err != nil && !errors.Is(err, pgx.ErrNoRows) {
 			return err
 		}
 		if log != nil {
@@ -135,9 +135,9 @@ func (t *Target) queueCheck(work *pgx.Batch) {
 				return txn.Errorf(errcode.Unavailable, "the database cannot be used: %w", err)
 			}
 		}
-		if p.ReadEpoch < required {
+		if p.CutNumber < required {
 			return txn.Errorf(errcode.Unavailable, "the database is behind the log, probably because it was restored or a standby was promoted; "+
-				"it is at read epoch %d, and can be used again when a storage worker has brought it to %d", p.ReadEpoch, required)
+				"it is at cut number %d, and can be used again when a storage worker has brought it to %d", p.CutNumber, required)
 		}
 		return nil
 	})

@@ -75,9 +75,9 @@ func batch(concern string, changes ...*rkcyv1.Change) storage.Batch {
 	return storage.Batch{Partition: storage.Partition{Concern: concern, Generation: 1}, Changes: changes}
 }
 
-// update returns an update that adds one read epoch.
+// update returns an update that adds one cut number.
 func update(from uint64, concern string, changes ...*rkcyv1.Change) storage.Update {
-	return storage.Update{From: from, To: storage.Position{ReadEpoch: from + 1}, Batches: []storage.Batch{batch(concern, changes...)}}
+	return storage.Update{From: from, To: storage.Position{CutNumber: from + 1}, Batches: []storage.Batch{batch(concern, changes...)}}
 }
 
 func TestConformance(t *testing.T) {

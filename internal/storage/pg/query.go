@@ -33,9 +33,9 @@ type Page struct {
 	Instances []PageItem
 	// Next is the token for the next page, or "" if this is the last one.
 	Next string
-	// MissingIndex is set if the list scanned most of a large table. It is the statement that
+	// MissingSQLIndex is set if the list scanned most of a large table. It is the statement that
 	// creates the index that the list needs.
-	MissingIndex string
+	MissingSQLIndex string
 }
 
 // PageItem is an instance with its key.

@@ -88,7 +88,7 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 	own := storage.Log{Platform: "p", Environment: "test", ID: "own"}
 	move := func(from, to uint64, diverged string) {
 		t.Helper()
-		if err := target.Apply(ctx, storage.Update{From: from, To: storage.Position{Log: own, ReadEpoch: to, Diverged: diverged}}); err != nil {
+		if err := target.Apply(ctx, storage.Update{From: from, To: storage.Position{Log: own, CutNumber: to, Diverged: diverged}}); err != nil {
 			t.Fatal(err)
 		}
 	}

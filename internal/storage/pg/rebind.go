@@ -27,11 +27,11 @@ AND (state = 'idle' AND state_change < $1 AND client_addr IS NOT DISTINCT FROM i
 	// process that uses the database cannot stay idle that long, because it reads the position every second.
 	quietPeriod = 5 * time.Second
 
-	// replacePosition is a compare-and-set on the log ID and the read epoch.
-	replacePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, read_epoch, diverged) VALUES ($1, $2, $3, $4, $5)
+	// replacePosition is a compare-and-set on the log ID and the cut number.
+	replacePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, cut_number, diverged) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
- read_epoch = EXCLUDED.read_epoch, diverged = EXCLUDED.diverged
-WHERE p.log_id = $6 AND p.read_epoch = $7`
+ cut_number = EXCLUDED.cut_number, diverged = EXCLUDED.diverged
+WHERE p.log_id = $6 AND p.cut_number = $7`
 	resetFrontier = `UPDATE ` + positionTable + ` SET time = NULL, frontier = NULL`
 
 	// resetAppliedOffsets deletes the offsets of the old log. It keeps the rows with partition -1, which mark a
@@ -121,7 +121,7 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 }
 
 // Detach changes the database's position by compare-and-set: if the database is at from, it stores to.Log,
-// to.ReadEpoch and to.Diverged, and otherwise it returns storage.ErrStale. If to.Diverged is not empty, no
+// to.CutNumber and to.Diverged, and otherwise it returns storage.ErrStale. If to.Diverged is not empty, no
 // process can use the database until Rebind is called.
 func (t *Target) Detach(ctx context.Context, from, to storage.Position) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error { return setPosition(ctx, tx, from, to) })
@@ -169,10 +169,10 @@ func (t *Target) Rebind(ctx context.Context, from storage.Position, log storage.
 	return nil
 }
 
-// setPosition stores the log, read epoch and Diverged field of to in the database's position, by compare-and-set.
-// It returns storage.ErrStale if the stored log ID or read epoch differs from that in from.
+// setPosition stores the log, cut number and Diverged field of to in the database's position, by compare-and-set.
+// It returns storage.ErrStale if the stored log ID or cut number differs from that in from.
 func setPosition(ctx context.Context, tx pgx.Tx, from, to storage.Position) error {
-	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.ReadEpoch, to.Diverged, from.Log.ID, from.ReadEpoch)
+	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, to.Diverged, from.Log.ID, from.CutNumber)
 	if err == nil && tag.RowsAffected() != 1 {
 		return storage.ErrStale
 	}

@@ -185,5 +185,5 @@ func (q *listQuery) indexOn(equal []field) string {
 // errScan returns the error for a list that would read most of a large table.
 func errScan(concern, index string) error {
 	return txn.Errorf(errcode.FailedPrecondition, "this list would read most of a large table; it needs an index: %s", index).
-		With(errdetail.Concern, concern).With("missing_index", index)
+		With(errdetail.Concern, concern).With("missing_sql_index", index)
 }

@@ -39,7 +39,7 @@ type Target struct {
 	keyScans *semaphore.Weighted
 	// order caches the result of writeOrder.
 	order atomic.Pointer[[]string]
-	// log is the log to which the database must belong (see Target.Bind). required is the lowest read epoch at
+	// log is the log to which the database must belong (see Target.Bind). required is the lowest cut number at
 	// which the database may be read (see Target.Require).
 	log      atomic.Pointer[storage.Log]
 	required atomic.Uint64

@@ -143,7 +143,7 @@ func TestRolesOverTLS(t *testing.T) {
 		{"store", "TRUNCATE first"},
 		{"store", "DROP TABLE first"},
 		{"store", "DELETE FROM rkcy_applied_offset"},
-		{"reader", "UPDATE rkcy_position SET read_epoch = 0"},
+		{"reader", "UPDATE rkcy_position SET cut_number = 0"},
 		{"store", "UPDATE rkcy_migrations SET version_id = 0"},
 		{"reader", "CREATE TABLE x (n int)"},
 		{"reader", "INSERT INTO first SELECT * FROM first"},

@@ -179,7 +179,7 @@ func spareValues(table string, c storage.Column) (values []string) {
 		return append(values, "gen_random_uuid()")
 	case pgtype.Bytea:
 		return append(values, "uuid_send(gen_random_uuid())")
-	case pgtype.Boolean: // the predicate of a partial index
+	case pgtype.Boolean: // the predicate of a partial SQL index
 		return append(values, "false", "true")
 	default:
 		if _, err := pgtype.FormOf(typ, nil); err != nil && c.Text && strings.Contains(typ, ".") { // an enum

@@ -106,11 +106,11 @@ func (t *table) queueComplete(work *pgx.Batch) {
 // checkRows returns an error unless the table of m has all changes up to the given position.
 func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at storage.Position) error {
 	var p storage.Position
-	err := tx.QueryRow(ctx, selectBinding).Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.ReadEpoch, &p.Diverged)
+	err := tx.QueryRow(ctx, selectBinding).Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return err
 	}
-	if p.Check(at.Log) != nil || p.ReadEpoch < at.ReadEpoch {
+	if p.Check(at.Log) != nil || p.CutNumber < at.CutNumber {
 		return txn.Errorf(errcode.Unavailable, "the rows of table %s cannot be indexed yet: %w", m.Table, storage.ErrStale)
 	}
 	var rejected bool

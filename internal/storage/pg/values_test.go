@@ -80,11 +80,11 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 	must(err)
 	reserve := batch(storagetest.Names, &rkcyv1.Change{Key: "bob", After: &rkcyv1.Instance{Value: entry, Version: 1}})
 	at := positionOf(t, target)
-	to := storage.Position{Log: at.Log, ReadEpoch: at.ReadEpoch + 1, Applied: map[storage.Partition]storage.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}}}
+	to := storage.Position{Log: at.Log, CutNumber: at.CutNumber + 1, Applied: map[storage.Partition]storage.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}}}
 	if err := target.CompleteValues(t.Context(), to); !errors.Is(err, storage.ErrStale) {
 		t.Errorf("a backfill of a database that is behind: %v", err)
 	}
-	must(target.Apply(t.Context(), storage.Update{From: at.ReadEpoch, To: to, Batches: []storage.Batch{put("b", "bob"), reserve}}))
+	must(target.Apply(t.Context(), storage.Update{From: at.CutNumber, To: to, Batches: []storage.Batch{put("b", "bob"), reserve}}))
 	checkIncomplete(t, target)
 
 	execute(t, cfg.DSN, "ALTER TABLE first ADD CONSTRAINT closed CHECK (false) NOT VALID")

@@ -25,7 +25,7 @@ type SecondaryIndex struct {
 	By []IndexField
 	// order lists the fields of the sort key. It ends with the remaining parts of the instance's key.
 	order []IndexField
-	// where is the predicate of a partial index, or nil.
+	// where is the predicate of a partial SQL index, or nil.
 	where *constraint
 }
 

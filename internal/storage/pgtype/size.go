@@ -127,7 +127,7 @@ func SizeLimits(desc protoreflect.MessageDescriptor) []*rkcyv1.SizeLimit {
 		if name == options.GetVisibility().GetTenant() || slices.Contains(options.GetVisibility().GetOwner(), name) {
 			add(append([]string{c.GetName()}, keyNames...)...)
 		}
-		if c.options.GetIndex() && typ != Text && typ != Bytea && typ != JSONB { // these get a hash or GIN index
+		if c.options.GetSqlIndex() && typ != Text && typ != Bytea && typ != JSONB { // these get a hash or GIN index
 			add(c.GetName())
 		}
 	}

@@ -59,8 +59,8 @@ type Database struct {
 type Target interface {
 	// Position returns the position of the database.
 	Position(ctx context.Context) (storage.Position, error)
-	// Require makes later reads fail while the database is behind the given read epoch.
-	Require(readEpoch uint64)
+	// Require makes later reads fail while the database is behind the given cut number.
+	Require(cutNumber uint64)
 	// List returns a page of instances from the database's current state.
 	List(ctx context.Context, in pg.ListRequest) (*pg.Page, error)
 	// Selection parses the filter of a live list.
@@ -155,7 +155,7 @@ func (f *Database) reach(ctx context.Context, name string, want positions) error
 			missing += number - min(number, have.Applied[p].Number)
 		}
 		if err == nil && missing == 0 {
-			f.Target.Require(have.ReadEpoch) // later reads may skip this wait; make them fail if an older backup is restored
+			f.Target.Require(have.CutNumber) // later reads may skip this wait; make them fail if an older backup is restored
 			return nil
 		}
 		select {

@@ -209,7 +209,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 				ended++
 			}
 			copied := slices.ContainsFunc(rec.Headers, func(h record.Header) bool { return h.Key == record.Again })
-			if !copied && len(change.GetTxnId()) > 0 && change.GetReadEpoch() >= f.at.ReadEpoch {
+			if !copied && len(change.GetTxnId()) > 0 && change.GetCutNumber() >= f.at.CutNumber {
 				changes++
 				f.list(change.GetTxnId())
 			}

@@ -39,9 +39,9 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 	}
 	at, err := target.Position(ctx)
 	switch want := b.Position(); {
-	case err != nil, at.Log != want.Log, at.ReadEpoch < want.ReadEpoch:
+	case err != nil, at.Log != want.Log, at.CutNumber < want.CutNumber:
 		return refusal
-	case at.ReadEpoch > want.ReadEpoch && !p.cfg.Replay:
+	case at.CutNumber > want.CutNumber && !p.cfg.Replay:
 		return txn.Errorf(errcode.FailedPrecondition, "the database is at %s, so it is more recent than the backup at %s; "+
 			"omit --backup to recover from the database, or restore to an empty database to discard the later transactions", writer.Moment(at), writer.Moment(want))
 	}
@@ -133,8 +133,8 @@ func (p *Plan) preparePrimary(ctx context.Context) error {
 		}
 		// The replay was planned from the position in the backup's manifest, so the restored database must be at
 		// exactly that position.
-		if want := p.Start; at.Log != want.Log || at.ReadEpoch != want.ReadEpoch || !bytes.Equal(at.Frontier, want.Frontier) || !maps.Equal(at.Applied, want.Applied) {
-			return txn.Errorf(errcode.FailedPrecondition, "the position of the restored database, read epoch %d of %v, differs from that in the manifest of the backup", at.ReadEpoch, at.Log)
+		if want := p.Start; at.Log != want.Log || at.CutNumber != want.CutNumber || !bytes.Equal(at.Frontier, want.Frontier) || !maps.Equal(at.Applied, want.Applied) {
+			return txn.Errorf(errcode.FailedPrecondition, "the position of the restored database, cut number %d of %v, differs from that in the manifest of the backup", at.CutNumber, at.Log)
 		}
 	}
 	if p.Replay == nil {

@@ -212,16 +212,16 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 	for _, t := range p.cfg.Platform.GetStorage().GetTargets() {
 		at := p.positions[t.GetName()]
 		// An interrupted recovery may already have bound the target to the log that it published.
-		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old && at.ReadEpoch == 0 && at.Diverged == ""
+		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old && at.CutNumber == 0 && at.Diverged == ""
 		switch {
 		case t.GetName() == primary:
-		case at.Log == p.From.Log && at.ReadEpoch > p.From.ReadEpoch && p.cfg.Until.IsZero(): // with --until, the operator has chosen to discard later transactions
-			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is at read epoch %d, so it has transactions that the primary, at %d, lacks; "+
-				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), at.ReadEpoch, p.From.ReadEpoch)
-		case p.old.ID != "" && at.Log == p.old && p.old != p.From.Log && at.ReadEpoch > 0:
+		case at.Log == p.From.Log && at.CutNumber > p.From.CutNumber && p.cfg.Until.IsZero(): // with --until, the operator has chosen to discard later transactions
+			return txn.Errorf(errcode.FailedPrecondition, "storage target %s is at cut number %d, so it has transactions that the primary, at %d, lacks; "+
+				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), at.CutNumber, p.From.CutNumber)
+		case p.old.ID != "" && at.Log == p.old && p.old != p.From.Log && at.CutNumber > 0:
 			return txn.Errorf(errcode.FailedPrecondition, "storage target %s has transactions of the log on the brokers, %s, but the primary would start from another log, %s; "+
 				"make it the primary in the platform file, or remove it from the file to give up those transactions", t.GetName(), p.old.ID, p.From.Log.ID)
-		case resumed, at.Log == p.From.Log && at.ReadEpoch == p.From.ReadEpoch:
+		case resumed, at.Log == p.From.Log && at.CutNumber == p.From.CutNumber:
 			p.Rebound = append(p.Rebound, t.GetName())
 		default:
 			p.Stale = append(p.Stale, t.GetName())
@@ -294,7 +294,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := p.checkStopped(ctx); err != nil { // check again, because the restore and the replay may have taken hours
 		return err
 	}
-	detached := storage.Position{Log: p.From.Log, ReadEpoch: p.From.ReadEpoch, Diverged: unfinished}
+	detached := storage.Position{Log: p.From.Log, CutNumber: p.From.CutNumber, Diverged: unfinished}
 	for _, name := range slices.Backward(p.Rebound) {
 		err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached)
 		if err == nil { // if the recovery is interrupted, the next one may no longer find the old platform topic
@@ -387,7 +387,7 @@ func resumable(pending []*rkcyv1.SuspendedVisit) []*rkcyv1.SuspendedVisit {
 // initialState returns the first records of the new state topics.
 func (p *Plan) initialState(bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.SuspendedVisit) ([]record.Record, error) {
 	r := engine.Recovery{
-		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(), ResponsePartitions: p.config.GetEdgeSlots(), Bounds: bounds,
+		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(), ResponsePartitions: p.config.GetResponsePartitions(), Bounds: bounds,
 	}
 	r.Pending = slices.DeleteFunc(slices.Clone(pending), func(s *rkcyv1.SuspendedVisit) bool { return p.discards() && !hasEnded(s) })
 	if err := checkSizes(r.Pending, topology.MessageBytes(p.config)); err != nil {

@@ -32,7 +32,7 @@ func (p *Plan) rewindSchedules(now time.Time) {
 
 func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.Time) {
 	kept := slices.IndexFunc(x.GetRuns(), func(r *rkcyv1.ScheduleRun) bool {
-		return r.GetEndedMs() == 0 || r.GetReadEpoch() >= max(p.From.ReadEpoch, 1)
+		return r.GetEndedMs() == 0 || r.GetCutNumber() >= max(p.From.CutNumber, 1)
 	})
 	if kept < 0 {
 		kept = len(x.GetRuns())
@@ -40,14 +40,14 @@ func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.
 	lost := x.GetRuns()[kept:]
 	x.Runs = x.GetRuns()[:kept]
 	for _, r := range x.GetRuns() {
-		r.ReadEpoch = 0 // the new log has its own read epochs
+		r.CutNumber = 0 // the new log has its own cut numbers
 	}
 	// The database can have only the runs that began before its cut. Their keys may be older than the new log.
 	cut := p.From.Time
 	if cut.IsZero() {
 		cut = now
 	}
-	if p.From.ReadEpoch > 0 || len(lost) > 0 {
+	if p.From.CutNumber > 0 || len(lost) > 0 {
 		x.AttemptedMs = max(x.GetAttemptedMs(), cut.Add(clockSkew).UnixMilli())
 	}
 	// A new calendar starts at the present, and so does a schedule that is resumed.

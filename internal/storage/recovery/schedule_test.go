@@ -12,11 +12,11 @@ import (
 
 func TestScheduleRewindsToFirstLostRun(t *testing.T) {
 	hour := func(n int) time.Time { return time.Date(2026, 6, 1, n, 0, 0, 0, time.UTC) }
-	// ended returns the runs of the given hours. Each belongs to the read epoch with the number of its hour.
+	// ended returns the runs of the given hours. Each belongs to the cut number with the number of its hour.
 	ended := func(first, last int) (runs []*rkcyv1.ScheduleRun) {
 		for n := first; n <= last; n++ {
 			ms := hour(n).UnixMilli()
-			runs = append(runs, &rkcyv1.ScheduleRun{Id: registry.RunID(hour(n)), PlannedMs: ms, EndedMs: ms, ReadEpoch: uint64(n)})
+			runs = append(runs, &rkcyv1.ScheduleRun{Id: registry.RunID(hour(n)), PlannedMs: ms, EndedMs: ms, CutNumber: uint64(n)})
 		}
 		return runs
 	}
@@ -44,7 +44,7 @@ func TestScheduleRewindsToFirstLostRun(t *testing.T) {
 			Name: "hourly", Calendar: registry.CalendarText(schedule), Runs: c.runs, SinceMs: hour(c.since).UnixMilli(), StartedMs: hour(c.started).UnixMilli(),
 		}
 		p := &Plan{
-			From:    storage.Position{ReadEpoch: 5, Time: hour(5)},
+			From:    storage.Position{CutNumber: 5, Time: hour(5)},
 			Carried: &rkcyv1.PlatformSnapshot{Schedules: []*rkcyv1.ScheduleState{x}},
 			config:  &rkcyv1.PlatformConfig{Schedules: []*platformv1.Schedule{schedule}},
 		}

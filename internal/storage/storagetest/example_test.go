@@ -24,7 +24,7 @@ func ExampleMemory() {
 		Partition: storage.Partition{Concern: account.AccountConcern, Generation: 1},
 		Changes:   []*rkcyv1.Change{{Key: "alice", After: &rkcyv1.Instance{Value: value, Version: 1}}},
 	}
-	update := storage.Update{To: storage.Position{ReadEpoch: 1}, Batches: []storage.Batch{batch}}
+	update := storage.Update{To: storage.Position{CutNumber: 1}, Batches: []storage.Batch{batch}}
 	fmt.Println(target.Apply(context.Background(), update))
 	fmt.Println(target.Apply(context.Background(), update))
 	fmt.Println(len(target.Rows(account.AccountConcern)))

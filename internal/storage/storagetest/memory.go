@@ -37,7 +37,7 @@ type Memory struct {
 	rows     map[string]map[string]memoryRow
 	deleted  map[string]record.DeletedVersions
 	position storage.Position
-	// bound is the log to which the target must belong (see Memory.Bind). required is the lowest read epoch at
+	// bound is the log to which the target must belong (see Memory.Bind). required is the lowest cut number at
 	// which loads succeed (see Memory.Require).
 	bound    *storage.Log
 	required uint64
@@ -98,7 +98,7 @@ func (m *Memory) Apply(ctx context.Context, u storage.Update) error {
 func (m *Memory) apply(u storage.Update) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.position.ReadEpoch != u.From || m.position.Diverged != "" || m.position.Check(u.To.Log) != nil {
+	if m.position.CutNumber != u.From || m.position.Diverged != "" || m.position.Check(u.To.Log) != nil {
 		return storage.ErrStale
 	}
 	for _, b := range u.Batches {
@@ -222,17 +222,17 @@ func (m *Memory) Bind(log storage.Log) {
 	m.bound = &log
 }
 
-// Require makes all later loads fail while the target has not reached a read epoch.
-func (m *Memory) Require(readEpoch uint64) {
+// Require makes all later loads fail while the target has not reached a cut number.
+func (m *Memory) Require(cutNumber uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.required = max(m.required, readEpoch)
+	m.required = max(m.required, cutNumber)
 }
 
 // check returns an error if the target cannot be used with the log passed to Memory.Bind, or has not reached the
-// read epoch passed to Memory.Require. The caller must hold m.mu.
+// cut number passed to Memory.Require. The caller must hold m.mu.
 func (m *Memory) check() error {
-	if m.bound != nil && m.position.Check(*m.bound) != nil || m.position.ReadEpoch < m.required {
+	if m.bound != nil && m.position.Check(*m.bound) != nil || m.position.CutNumber < m.required {
 		return txn.Errorf(errcode.Unavailable, "the database does not match the log")
 	}
 	return nil

@@ -27,7 +27,7 @@ type Target interface {
 	LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error)
 	LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error)
 	Bind(log storage.Log)
-	Require(readEpoch uint64)
+	Require(cutNumber uint64)
 }
 
 // The Concerns of the suite. First and Second have the same message type.
@@ -283,7 +283,7 @@ func (s *suite) rejected() {
 	want(s.target.RetryRejected)
 }
 
-// twoWriters checks that exactly one of several writers that expect the same read epoch succeeds.
+// twoWriters checks that exactly one of several writers that expect the same cut number succeeds.
 func (s *suite) twoWriters() {
 	const rounds, writers = 20, 3
 	for round := range uint64(rounds) {

@@ -72,7 +72,7 @@ func (s *suite) children() {
 	s.want(WithChildren, "k0", again)
 	// A stale update leaves no child rows.
 	late := Put(s.k.withChildren("k0", texts, texts, "late"), 10)
-	s.wantStale(storage.Update{From: 1, To: storage.Position{ReadEpoch: 2}, Batches: []storage.Batch{batch(WithChildren, late)}})
+	s.wantStale(storage.Update{From: 1, To: storage.Position{CutNumber: 2}, Batches: []storage.Batch{batch(WithChildren, late)}})
 	s.want(WithChildren, "k0", again)
 }
 

@@ -18,9 +18,9 @@ func logWithID(id string) storage.Log {
 	return storage.Log{Platform: "suite", Environment: "test", ID: id}
 }
 
-// step returns an update between two read epochs of the suite's log.
+// step returns an update between two cut numbers of the suite's log.
 func step(from, to uint64, batches ...storage.Batch) storage.Update {
-	return storage.Update{From: from, To: storage.Position{Log: logWithID("own"), ReadEpoch: to}, Batches: batches}
+	return storage.Update{From: from, To: storage.Position{Log: logWithID("own"), CutNumber: to}, Batches: batches}
 }
 
 func (s *suite) update(u storage.Update) {
@@ -33,7 +33,7 @@ func (s *suite) update(u storage.Update) {
 func (s *suite) wantStale(u storage.Update) {
 	s.Helper()
 	if err := s.target.Apply(s.Context(), u); !errors.Is(err, storage.ErrStale) || errors.Is(err, storage.ErrPermanent) {
-		s.Errorf("an update from read epoch %d of %v returned %v, want an ErrStale that is not permanent", u.From, u.To.Log, err)
+		s.Errorf("an update from cut number %d of %v returned %v, want an ErrStale that is not permanent", u.From, u.To.Log, err)
 	}
 }
 
@@ -43,7 +43,7 @@ func (s *suite) wantPosition(want storage.Position) {
 	if err != nil {
 		s.Fatal(err)
 	}
-	if got.Log != want.Log || got.ReadEpoch != want.ReadEpoch || !got.Time.Equal(want.Time) || !bytes.Equal(got.Frontier, want.Frontier) ||
+	if got.Log != want.Log || got.CutNumber != want.CutNumber || !got.Time.Equal(want.Time) || !bytes.Equal(got.Frontier, want.Frontier) ||
 		got.Diverged != want.Diverged || !maps.Equal(got.Applied, want.Applied) {
 		s.Errorf("position:\n got %+v\nwant %+v", got, want)
 	}
@@ -58,7 +58,7 @@ func (s *suite) position() {
 	u.To.Applied = offsets{part(First, 0): {Next: 10, Number: 4}, part(First, 1): {Next: 9, Number: 3}, newer: {Number: 2}}
 	s.update(u)
 	s.wantPosition(u.To)
-	// An update can advance the applied offsets without advancing the read epoch.
+	// An update can advance the applied offsets without advancing the cut number.
 	u = step(7, 7)
 	u.To.Applied = offsets{part(First, 0): {Next: 25, Number: 7}, part(Second, 0): {Next: 1, Number: 1}}
 	s.update(u)
@@ -66,7 +66,7 @@ func (s *suite) position() {
 	s.wantPosition(u.To)
 }
 
-// compareAndSet checks that an update that expects another read epoch has no effect at all.
+// compareAndSet checks that an update that expects another cut number has no effect at all.
 func (s *suite) compareAndSet() {
 	s.wantStale(step(3, 4, batch(First, s.k.number("x", 1))))
 	s.wantPosition(storage.Position{})
@@ -112,8 +112,8 @@ func (s *suite) binding() {
 // emptyLog checks that an update without a log leaves a target unbound, and that a log without an ID
 // binds it like any other.
 func (s *suite) emptyLog() {
-	s.update(storage.Update{To: storage.Position{ReadEpoch: 1}})
-	s.wantPosition(storage.Position{ReadEpoch: 1})
+	s.update(storage.Update{To: storage.Position{CutNumber: 1}})
+	s.wantPosition(storage.Position{CutNumber: 1})
 	bind := step(1, 2)
 	bind.To.Log = logWithID("")
 	s.update(bind)

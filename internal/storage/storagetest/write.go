@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// Write applies batches to a target as the next read epoch of the log that the target is bound to.
+// Write applies batches to a target as the next cut number of the log that the target is bound to.
 // It leaves the applied offsets and the frontier as they are, so it is for tests that run no storage
 // worker.
 func Write(ctx context.Context, target storage.Target, batches ...storage.Batch) error {
@@ -16,8 +16,8 @@ func Write(ctx context.Context, target storage.Target, batches ...storage.Batch)
 		return err
 	}
 	next := at
-	next.ReadEpoch, next.Applied = at.ReadEpoch+1, nil
-	return target.Apply(ctx, storage.Update{From: at.ReadEpoch, To: next, Batches: batches})
+	next.CutNumber, next.Applied = at.CutNumber+1, nil
+	return target.Apply(ctx, storage.Update{From: at.CutNumber, To: next, Batches: batches})
 }
 
 // WriteAll is like Write, but fails if the target has a rejected row afterwards. Loads return the

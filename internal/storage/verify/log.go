@@ -73,7 +73,7 @@ type logCut struct {
 
 // partitionCut is the part of a logCut that comes from one storage partition.
 type partitionCut struct {
-	// last holds the last change of each selected instance before the database's read epoch.
+	// last holds the last change of each selected instance before the database's cut number.
 	last map[string]loggedState
 	seen order.Set
 	// floor is the lowest sequence number from which the log has no gaps up to the applied offset. A change below
@@ -89,12 +89,12 @@ type loggedState struct {
 }
 
 // add consumes a record of the partition.
-func (p *partitionCut) add(r record.Record, of selection, readEpoch uint64) error {
+func (p *partitionCut) add(r record.Record, of selection, cutNumber uint64) error {
 	if r.Sequence == 0 || !p.seen.Add(r.Sequence) || !of.has(r.Key) || r.Sequence < p.last[string(r.Key)].sequence {
 		return nil
 	}
 	c, err := instanceChange(r)
-	if c == nil || c.GetReadEpoch() >= readEpoch {
+	if c == nil || c.GetCutNumber() >= cutNumber {
 		return err
 	}
 	p.last[string(r.Key)] = loggedState{r.Sequence, c.GetAfter()}
@@ -194,7 +194,7 @@ func (l *logReader) cut(ctx context.Context, c *rkcyv1.ConcernConfig, at storage
 		until := max(end[tp], applied[i].Next)
 		if err := l.read(ctx, tp, low[tp], until, func(r record.Record) error {
 			progress((float64(i) + float64(r.Offset-low[tp])/float64(until-low[tp])) / float64(len(tps)))
-			return parts[i].add(r, of, at.ReadEpoch)
+			return parts[i].add(r, of, at.CutNumber)
 		}); err != nil {
 			return nil, err
 		}

@@ -123,7 +123,7 @@ func (p *pass) checkLog(ctx context.Context) error {
 	}
 	// readLater searches only the current generation, so the primary must have applied all retired
 	// ones. A primary that was restored from a backup may not have done so yet.
-	if slices.ContainsFunc(p.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return p.at.ReadEpoch < g.GetReadEpoch() }) {
+	if slices.ContainsFunc(p.concern.GetRetired(), func(g *rkcyv1.RetiredGeneration) bool { return p.at.CutNumber < g.GetCutNumber() }) {
 		return txn.Errorf(errcode.Unavailable, "the database has not caught up with the last repartitioning; wait until \"status\" shows no lag")
 	}
 	groups, err := p.log.admin.DescribeGroups(ctx, []string{p.log.names.ProcessGroup()})
@@ -252,7 +252,7 @@ func (p *pass) readLater(ctx context.Context, partition int32) error {
 		return err
 	}
 	for _, o := range p.suspects[partition] {
-		if c := last[o.key]; c != nil && c.GetReadEpoch() >= p.at.ReadEpoch {
+		if c := last[o.key]; c != nil && c.GetCutNumber() >= p.at.CutNumber {
 			o.later = c
 		}
 		p.observe(o)

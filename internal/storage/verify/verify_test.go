@@ -79,16 +79,16 @@ func TestEveryKeyIsInOnePassThatReadsItsPartition(t *testing.T) {
 }
 
 func TestCutTrustsOnlyChangesWhoseSuccessorsAreRetained(t *testing.T) {
-	// A change writes its sequence number as the version. The database is at read epoch 10.
+	// A change writes its sequence number as the version. The database is at cut number 10.
 	type change struct {
 		sequence  uint64
 		key       string
-		readEpoch uint64
+		cutNumber uint64
 	}
 	partition := func(applied uint64, changes ...change) []*partitionCut {
 		p := &partitionCut{last: map[string]loggedState{}}
 		for _, c := range changes {
-			value, err := proto.Marshal(&rkcyv1.Change{Key: c.key, ReadEpoch: c.readEpoch, After: &rkcyv1.Instance{Version: c.sequence}})
+			value, err := proto.Marshal(&rkcyv1.Change{Key: c.key, CutNumber: c.cutNumber, After: &rkcyv1.Instance{Version: c.sequence}})
 			if err == nil {
 				err = p.add(record.Record{Key: []byte(c.key), Value: value, Sequence: c.sequence}, selection{count: 1}, 10)
 			}
@@ -107,7 +107,7 @@ func TestCutTrustsOnlyChangesWhoseSuccessorsAreRetained(t *testing.T) {
 		known       bool
 	}{
 		{"no change", [][]*partitionCut{partition(0)}, 0, true},
-		{"later read epoch", [][]*partitionCut{partition(1, change{1, "a", 9}, change{2, "a", 10})}, 1, true},
+		{"later cut number", [][]*partitionCut{partition(1, change{1, "a", 9}, change{2, "a", 10})}, 1, true},
 		{"beyond the applied offset", [][]*partitionCut{partition(0, change{1, "b", 10}, change{2, "a", 9})}, 2, true},
 		{"out of order", [][]*partitionCut{partition(2, change{2, "a", 2}, change{1, "a", 1}, change{2, "a", 2})}, 2, true},
 		{"retained", [][]*partitionCut{partition(6, change{5, "a", 1}, change{6, "b", 1})}, 5, true},

@@ -43,7 +43,7 @@ func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig,
 	return check(ctx, reader, config, at)
 }
 
-// Reported returns the frontier after all reports in the epoch topic, starting from a database's position.
+// Reported returns the frontier after all reports in the cut topic, starting from a database's position.
 func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storage.Position) (*frontier.Frontier, error) {
 	f, err := frontier.Decode(at.Frontier)
 	if err != nil {
@@ -54,7 +54,7 @@ func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 		return nil, err
 	}
 	defer reader.Close()
-	_, err = reader.ReadTo(ctx, record.TopicPartition{Topic: topology.NewNames(config).EpochTopic()}, f.Next(), func(r record.Record) error { return f.Add(r.Value) })
+	_, err = reader.ReadTo(ctx, record.TopicPartition{Topic: topology.NewNames(config).CutTopic()}, f.Next(), func(r record.Record) error { return f.Add(r.Value) })
 	return f, err
 }
 
@@ -132,7 +132,7 @@ func checkBinding(config *rkcyv1.PlatformConfig, at storage.Position) error {
 // retired partitions that the database has finished, because their topics may have been deleted.
 func checkOffsets(ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at storage.Position, f *frontier.Frontier) error {
 	names := topology.NewNames(config)
-	tps := []record.TopicPartition{{Topic: names.EpochTopic()}}
+	tps := []record.TopicPartition{{Topic: names.CutTopic()}}
 	next := []int64{f.Next()}
 	var retired []record.TopicPartition
 	from := map[record.TopicPartition]int64{}
@@ -200,9 +200,9 @@ func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []record.Topi
 	return nil
 }
 
-// checkLastReport checks that the epoch topic still has the last record that f has consumed.
+// checkLastReport checks that the cut topic still has the last record that f has consumed.
 func checkLastReport(ctx context.Context, reader *kafka.Reader, names topology.Names, f *frontier.Frontier) error {
-	_, err := reader.ReadUntil(ctx, record.TopicPartition{Topic: names.EpochTopic()}, f.Next()-1, f.Next(), func(r record.Record) error {
+	_, err := reader.ReadUntil(ctx, record.TopicPartition{Topic: names.CutTopic()}, f.Next()-1, f.Next(), func(r record.Record) error {
 		if r.Offset != f.Next()-1 || f.Follows(r.Value) {
 			return nil
 		}

@@ -21,21 +21,21 @@ import (
 )
 
 // beforeTruncation returns the position of a database that has applied a report at offset 0, which
-// the epoch topic has since lost and replaced with another one.
+// the cut topic has since lost and replaced with another one.
 func beforeTruncation(r *rig) storage.Position {
 	r.Helper()
 	f, err := frontier.Decode(nil)
 	if err != nil {
 		r.Fatal(err)
 	}
-	if err := f.Add(r.marshal(&rkcyv1.EpochReport{TimeMs: 1})); err != nil {
+	if err := f.Add(r.marshal(&rkcyv1.CutReport{TimeMs: 1})); err != nil {
 		r.Fatal(err)
 	}
 	state, err := f.Encode()
 	if err != nil {
 		r.Fatal(err)
 	}
-	return storage.Position{Log: r.log(), ReadEpoch: f.ReadEpoch(), Frontier: state}
+	return storage.Position{Log: r.log(), CutNumber: f.CutNumber(), Frontier: state}
 }
 
 // trim deletes the first records of partition 0.
@@ -59,20 +59,20 @@ type mismatch struct {
 func mismatches() []mismatch {
 	return []mismatch{
 		{name: "another platform", reason: "recover --clone", fatal: true, position: func(*rig) storage.Position {
-			return storage.Position{Log: storage.Log{Platform: "other", Environment: "test", ID: "other"}, ReadEpoch: 1}
+			return storage.Position{Log: storage.Log{Platform: "other", Environment: "test", ID: "other"}, CutNumber: 1}
 		}},
 		{name: "wiped brokers", reason: "they were wiped", fatal: true, position: func(r *rig) storage.Position {
 			log := r.log()
 			log.ID = "former"
-			return storage.Position{Log: log, ReadEpoch: 1}
+			return storage.Position{Log: log, CutNumber: 1}
 		}},
-		{name: "truncated and regrown epoch topic", reason: "is not the one that the database has applied", diverged: true, fatal: true, position: beforeTruncation},
+		{name: "truncated and regrown cut topic", reason: "is not the one that the database has applied", diverged: true, fatal: true, position: beforeTruncation},
 		{name: "short storage topic", reason: "the topic ends at offset", fatal: true, position: func(r *rig) storage.Position {
-			return storage.Position{Log: r.log(), ReadEpoch: 1, Applied: map[storage.Partition]storage.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}}}
+			return storage.Position{Log: r.log(), CutNumber: 1, Applied: map[storage.Partition]storage.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}}}
 		}},
 		{name: "trimmed storage topic", reason: writer.ErrTrimmed.Error(), position: func(r *rig) storage.Position {
 			trim(r)
-			return storage.Position{Log: r.log(), ReadEpoch: 1}
+			return storage.Position{Log: r.log(), CutNumber: 1}
 		}},
 	}
 }
@@ -88,7 +88,7 @@ func TestWriterRefusesMismatchedDatabase(t *testing.T) {
 			r.awaitStopped(w, c.reason)
 			stop()
 			at := r.position(target)
-			if at.Log != before.Log || at.ReadEpoch != before.ReadEpoch || len(target.Applied()) > 0 {
+			if at.Log != before.Log || at.CutNumber != before.CutNumber || len(target.Applied()) > 0 {
 				t.Errorf("the target has moved from %+v to %+v", before, at)
 			}
 			if (at.Diverged != "") != c.diverged || c.diverged && strings.Count(at.Diverged, storage.RecoverRemedy) != 1 {
@@ -140,10 +140,10 @@ func TestContradictoryReportMarksTheDatabase(t *testing.T) {
 	r.awaitOffsets()
 	takeover := r.progress()
 	p := takeover.GetPartitions()[0]
-	takeover.ReadEpoch, p.Epoch, p.Start, p.Changes = 0, 2, 49, 49
+	takeover.CutNumber, p.Epoch, p.Start, p.Changes = 0, 2, 49, 49
 	r.writeReport(takeover)
 	r.awaitStopped(w, "the database has diverged from the log")
-	if at := r.position(target); at.ReadEpoch != r.readEpoch || !strings.Contains(at.Diverged, "resumed after change 49") || !strings.Contains(at.Diverged, storage.RecoverRemedy) {
+	if at := r.position(target); at.CutNumber != r.cutNumber || !strings.Contains(at.Diverged, "resumed after change 49") || !strings.Contains(at.Diverged, storage.RecoverRemedy) {
 		t.Errorf("the target is at %+v", at)
 	}
 	r.check(target)
@@ -227,19 +227,19 @@ func TestGuardFollowsTheTargetUntilItIsMarked(t *testing.T) {
 		t.Fatalf("an unavailable database gave %v at %+v", err, g.Position())
 	}
 	g.Target = target
-	if err := g.Poll(t.Context()); err != nil || g.Position() == nil || g.Position().ReadEpoch != 0 {
+	if err := g.Poll(t.Context()); err != nil || g.Position() == nil || g.Position().CutNumber != 0 {
 		t.Fatalf("a new database gave %v at %+v", err, g.Position())
 	}
 	r.random(50)
 	_, stop := r.start(target, nil)
 	r.awaitOffsets()
 	stop()
-	if err := g.Poll(t.Context()); err != nil || g.Position().ReadEpoch != r.readEpoch {
+	if err := g.Poll(t.Context()); err != nil || g.Position().CutNumber != r.cutNumber {
 		t.Fatalf("a current database gave %v at %+v", err, g.Position())
 	}
 	at := r.position(target)
 	at.Diverged = "records were lost"
-	if err := target.Apply(t.Context(), storage.Update{From: at.ReadEpoch, To: at}); err != nil {
+	if err := target.Apply(t.Context(), storage.Update{From: at.CutNumber, To: at}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

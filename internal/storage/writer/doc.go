@@ -1,11 +1,11 @@
 // Package writer applies the committed changes of a platform to a storage.Target, so that the target
 // always contains whole transactions.
 //
-//	[epoch topic] ───► frontier ─┐
+//	[cut topic] ───► frontier ─┐
 //	                             ├─► cut ─► one database transaction {rows, position} ─► offset commit
 //	[storage topics] ► collector ┘
 //
-// The writers of a target form a consumer group on the epoch topic. That topic has one partition, so
+// The writers of a target form a consumer group on the cut topic. That topic has one partition, so
 // one writer is active and the others stand by. Each update advances the target's position by
 // compare-and-set, so it takes effect once, and a stale writer is rejected. The applied offsets are
 // then committed to the group, where processors use them as a lower bound of the target's progress.

@@ -24,7 +24,7 @@ func TestStaleWriterIsFenced(t *testing.T) {
 				target := open(r)
 				update := func(version uint64) storage.Update {
 					return storage.Update{
-						From: version - 1, To: storage.Position{ReadEpoch: version},
+						From: version - 1, To: storage.Position{CutNumber: version},
 						Batches: []storage.Batch{{Partition: stored(0), Changes: []*rkcyv1.Change{r.thing("k", version)}}},
 					}
 				}
@@ -35,7 +35,7 @@ func TestStaleWriterIsFenced(t *testing.T) {
 				}
 				stale, wantErr, want := update(2), storage.ErrStale, uint64(3)
 				if off { // expect whatever position the target has
-					stale.From, wantErr, want = r.position(target).ReadEpoch, nil, 2
+					stale.From, wantErr, want = r.position(target).CutNumber, nil, 2
 				}
 				if err := target.Apply(t.Context(), stale); !errors.Is(err, wantErr) {
 					t.Errorf("the stale update returned %v, want %v", err, wantErr)

@@ -42,7 +42,7 @@ func (g *Guard) Poll(ctx context.Context) error {
 		return nil //nolint:nilerr // an unavailable database is reported elsewhere
 	}
 	config := g.Published()
-	if err = checkBinding(config, at); err == nil && !g.checked && at.ReadEpoch > 0 {
+	if err = checkBinding(config, at); err == nil && !g.checked && at.CutNumber > 0 {
 		err = Check(ctx, g.Log, config, at)
 		g.checked = err == nil || errors.Is(err, ErrTrimmed)
 	}

@@ -15,13 +15,13 @@ func TestLinger(t *testing.T) {
 	r := newRig(t, 1)
 	target := memory(r)
 	w, stop := r.start(target, func(c *writer.Config) { c.Linger, c.BatchMax = time.Hour, 3 })
-	r.awaitEpoch(target)
+	r.awaitCut(target)
 	for version := uint64(1); version <= 7; version++ {
-		// Report the change only when its read epoch closes, so that it does not count towards the
+		// Report the change only when its cut number closes, so that it does not count towards the
 		// previous batch.
 		r.report()
 		r.send(r.thing("key", version))
-		r.readEpoch = uint64(r.ends[r.epochs]) //nolint:gosec // an offset is not negative
+		r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
 		r.report()
 	}
 	r.await("two full batches", func() bool { return w.Status(storagetest.First).Batches == 2 })

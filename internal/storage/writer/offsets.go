@@ -9,13 +9,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// stage queues applied offsets, and the position in the epoch topic, for the next offset commit.
+// stage queues applied offsets, and the position in the cut topic, for the next offset commit.
 func (w *Writer) stage(applied map[storage.Partition]storage.AppliedOffset) {
 	s := w.session
 	for p, at := range applied {
-		w.uncommitted[s.topicPartition(p)] = kafka.AppliedPosition(record.AppliedOffset(at), s.position.ReadEpoch)
+		w.uncommitted[s.topicPartition(p)] = kafka.AppliedPosition(record.AppliedOffset(at), s.position.CutNumber)
 	}
-	w.uncommitted[w.epochs] = kafka.AppliedPosition(record.AppliedOffset{Next: s.nextReport}, s.position.ReadEpoch)
+	w.uncommitted[w.cutTopic] = kafka.AppliedPosition(record.AppliedOffset{Next: s.nextReport}, s.position.CutNumber)
 }
 
 // stageAll queues the applied offsets of all existing partitions. That repairs offsets that were

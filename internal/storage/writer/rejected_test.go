@@ -107,8 +107,8 @@ INSERT INTO rkcy_rejected (concern, generation, partition, key, change, reason) 
 	r.random(100)
 	r.put(storagetest.Delete("a"))
 	r.awaitStopped(w, `such as first "b"`)
-	if at := r.position(target); at.ReadEpoch > 1 {
-		t.Errorf("the stalled database is at read epoch %d", at.ReadEpoch)
+	if at := r.position(target); at.CutNumber > 1 {
+		t.Errorf("the stalled database is at cut number %d", at.CutNumber)
 	}
 	r.put(r.thing("b", 2), r.thing("c", 2))
 	r.awaitOffsets()
@@ -136,7 +136,7 @@ func TestReplayPassesStall(t *testing.T) {
 		}
 		return nil
 	}
-	r.replay(target, time.Time{}, r.readEpoch)
+	r.replay(target, time.Time{}, r.cutNumber)
 	r.check(target)
 }
 

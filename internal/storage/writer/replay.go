@@ -127,18 +127,18 @@ func (p *Replay) Apply(ctx context.Context, target storage.Target) error {
 	if err := r.run(ctx, f.Next()); err != nil {
 		return err
 	}
-	if r.at.ReadEpoch != p.To.ReadEpoch {
-		return txn.Errorf(errcode.Aborted, "the replay has reached read epoch %d instead of %d, so the log has changed", r.at.ReadEpoch, p.To.ReadEpoch)
+	if r.at.CutNumber != p.To.CutNumber {
+		return txn.Errorf(errcode.Aborted, "the replay has reached cut number %d instead of %d, so the log has changed", r.at.CutNumber, p.To.CutNumber)
 	}
 	return nil
 }
 
-// Moment formats a position for messages: its read epoch and, if known, its time.
+// Moment formats a position for messages: its cut number and, if known, its time.
 func Moment(at storage.Position) string {
 	if at.Time.IsZero() {
-		return fmt.Sprintf("read epoch %d", at.ReadEpoch)
+		return fmt.Sprintf("cut number %d", at.CutNumber)
 	}
-	return fmt.Sprintf("read epoch %d (%s)", at.ReadEpoch, at.Time.UTC().Format(timeLayout))
+	return fmt.Sprintf("cut number %d (%s)", at.CutNumber, at.Time.UTC().Format(timeLayout))
 }
 
 func isDamage(err error) bool {
@@ -219,8 +219,8 @@ func (r *replayer) check(ctx context.Context) error {
 	for _, topic := range r.recreated {
 		delete(topics, topic)
 	}
-	if _, exists := topics[r.w.epochs.Topic]; !exists {
-		return txn.Errorf(errcode.FailedPrecondition, "topic %s has been deleted, so no part of the log can be replayed; omit --until", r.w.epochs.Topic)
+	if _, exists := topics[r.w.cutTopic.Topic]; !exists {
+		return txn.Errorf(errcode.FailedPrecondition, "topic %s has been deleted, so no part of the log can be replayed; omit --until", r.w.cutTopic.Topic)
 	}
 	config := proto.CloneOf(r.cfg.Published.GetConfig())
 	config.Concerns = slices.DeleteFunc(config.Concerns, func(c *rkcyv1.ConcernConfig) bool {
@@ -247,7 +247,7 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	all, err := r.endOf(ctx, r.w.epochs)
+	all, err := r.endOf(ctx, r.w.cutTopic)
 	if err != nil || r.cfg.Until.IsZero() {
 		return all, err
 	}
@@ -260,8 +260,8 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 		from = kafka.OffsetBeginning
 	}
 	dated := !r.at.Time.IsZero() // whether the state at offset end is known to precede Until
-	err = r.scan(ctx, r.w.epochs, from, all, func(rec record.Record) error {
-		report := &rkcyv1.EpochReport{}
+	err = r.scan(ctx, r.w.cutTopic, from, all, func(rec record.Record) error {
+		report := &rkcyv1.CutReport{}
 		switch valid := proto.Unmarshal(rec.Value, report) == nil; {
 		case !valid, report.GetTimeMs() == 0:
 		case report.GetTimeMs() <= r.cfg.Until.UnixMilli():
@@ -302,7 +302,7 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 	searches := 0 // since the last update
 	for ctx.Err() == nil {
 		tear := s.collector.Tear()
-		if len(s.reports) == 0 && (tear != nil || s.frontier.Next() < s.reach || s.cut == nil && s.frontier.ReadEpoch() == s.position.ReadEpoch) {
+		if len(s.reports) == 0 && (tear != nil || s.frontier.Next() < s.reach || s.cut == nil && s.frontier.CutNumber() == s.position.CutNumber) {
 			if s.frontier.Next() >= end {
 				return tearError(tear)
 			}
@@ -376,14 +376,14 @@ func (r *replayer) apply(ctx context.Context, s *session) error {
 	return err
 }
 
-// readReports returns the records of the epoch topic in [from, end).
+// readReports returns the records of the cut topic in [from, end).
 func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []record.Record, err error) {
-	err = r.scan(ctx, r.w.epochs, from, end, func(rec record.Record) error {
+	err = r.scan(ctx, r.w.cutTopic, from, end, func(rec record.Record) error {
 		reports = append(reports, rec)
 		return nil
 	})
 	if err == nil && int64(len(reports)) != end-from {
-		err = txn.Errorf(errcode.Aborted, "%s has lost records between the offsets %d and %d during the replay", r.w.epochs.Topic, from, end)
+		err = txn.Errorf(errcode.Aborted, "%s has lost records between the offsets %d and %d during the replay", r.w.cutTopic.Topic, from, end)
 	}
 	return reports, err
 }

@@ -19,12 +19,12 @@ import (
 // second returns the time that is n seconds after the rig's own reports.
 func second(n int64) time.Time { return time.Unix(1_700_000_000+n, 0) }
 
-// closeAt is like closeEpoch, but with the given time in the reports. A zero time omits it.
+// closeAt is like closeCut, but with the given time in the reports. A zero time omits it.
 func (r *rig) closeAt(at time.Time) {
 	r.Helper()
 	for i := range 2 {
 		if i == 1 {
-			r.readEpoch = uint64(r.ends[r.epochs])
+			r.cutNumber = uint64(r.ends[r.cutTopic])
 		}
 		report := r.progress()
 		if report.TimeMs = 0; !at.IsZero() {
@@ -40,8 +40,8 @@ func (r *rig) planReplay(target storage.Target, until time.Time) (*writer.Replay
 	return writer.PlanReplay(r.Context(), writer.ReplayConfig{Stream: r.cfg, Published: version, From: r.position(target), Until: until})
 }
 
-// replay plans and applies a replay, and requires that it leads to the given read epoch.
-func (r *rig) replay(target storage.Target, until time.Time, readEpoch uint64) *writer.Replay {
+// replay plans and applies a replay, and requires that it leads to the given cut number.
+func (r *rig) replay(target storage.Target, until time.Time, cutNumber uint64) *writer.Replay {
 	r.Helper()
 	plan, err := r.planReplay(target, until)
 	if err == nil {
@@ -50,8 +50,8 @@ func (r *rig) replay(target storage.Target, until time.Time, readEpoch uint64) *
 	if err != nil {
 		r.Fatal(err)
 	}
-	if got := r.position(target).ReadEpoch; got != readEpoch || plan.To.ReadEpoch != readEpoch {
-		r.Fatalf("the target is at read epoch %d and the plan at %d, want %d", got, plan.To.ReadEpoch, readEpoch)
+	if got := r.position(target).CutNumber; got != cutNumber || plan.To.CutNumber != cutNumber {
+		r.Fatalf("the target is at cut number %d and the plan at %d, want %d", got, plan.To.CutNumber, cutNumber)
 	}
 	return plan
 }
@@ -73,7 +73,7 @@ func TestReplayStopsBeforeFirstLaterReport(t *testing.T) {
 	r.closeAt(time.Time{}) // counts, because a report that is early enough follows
 	r.send(r.thing("b", 1))
 	r.closeAt(second(10))
-	want, readEpoch := maps.Clone(r.want), r.readEpoch
+	want, cutNumber := maps.Clone(r.want), r.cutNumber
 	r.send(r.thing("a", 2))
 	r.closeAt(time.Time{})
 	r.send(r.thing("b", 2))
@@ -84,13 +84,13 @@ func TestReplayStopsBeforeFirstLaterReport(t *testing.T) {
 	target, all := boundMemory(r), r.want
 	r.wantRefusal(target, second(-1), "already past")
 	r.wantRefusal(target, second(12), "the log ends before")
-	r.replay(target, second(10), readEpoch)
-	r.replay(target, second(10), readEpoch) // again, as after an interruption
+	r.replay(target, second(10), cutNumber)
+	r.replay(target, second(10), cutNumber) // again, as after an interruption
 	r.want = want
 	r.check(target)
 	r.wantRefusal(target, second(9), "already past")
 
-	if plan := r.replay(target, time.Time{}, r.readEpoch); plan.Damage != nil {
+	if plan := r.replay(target, time.Time{}, r.cutNumber); plan.Damage != nil {
 		t.Errorf("the intact log has the damage %v", plan.Damage)
 	}
 	r.want = all
@@ -103,11 +103,11 @@ func TestReplayDatesTargetByEarlierReports(t *testing.T) {
 	r.send(r.thing("a", 1))
 	r.closeAt(second(10))
 	r.closeAt(time.Time{})
-	target, readEpoch := boundMemory(r), r.readEpoch
-	r.replay(target, time.Time{}, readEpoch)
+	target, cutNumber := boundMemory(r), r.cutNumber
+	r.replay(target, time.Time{}, cutNumber)
 	r.closeAt(second(20))
 	r.wantRefusal(target, second(5), "already past")
-	r.replay(target, second(15), readEpoch)
+	r.replay(target, second(15), cutNumber)
 }
 
 func TestReplaySalvagesCutsBeforeMissingChange(t *testing.T) {
@@ -115,7 +115,7 @@ func TestReplaySalvagesCutsBeforeMissingChange(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, 1)
 			r.random(1000)
-			want, readEpoch := maps.Clone(r.want), r.readEpoch
+			want, cutNumber := maps.Clone(r.want), r.cutNumber
 			r.commit(r.thing("lost", 1))
 			if later {
 				r.send(r.thing("later", 1))
@@ -125,7 +125,7 @@ func TestReplaySalvagesCutsBeforeMissingChange(t *testing.T) {
 
 			target := boundMemory(r)
 			r.wantRefusal(target, second(15), "does not have change number 1001")
-			if plan := r.replay(target, time.Time{}, readEpoch); plan.Damage == nil {
+			if plan := r.replay(target, time.Time{}, cutNumber); plan.Damage == nil {
 				t.Error("the plan reports no damage")
 			}
 			r.want = want
@@ -138,10 +138,10 @@ func TestReplaySalvagesCutsBeforeInvalidChange(t *testing.T) {
 	r := newRig(t, 1)
 	r.random(500)
 	r.closeAt(second(10))
-	early := r.readEpoch
+	early := r.cutNumber
 	r.send(r.thing("last", 1))
 	r.closeAt(second(20))
-	want, readEpoch := maps.Clone(r.want), r.readEpoch
+	want, cutNumber := maps.Clone(r.want), r.cutNumber
 	bad := r.numbers(r.commit(r.thing("bad", 1)), len(r.sent[0]))
 	bad[0].Value = []byte{0xff}
 	r.write(bad...)
@@ -152,7 +152,7 @@ func TestReplaySalvagesCutsBeforeInvalidChange(t *testing.T) {
 	target := boundMemory(r)
 	r.wantRefusal(target, second(35), "is not a valid change")
 	r.replay(target, second(15), early)
-	if plan := r.replay(target, time.Time{}, readEpoch); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "is not a valid change") {
+	if plan := r.replay(target, time.Time{}, cutNumber); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "is not a valid change") {
 		t.Errorf("the plan reports the damage %v", plan.Damage)
 	}
 	r.want = want
@@ -166,7 +166,7 @@ func TestReplayTreatsRecreatedTopicAsDeleted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.topicIDs, err = r.admin.TopicIDs(t.Context(), []string{platform, r.topic, r.epochs.Topic}); err != nil {
+	if r.topicIDs, err = r.admin.TopicIDs(t.Context(), []string{platform, r.topic, r.cutTopic.Topic}); err != nil {
 		t.Fatal(err)
 	}
 	recreate := func(topic string) {
@@ -180,17 +180,17 @@ func TestReplayTreatsRecreatedTopicAsDeleted(t *testing.T) {
 	}
 	r.random(50)
 	target := boundMemory(r)
-	r.replay(target, time.Time{}, r.readEpoch)
+	r.replay(target, time.Time{}, r.cutNumber)
 	r.closeAt(second(10)) // a cut that does not need the topic
-	readEpoch := r.readEpoch
+	cutNumber := r.cutNumber
 	r.send(r.thing("lost", 1))
 	r.closeAt(second(20))
 	recreate(r.topic)
-	r.replay(target, second(15), readEpoch)
-	if plan := r.replay(target, time.Time{}, readEpoch); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "deleted and created again") {
+	r.replay(target, second(15), cutNumber)
+	if plan := r.replay(target, time.Time{}, cutNumber); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "deleted and created again") {
 		t.Errorf("the plan reports the damage %v", plan.Damage)
 	}
-	recreate(r.epochs.Topic)
+	recreate(r.cutTopic.Topic)
 	r.wantRefusal(target, time.Time{}, "no part of the log can be replayed")
 }
 
@@ -199,7 +199,7 @@ func TestReplayStopsBeforeLostMarker(t *testing.T) {
 	r := newRig(t, 2)
 	r.send(r.thing("whole", 1))
 	r.closeAt(second(1))
-	whole := r.readEpoch
+	whole := r.cutNumber
 	resolve := r.loseMarker()
 	if plan := r.replay(boundMemory(r), time.Time{}, whole); plan.Damage == nil || !strings.Contains(plan.Damage.Error(), "lost its marker") {
 		t.Errorf("damage %v, want a lost marker", plan.Damage)
@@ -207,7 +207,7 @@ func TestReplayStopsBeforeLostMarker(t *testing.T) {
 	resolve()
 	r.closeAt(second(3))
 	r.replay(boundMemory(r), second(2), whole)
-	if plan := r.replay(boundMemory(r), time.Time{}, r.readEpoch); plan.Damage != nil {
+	if plan := r.replay(boundMemory(r), time.Time{}, r.cutNumber); plan.Damage != nil {
 		t.Errorf("damage %v after the lock was resolved", plan.Damage)
 	}
 }

@@ -39,7 +39,7 @@ type rig struct {
 	topicIDs   map[string]string // as published
 	targetName string
 	topic      string
-	epochs     record.TopicPartition
+	cutTopic   record.TopicPartition
 	partitions int32
 	kind       storagetest.Kind
 	producer   *kafka.Producer
@@ -47,8 +47,8 @@ type rig struct {
 
 	// If unreliable is true, some changes are sent twice, late or early.
 	unreliable bool
-	// readEpoch is the worker's current read epoch.
-	readEpoch uint64
+	// cutNumber is the worker's current cut number.
+	cutNumber uint64
 
 	sent [][]*rkcyv1.Change              // by partition, in order
 	ends map[record.TopicPartition]int64 // offset after the last record
@@ -65,7 +65,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 	names := topology.NewNames(published)
 	r := &rig{
 		T: t, cfg: kafkatest.Config(t), published: published, targetName: "main", topic: names.StorageTopic(storagetest.First),
-		epochs: record.TopicPartition{Topic: names.EpochTopic()}, partitions: partitions, kind: storagetest.NewKind(),
+		cutTopic: record.TopicPartition{Topic: names.CutTopic()}, partitions: partitions, kind: storagetest.NewKind(),
 		sent: make([][]*rkcyv1.Change, partitions), ends: map[record.TopicPartition]int64{}, want: map[string]*rkcyv1.Change{},
 	}
 	var err error
@@ -74,7 +74,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 	}
 	t.Cleanup(r.admin.Close)
 	if _, err := r.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{
-		{Name: r.topic, Partitions: int(partitions), Replication: 1}, {Name: r.epochs.Topic, Partitions: 1, Replication: 1},
+		{Name: r.topic, Partitions: int(partitions), Replication: 1}, {Name: r.cutTopic.Topic, Partitions: 1, Replication: 1},
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 	}
 	t.Cleanup(r.producer.Close)
 	r.report()
-	r.readEpoch = 1
+	r.cutNumber = 1
 	return r
 }
 
@@ -112,41 +112,41 @@ func (r *rig) marshal(m proto.Message) []byte {
 }
 
 // progress returns the worker's report on all partitions.
-func (r *rig) progress() *rkcyv1.EpochReport {
-	report := &rkcyv1.EpochReport{ReadEpoch: r.readEpoch, TimeMs: 1_700_000_000_000}
+func (r *rig) progress() *rkcyv1.CutReport {
+	report := &rkcyv1.CutReport{CutNumber: r.cutNumber, TimeMs: 1_700_000_000_000}
 	for p := range r.partitions {
 		report.Partitions = append(report.Partitions, &rkcyv1.PartitionReport{
 			Concern: storagetest.First, Generation: 1, Partition: p, Count: r.partitions, Epoch: 1, Writer: 1, Changes: uint64(len(r.sent[p])),
-			Barrier: r.ends[r.epochs],
+			Barrier: r.ends[r.cutTopic],
 		})
 	}
 	return report
 }
 
-func (r *rig) writeReport(report *rkcyv1.EpochReport) {
+func (r *rig) writeReport(report *rkcyv1.CutReport) {
 	r.Helper()
-	r.write(record.Record{Topic: r.epochs.Topic, Value: r.marshal(report)})
+	r.write(record.Record{Topic: r.cutTopic.Topic, Value: r.marshal(report)})
 }
 
-// report reports the committed changes, and leaves the current read epoch open.
+// report reports the committed changes, and leaves the current cut number open.
 func (r *rig) report() {
 	r.Helper()
 	r.writeReport(r.progress())
 }
 
-// closeEpoch completes the current read epoch. That takes two reports, because a read epoch never
+// closeCut completes the current cut number. That takes two reports, because a cut number never
 // exceeds the offset of its report.
-func (r *rig) closeEpoch() {
+func (r *rig) closeCut() {
 	r.Helper()
 	r.report()
-	r.readEpoch = uint64(r.ends[r.epochs]) //nolint:gosec // an offset is not negative
+	r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
 	r.report()
 }
 
-// commit adds a change to the current read epoch without sending it, and returns its partition.
+// commit adds a change to the current cut number without sending it, and returns its partition.
 func (r *rig) commit(c *rkcyv1.Change) int32 {
 	p := record.PartitionFor([]byte(c.GetKey()), r.partitions)
-	c.ReadEpoch = r.readEpoch
+	c.CutNumber = r.cutNumber
 	r.sent[p], r.want[c.GetKey()] = append(r.sent[p], c), c
 	return p
 }
@@ -172,11 +172,11 @@ func (r *rig) send(changes ...*rkcyv1.Change) {
 	r.write(records...)
 }
 
-// put sends changes, and completes their read epoch.
+// put sends changes, and completes their cut number.
 func (r *rig) put(changes ...*rkcyv1.Change) {
 	r.Helper()
 	r.send(changes...)
-	r.closeEpoch()
+	r.closeCut()
 }
 
 // thing returns a change that writes an empty instance.
@@ -239,16 +239,16 @@ func (r *rig) write(records ...record.Record) {
 	}
 }
 
-// maxEpochChanges is the size of the largest read epoch that rig.random writes.
-const maxEpochChanges = 200
+// maxCutChanges is the size of the largest cut number that rig.random writes.
+const maxCutChanges = 200
 
-// random appends n random changes, spread over 50 keys and several read epochs.
+// random appends n random changes, spread over 50 keys and several cut numbers.
 func (r *rig) random(n int) {
 	r.Helper()
 	rng := rand.New(rand.NewPCG(uint64(n), 1)) // repeatable
 	for n > 0 {
 		var changes []*rkcyv1.Change
-		for range min(n, 1+rng.IntN(maxEpochChanges)) {
+		for range min(n, 1+rng.IntN(maxCutChanges)) {
 			key := fmt.Sprintf("key-%d", rng.IntN(50))
 			version := r.want[key].GetAfter().GetVersion() + 1
 			if version > 1 && rng.IntN(4) == 0 {
@@ -328,13 +328,13 @@ func (r *rig) position(target storage.Target) storage.Position {
 	return at
 }
 
-// awaitEpoch waits until a target has all complete read epochs.
-func (r *rig) awaitEpoch(target storage.Target) {
+// awaitCut waits until a target has all complete cut numbers.
+func (r *rig) awaitCut(target storage.Target) {
 	r.Helper()
-	r.await("the read epoch", func() bool { return r.position(target).ReadEpoch == r.readEpoch })
+	r.await("the cut number", func() bool { return r.position(target).CutNumber == r.cutNumber })
 }
 
-// awaitOffsets waits until the group offsets reach the ends of the storage and epoch topics.
+// awaitOffsets waits until the group offsets reach the ends of the storage and cut topics.
 func (r *rig) awaitOffsets() {
 	r.Helper()
 	var got map[record.TopicPartition]int64

@@ -23,7 +23,7 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 	const changes = 8
 	for n := range uint64(changes) {
 		r.commit(r.thing(fmt.Sprint("key-", n%3), n+1))
-		r.closeEpoch()
+		r.closeCut()
 	}
 	r.write(r.numbers(0,
 		1, 2, 3,
@@ -52,9 +52,9 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 		_, stop := r.start(target, func(c *writer.Config) { c.BatchMax, c.Linger = 1, time.Nanosecond })
 		r.awaitOffsets()
 		stop()
-		// The group offset includes the sequence number and the read epoch, for processors.
+		// The group offset includes the sequence number and the cut number, for processors.
 		at, err := r.admin.GroupPositions(t.Context(), r.group(), []record.TopicPartition{r.tp(0)})
-		if err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Metadata: fmt.Sprintf("%d %d", end.Number, r.readEpoch)}) {
+		if err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Metadata: fmt.Sprintf("%d %d", end.Number, r.cutNumber)}) {
 			t.Errorf("after %d updates, the group reaches %v, %v", len(earlier), at, err)
 		}
 		applied := target.Applied()
@@ -76,7 +76,7 @@ func TestAppliedOffsetInsideAggregatedRecord(t *testing.T) {
 	r := newRig(t, 1)
 	for n := range 8 {
 		if n == 2 {
-			r.closeEpoch()
+			r.closeCut()
 		}
 		r.commit(r.thing(fmt.Sprint("key-", n), 1))
 	}
@@ -86,12 +86,12 @@ func TestAppliedOffsetInsideAggregatedRecord(t *testing.T) {
 	}
 	target := memory(r)
 	_, stop := r.start(target, nil)
-	r.awaitEpoch(target)
+	r.awaitCut(target)
 	stop()
 	if at := r.position(target).Applied[stored(0)]; at != (storage.AppliedOffset{Number: 2}) || len(target.Applied()) != 2 {
 		t.Fatalf("the target has %d changes at %v, want 2 at offset 0", len(target.Applied()), at)
 	}
-	r.closeEpoch()
+	r.closeCut()
 	r.start(target, nil)
 	r.awaitOffsets()
 	r.check(target)

@@ -43,13 +43,13 @@ type session struct {
 	began time.Time
 	// position is the target's position after the last update.
 	position storage.Position
-	// nextReport is the offset in the epoch topic at which position.Frontier resumes.
+	// nextReport is the offset in the cut topic at which position.Frontier resumes.
 	nextReport int64
 	// checker is the client for the periodic checks of the log.
 	checker *kafka.Reader
 
-	// reports lists the records of the epoch topic that s.frontier has not consumed yet. In these records, the
-	// workers report which read epochs are complete; the frontier computes the cuts from them.
+	// reports lists the records of the cut topic that s.frontier has not consumed yet. In these records, the
+	// workers report which cut numbers are complete; the frontier computes the cuts from them.
 	reports   []record.Record
 	frontier  *frontier.Frontier
 	collector *frontier.Collector
@@ -68,10 +68,10 @@ type session struct {
 	// if no cut is being collected. s.frontier has consumed the reports up to exactly this position, unless the cut
 	// is torn.
 	cut *storage.Position
-	// horizon is the offset in the epoch topic up to which reports are added to the current cut. The
+	// horizon is the offset in the cut topic up to which reports are added to the current cut. The
 	// cut ends earlier if it fills a batch.
 	horizon int64
-	// reach is the offset in the epoch topic that the first cut must reach, however large it becomes.
+	// reach is the offset in the cut topic that the first cut must reach, however large it becomes.
 	reach int64
 	// stalled is true if the target has refused s.update with storage.ErrTooManyRejected. Later changes may delete or
 	// correct those instances, so the next attempt uses a new session whose first cut reaches the end of the log.
@@ -129,7 +129,7 @@ func (s *session) wait() time.Duration {
 }
 
 // prepare consumes the available reports and changes, and sets s.update once a cut is complete and due.
-// The reports do not give the size of the changes, so prepare extends the cut by one read epoch at a
+// The reports do not give the size of the changes, so prepare extends the cut by one cut number at a
 // time, and reads its changes before extending it further.
 func (s *session) prepare(ctx context.Context) error {
 	if s.update != nil {
@@ -159,7 +159,7 @@ func (s *session) prepare(ctx context.Context) error {
 	if err := cmp.Or(s.read(), s.collector.Err()); err != nil || len(s.collector.Missing()) > 0 || s.collector.Tear() != nil || !s.isDue() {
 		return err
 	}
-	u := storage.Update{From: s.position.ReadEpoch, To: s.position}
+	u := storage.Update{From: s.position.CutNumber, To: s.position}
 	if s.cut != nil {
 		u.To = *s.cut
 	}
@@ -174,36 +174,36 @@ func (s *session) isDue() bool {
 	return s.isFull() || !time.Now().Before(s.nextCut) && s.frontier.Next() >= s.horizon
 }
 
-// advance adds queued epoch reports to the frontier until the frontier reaches a later read epoch or
+// advance adds queued cut reports to the frontier until the frontier reaches a later cut number or
 // the cut is full. If the frontier is then ahead of the target's position, advance starts a cut or
 // extends the current one.
 func (s *session) advance() error {
-	next, readEpoch := s.frontier.Next(), s.frontier.ReadEpoch()
-	for len(s.reports) > 0 && s.frontier.ReadEpoch() == readEpoch && !s.isFull() {
+	next, cutNumber := s.frontier.Next(), s.frontier.CutNumber()
+	for len(s.reports) > 0 && s.frontier.CutNumber() == cutNumber && !s.isFull() {
 		if err := s.addReport(); err != nil {
 			return err
 		}
 	}
-	if s.frontier.ReadEpoch() == s.position.ReadEpoch || s.cut != nil && s.frontier.Next() == next {
+	if s.frontier.CutNumber() == s.position.CutNumber || s.cut != nil && s.frontier.Next() == next {
 		return nil
 	}
 	return s.beginCut()
 }
 
-// advanceToReach adds queued epoch reports to the frontier, and starts a cut once it is at s.reach.
+// advanceToReach adds queued cut reports to the frontier, and starts a cut once it is at s.reach.
 func (s *session) advanceToReach() error {
 	for len(s.reports) > 0 && s.frontier.Next() < s.reach {
 		if err := s.addReport(); err != nil {
 			return err
 		}
 	}
-	if s.frontier.Next() < s.reach || s.frontier.ReadEpoch() == s.position.ReadEpoch {
+	if s.frontier.Next() < s.reach || s.frontier.CutNumber() == s.position.CutNumber {
 		return nil
 	}
 	return s.beginCut()
 }
 
-// advancePast adds queued epoch reports to the frontier until the transaction that tears the current cut
+// advancePast adds queued cut reports to the frontier until the transaction that tears the current cut
 // has been resolved. It then extends the cut to that report, however large it becomes.
 func (s *session) advancePast(tear *frontier.Tear) error {
 	for len(s.reports) > 0 {
@@ -242,7 +242,7 @@ func (s *session) beginCut() error {
 	if err != nil {
 		return err
 	}
-	s.cut = &storage.Position{Log: s.position.Log, ReadEpoch: s.frontier.ReadEpoch(), Frontier: state}
+	s.cut = &storage.Position{Log: s.position.Log, CutNumber: s.frontier.CutNumber(), Frontier: state}
 	if ms := s.frontier.TimeMs(); ms != 0 {
 		s.cut.Time = time.UnixMilli(ms)
 	}
@@ -254,7 +254,7 @@ func (s *session) beginCut() error {
 // isFull reports whether there is a cut beyond the target's position that must not grow any further: it has
 // reached BatchMax or BatchBytes, or the collector has dropped changes of later cuts (see maxPostponed).
 func (s *session) isFull() bool {
-	return s.frontier.ReadEpoch() > s.position.ReadEpoch &&
+	return s.frontier.CutNumber() > s.position.CutNumber &&
 		(s.unapplied() >= uint64(s.w.cfg.BatchMax) || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed()) //nolint:gosec // validated
 }
 
@@ -373,7 +373,7 @@ func (s *session) applied() error {
 	maps.Copy(all, u.To.Applied)
 	s.position, s.update = u.To, nil
 	s.position.Applied = all
-	if u.To.ReadEpoch != u.From {
+	if u.To.CutNumber != u.From {
 		s.nextReport, s.progress = s.frontier.Next(), time.Now()
 	}
 	s.nextCut = time.Now().Add(s.w.cfg.Linger * time.Duration(min(1+countChanges(u)/1000, maxLingers)))
@@ -412,7 +412,7 @@ func (s *session) obstacle() string {
 		return fmt.Sprintf("the database takes only whole transactions: %v; run \"txn resolve %s\", or \"log recover\" if a topic was deleted", tear, tear.Txn)
 	}
 	missing := s.collector.Missing()
-	if s.update != nil || len(missing) == 0 && (s.unapplied() == 0 || s.frontier.ReadEpoch() > s.position.ReadEpoch) {
+	if s.update != nil || len(missing) == 0 && (s.unapplied() == 0 || s.frontier.CutNumber() > s.position.CutNumber) {
 		s.progress = time.Now()
 	}
 	if time.Since(s.progress) < obstacleGrace {

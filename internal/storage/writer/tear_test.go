@@ -11,7 +11,7 @@ import (
 // tornTxn is the transaction of loseMarker.
 var tornTxn = txn.ID{15: 1}
 
-// loseMarker commits one half of a transaction, and completes its read epoch and two more while partition 0
+// loseMarker commits one half of a transaction, and completes its cut number and two more while partition 0
 // reports it as unresolved. The returned function commits the other half, without reporting it.
 func (r *rig) loseMarker() (resolve func()) {
 	r.Helper()
@@ -23,7 +23,7 @@ func (r *rig) loseMarker() (resolve func()) {
 		r.send(r.thing("other", r.want["other"].GetAfter().GetVersion()+1))
 		for i := range 3 {
 			if i == 1 {
-				r.readEpoch = uint64(r.ends[r.epochs]) //nolint:gosec // an offset is not negative
+				r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
 			}
 			report := r.progress()
 			report.TimeMs = second(2).UnixMilli()
@@ -34,7 +34,7 @@ func (r *rig) loseMarker() (resolve func()) {
 	}
 	return func() {
 		p := r.commit(debit)
-		debit.ReadEpoch = credit.GetReadEpoch()
+		debit.CutNumber = credit.GetCutNumber()
 		r.write(r.numbers(p, len(r.sent[p]))...)
 	}
 }
@@ -44,7 +44,7 @@ func TestLostMarkerHoldsTargetUntilResolved(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	r.put(r.thing("whole", 1))
-	whole := r.readEpoch
+	whole := r.cutNumber
 	resolve := r.loseMarker()
 	var w *writer.Writer
 	stop := func() {}
@@ -52,12 +52,12 @@ func TestLostMarkerHoldsTargetUntilResolved(t *testing.T) {
 		stop()
 		w, stop = r.start(target, func(c *writer.Config) { c.BatchMax = 1 })
 		r.awaitStopped(w, "txn resolve "+tornTxn.String())
-		if at, n := r.position(target), len(target.Applied()); at.ReadEpoch != whole || n != 1 {
-			t.Fatalf("the target has read epoch %d and %d changes, want %d and 1", at.ReadEpoch, n, whole)
+		if at, n := r.position(target), len(target.Applied()); at.CutNumber != whole || n != 1 {
+			t.Fatalf("the target has cut number %d and %d changes, want %d and 1", at.CutNumber, n, whole)
 		}
 	}
 	resolve()
-	r.closeEpoch()
+	r.closeCut()
 	r.awaitOffsets()
 	r.check(target)
 	r.awaitHealthy(w)

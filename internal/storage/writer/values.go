@@ -25,11 +25,11 @@ type IndexedTarget interface {
 	CompleteValues(ctx context.Context, at storage.Position) error
 }
 
-// CompleteValues backfills the index tables if the target has consumed the whole epoch topic, as
+// CompleteValues backfills the index tables if the target has consumed the whole cut topic, as
 // at the first start of a platform. Otherwise it does nothing, and the storage worker backfills them once it has
 // caught up.
 //
-// Only a comparison with the end of the epoch topic shows that the target is current. A database that has never
+// Only a comparison with the end of the cut topic shows that the target is current. A database that has never
 // been written may still be behind the log, and the consumer group's offsets prove nothing, because they are
 // rewound to match a restored database.
 func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target IndexedTarget) error {
@@ -40,7 +40,7 @@ func CompleteValues(ctx context.Context, log kafka.Config, config *rkcyv1.Platfo
 	if !current {
 		return nil
 	}
-	return target.CompleteValues(ctx, storage.Position{Log: topology.LogOf(config), ReadEpoch: at.ReadEpoch})
+	return target.CompleteValues(ctx, storage.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber})
 }
 
 // isCurrent returns the position of a target, and reports whether it is at the end of the log.
@@ -59,10 +59,10 @@ func isCurrent(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformCon
 		return at, false, err
 	}
 	defer admin.Close()
-	epochs := record.TopicPartition{Topic: topology.NewNames(config).EpochTopic()}
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{epochs})
+	cutTopic := record.TopicPartition{Topic: topology.NewNames(config).CutTopic()}
+	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{cutTopic})
 	goal, obstacle := unindexedChanges(config, f)
-	return at, err == nil && ends[epochs] == f.Next() && obstacle == "" && hasApplied(at, goal), err
+	return at, err == nil && ends[cutTopic] == f.Next() && obstacle == "" && hasApplied(at, goal), err
 }
 
 // unindexedChanges returns, for the partitions of each Concern that has gained an index, a sequence number after which
@@ -104,7 +104,7 @@ func hasApplied(at storage.Position, numbers map[storage.Partition]uint64) bool 
 // complete when the session began.
 func (w *Writer) isIdle() bool {
 	s := w.session
-	return s.update == nil && s.cut == nil && s.frontier.ReadEpoch() == s.position.ReadEpoch && s.frontier.Next() >= w.endOfReports
+	return s.update == nil && s.cut == nil && s.frontier.CutNumber() == s.position.CutNumber && s.frontier.Next() >= w.endOfReports
 }
 
 // noteCaughtUp stores the session's position in w.caughtUp when the target first catches up with the log, and has
@@ -120,7 +120,7 @@ func (w *Writer) noteCaughtUp() {
 	if s.unindexed == nil || !hasApplied(s.position, s.unindexed) {
 		return
 	}
-	w.caughtUp.Store(&storage.Position{Log: w.session.position.Log, ReadEpoch: w.session.position.ReadEpoch})
+	w.caughtUp.Store(&storage.Position{Log: w.session.position.Log, CutNumber: w.session.position.CutNumber})
 	select {
 	case w.wakeValues <- struct{}{}:
 	default:

@@ -25,13 +25,13 @@ func (x indexed) CompleteValues(_ context.Context, at storage.Position) error { 
 func TestBackfillWaitsForCatchUp(t *testing.T) {
 	r := newRig(t, 2)
 	r.random(1000)
-	r.closeEpoch()
-	end, rows := r.readEpoch, memory(r)
+	r.closeCut()
+	end, rows := r.cutNumber, memory(r)
 	errDuplicate := errors.New("two rows have the same value")
 	var fixed atomic.Bool
 	target := indexed{rows, func(at storage.Position) error {
-		if at.ReadEpoch < end {
-			t.Errorf("a backfill at read epoch %d, but the log had reached %d", at.ReadEpoch, end)
+		if at.CutNumber < end {
+			t.Errorf("a backfill at cut number %d, but the log had reached %d", at.CutNumber, end)
 		}
 		if !fixed.Load() {
 			return errDuplicate

@@ -36,7 +36,7 @@ type Config struct {
 	TracerProvider trace.TracerProvider
 	MeterProvider  metric.MeterProvider
 	// BatchMax is the number of changes at which an update is written without waiting for more. An
-	// update can be larger, because it never divides a read epoch. Default 20,000.
+	// update can be larger, because it never divides a cut number. Default 20,000.
 	BatchMax int
 	// BatchBytes is like BatchMax, for the size of the changes in bytes. Default 32 MiB.
 	BatchBytes int
@@ -112,11 +112,11 @@ const (
 type Writer struct {
 	cfg   Config
 	names topology.Names
-	// epochs is the partition of the epoch topic.
-	epochs    record.TopicPartition
+	// cutTopic is the partition of the cut topic.
+	cutTopic  record.TopicPartition
 	telemetry *instruments
 	status    statusBoard
-	// active is true while the group has assigned the epoch topic to this writer.
+	// active is true while the group has assigned the cut topic to this writer.
 	active atomic.Bool
 	// caughtUp is the position at which the session has caught up with the log, or nil if it has not.
 	caughtUp atomic.Pointer[storage.Position]
@@ -129,9 +129,9 @@ type Writer struct {
 	admin *kafka.Admin
 	// session is nil while the writer stands by, and after a failure.
 	session *session
-	// endOfReports is the end offset that the epoch topic had when the session began.
+	// endOfReports is the end offset that the cut topic had when the session began.
 	endOfReports int64
-	// reading is true while the group fetches the epoch topic.
+	// reading is true while the group fetches the cut topic.
 	reading bool
 	// outage tracks transient failures of the target, such as an unreachable database. blockage tracks all other
 	// failures, which retrying may not fix, such as an unreadable log or an update that the target rejects as a
@@ -156,7 +156,7 @@ func New(cfg Config) (*Writer, error) {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
 	return &Writer{
-		cfg: cfg, names: names, epochs: record.TopicPartition{Topic: names.EpochTopic()}, telemetry: telemetry, wakeValues: make(chan struct{}, 1),
+		cfg: cfg, names: names, cutTopic: record.TopicPartition{Topic: names.CutTopic()}, telemetry: telemetry, wakeValues: make(chan struct{}, 1),
 		status: statusBoard{counts: map[string]Status{}}, uncommitted: map[record.TopicPartition]kafka.Position{},
 	}, nil
 }
@@ -169,7 +169,7 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 	}
 	defer w.admin.Close()
 	w.group, err = kafka.NewGroup(w.cfg.Stream, kafka.GroupConfig{
-		Group: w.names.TargetGroup(w.cfg.TargetName), Topics: []string{w.epochs.Topic}, Partitions: map[string]int32{w.epochs.Topic: 1}, SessionTimeout: w.cfg.SessionTimeout,
+		Group: w.names.TargetGroup(w.cfg.TargetName), Topics: []string{w.cutTopic.Topic}, Partitions: map[string]int32{w.cutTopic.Topic: 1}, SessionTimeout: w.cfg.SessionTimeout,
 	}, w)
 	if err != nil {
 		return fmt.Errorf("storage writer: %w", err)
@@ -216,7 +216,7 @@ func (w *Writer) step(ctx context.Context) error {
 	return nil
 }
 
-// pollReports reads the epoch topic. It polls even while it wants no reports, so that the member stays
+// pollReports reads the cut topic. It polls even while it wants no reports, so that the member stays
 // in its group.
 func (w *Writer) pollReports(ctx context.Context) error {
 	wait := pollWait
@@ -228,7 +228,7 @@ func (w *Writer) pollReports(ctx context.Context) error {
 		if w.reading = want; want {
 			set = w.group.Resume
 		}
-		if err := set(w.epochs); err != nil {
+		if err := set(w.cutTopic); err != nil {
 			return err
 		}
 	}
@@ -309,17 +309,17 @@ func (w *Writer) startSession(ctx context.Context) error {
 			return targetError{err}
 		}
 	}
-	ends, err := w.admin.EndOffsets(ctx, []record.TopicPartition{w.epochs})
+	ends, err := w.admin.EndOffsets(ctx, []record.TopicPartition{w.cutTopic})
 	if err != nil {
 		return err
 	}
 	if err := w.stageAll(ctx); err != nil {
 		return err
 	}
-	w.endOfReports, w.reading = ends[w.epochs], true
+	w.endOfReports, w.reading = ends[w.cutTopic], true
 	w.nextPosition, w.nextCheck = time.Now().Add(positionInterval), time.Now().Add(checkInterval)
-	w.cfg.Logger.Debug("storage session started", "read_epoch", at.ReadEpoch)
-	return w.group.Start(w.epochs, w.session.frontier.Next())
+	w.cfg.Logger.Debug("storage session started", "cut_number", at.CutNumber)
+	return w.group.Start(w.cutTopic, w.session.frontier.Next())
 }
 
 func (w *Writer) endSession() {
@@ -341,7 +341,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 		if err != nil {
 			return targetError{err}
 		}
-		if at.Log != s.position.Log || at.ReadEpoch != s.position.ReadEpoch || at.Diverged != "" {
+		if at.Log != s.position.Log || at.CutNumber != s.position.CutNumber || at.Diverged != "" {
 			return storage.ErrStale
 		}
 		w.nextPosition = time.Now().Add(positionInterval)
@@ -427,7 +427,7 @@ func (w *Writer) markDiverged(ctx context.Context, evidence error) {
 	} else {
 		at.Diverged += "; " + storage.RecoverRemedy
 	}
-	if err := w.cfg.Target.Apply(ctx, storage.Update{From: at.ReadEpoch, To: at}); err != nil {
+	if err := w.cfg.Target.Apply(ctx, storage.Update{From: at.CutNumber, To: at}); err != nil {
 		w.cfg.Logger.Warn("cannot mark the database as diverged", "error", err)
 	}
 }

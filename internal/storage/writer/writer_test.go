@@ -60,7 +60,7 @@ func TestUnacknowledgedCommitIsAppliedOnce(t *testing.T) {
 	w, _ := r.start(target, func(c *writer.Config) { c.BatchMax = 100 })
 	r.awaitOffsets()
 	r.check(target)
-	if lost.Load() < 2000/(100+maxEpochChanges) {
+	if lost.Load() < 2000/(100+maxCutChanges) {
 		t.Errorf("%d commits only", lost.Load())
 	}
 	r.awaitHealthy(w)
@@ -73,7 +73,7 @@ func TestKilledBeforeOffsetCommit(t *testing.T) {
 	target := memory(r)
 	r.random(100)
 	_, stop := r.start(target, func(c *writer.Config) { c.TargetName = "elsewhere" }) // commits to another group
-	r.awaitEpoch(target)
+	r.awaitCut(target)
 	stop()
 	r.start(target, nil)
 	r.awaitOffsets()
@@ -83,25 +83,25 @@ func TestKilledBeforeOffsetCommit(t *testing.T) {
 	r.check(target)
 }
 
-// A read epoch is written only when all partitions have closed it and all of its changes have arrived.
-func TestIncompleteReadEpochIsHeldBack(t *testing.T) {
+// A cut number is written only when all partitions have closed it and all of its changes have arrived.
+func TestIncompleteCutNumberIsHeldBack(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	r.random(100)
 	w, _ := r.start(target, nil)
 	r.awaitOffsets()
-	readEpoch, applied := r.readEpoch, len(target.Applied())
+	cutNumber, applied := r.cutNumber, len(target.Applied())
 	heldBack := func(reason string) {
 		t.Helper()
 		r.awaitStopped(w, reason)
-		if at, n := r.position(target), len(target.Applied()); at.ReadEpoch != readEpoch || n != applied {
-			t.Fatalf("the target has read epoch %d and %d changes, want %d and %d", at.ReadEpoch, n, readEpoch, applied)
+		if at, n := r.position(target), len(target.Applied()); at.CutNumber != cutNumber || n != applied {
+			t.Fatalf("the target has cut number %d and %d changes, want %d and %d", at.CutNumber, n, cutNumber, applied)
 		}
 	}
 	r.send(r.thing("debit", 1))
 	late := r.commit(r.thing("credit", 1))
 	r.report()
-	r.readEpoch = uint64(r.ends[r.epochs]) //nolint:gosec // an offset is not negative
+	r.cutNumber = uint64(r.ends[r.cutTopic]) //nolint:gosec // an offset is not negative
 	half := r.progress()
 	half.Partitions = half.GetPartitions()[:1]
 	r.writeReport(half)
@@ -114,23 +114,23 @@ func TestIncompleteReadEpochIsHeldBack(t *testing.T) {
 	r.awaitHealthy(w)
 }
 
-// A change that precedes a complete read epoch in its partition, but belongs to a later one, waits.
+// A change that precedes a complete cut number in its partition, but belongs to a later one, waits.
 // It is not lost if the writer restarts meanwhile.
-func TestLaterReadEpochIsPostponed(t *testing.T) {
+func TestLaterCutNumberIsPostponed(t *testing.T) {
 	r := newRig(t, 1)
 	target := memory(r)
 	early := r.thing("early", 1)
 	r.commit(early)
-	early.ReadEpoch = 2
+	early.CutNumber = 2
 	r.write(r.numbers(0, 1)...)
-	r.put(r.thing("late", 1)) // closes read epoch 1
+	r.put(r.thing("late", 1)) // closes cut number 1
 	_, stop := r.start(target, nil)
-	r.awaitEpoch(target)
+	r.awaitCut(target)
 	stop()
 	if rows, at := target.Rows(storagetest.First), r.position(target); len(rows) != 1 || rows["late"] == nil || at.Applied[stored(0)] != (storage.AppliedOffset{}) {
 		t.Fatalf("the target has the rows %v at %v, want only the late one at offset 0", rows, at.Applied)
 	}
-	r.closeEpoch()
+	r.closeCut()
 	r.start(target, nil)
 	r.awaitOffsets()
 	if rows := target.Rows(storagetest.First); len(rows) != 2 {
@@ -176,8 +176,8 @@ func TestBacklogIsWrittenInSteps(t *testing.T) {
 	away.Store(false)
 	r.awaitOffsets()
 	r.check(target)
-	if n := largest.Load(); n >= most+maxEpochChanges {
-		t.Errorf("%d changes in one update, want less than %d", n, most+maxEpochChanges)
+	if n := largest.Load(); n >= most+maxCutChanges {
+		t.Errorf("%d changes in one update, want less than %d", n, most+maxCutChanges)
 	}
 	r.awaitHealthy(w)
 	if got := w.Status(storagetest.First).Changes; got != 5500 {
@@ -186,9 +186,9 @@ func TestBacklogIsWrittenInSteps(t *testing.T) {
 }
 
 // A backlog of few but large changes is divided by size. An update exceeds BatchBytes by less than one
-// read epoch.
+// cut number.
 func TestUpdatesAreBoundedInBytes(t *testing.T) {
-	const changeBytes, perEpoch, epochs, limit = 50_000, 2, 30, 250_000
+	const changeBytes, perEpoch, cutTopic, limit = 50_000, 2, 30, 250_000
 	r := newRig(t, 2)
 	target := memory(r)
 	var largest atomic.Int64
@@ -202,10 +202,10 @@ func TestUpdatesAreBoundedInBytes(t *testing.T) {
 		largest.Store(max(largest.Load(), size))
 		return nil
 	}
-	for i := range epochs * perEpoch {
+	for i := range cutTopic * perEpoch {
 		r.send(storagetest.Put(r.kind.Thing(fmt.Sprint(i), map[string]any{"raw": make([]byte, changeBytes)}), 1))
 		if (i+1)%perEpoch == 0 {
-			r.closeEpoch()
+			r.closeCut()
 		}
 	}
 	r.start(target, func(c *writer.Config) { c.BatchBytes = limit })
@@ -229,18 +229,18 @@ func TestCorruptRecordIsFoundWhileReadingAhead(t *testing.T) {
 		return nil
 	}
 	r.put(r.thing("a", 1))
-	before, end := r.readEpoch, r.ends[r.tp(0)]
+	before, end := r.cutNumber, r.ends[r.tp(0)]
 	r.write(record.Record{Topic: r.topic, Value: []byte{0xff, 0xff, 0xff}})
 	r.put(r.thing("b", 1))
 	w, _ := r.start(target, func(c *writer.Config) { c.BatchBytes = 1 })
 	r.awaitStopped(w, fmt.Sprintf("%s[0]@%d", r.topic, end))
-	if at := r.position(target); at.ReadEpoch > before {
-		t.Errorf("the target is at read epoch %d, want at most %d", at.ReadEpoch, before)
+	if at := r.position(target); at.CutNumber > before {
+		t.Errorf("the target is at cut number %d, want at most %d", at.CutNumber, before)
 	}
 }
 
-// A read epoch is written in one update, even if it exceeds BatchMax and the limit for reading ahead.
-func TestLargeReadEpochIsNotDivided(t *testing.T) {
+// A cut number is written in one update, even if it exceeds BatchMax and the limit for reading ahead.
+func TestLargeCutNumberIsNotDivided(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	for i := range 80 {
@@ -250,7 +250,7 @@ func TestLargeReadEpochIsNotDivided(t *testing.T) {
 		}
 	}
 	w, _ := r.start(target, func(c *writer.Config) { c.BatchMax = 5 })
-	r.closeEpoch()
+	r.closeCut()
 	r.awaitOffsets()
 	r.check(target)
 	if got := w.Status(storagetest.First); got.Batches != 1 || got.Changes != 80 {
@@ -275,12 +275,12 @@ func TestPermanentErrorBlocksTheTarget(t *testing.T) {
 	w, _ := r.start(target, func(c *writer.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 	r.random(500)
 	r.awaitOffsets()
-	before := r.readEpoch
+	before := r.cutNumber
 	r.put(r.thing("bad", 1))
 	r.random(500)
 	r.awaitStopped(w, "too odd")
-	if at := r.position(target); at.ReadEpoch != before {
-		t.Errorf("the target is at read epoch %d, want %d", at.ReadEpoch, before)
+	if at := r.position(target); at.CutNumber != before {
+		t.Errorf("the target is at cut number %d, want %d", at.CutNumber, before)
 	}
 	if n := strings.Count(log.String(), `level=ERROR msg="the storage worker is blocked; retrying"`); n != 1 {
 		t.Errorf("logged %d times:\n%s", n, log.String())
@@ -301,15 +301,15 @@ func TestCorruptRecordBlocksTheTarget(t *testing.T) {
 			_, stop := r.start(target, nil)
 			r.awaitOffsets()
 			stop()
-			before, end := r.readEpoch, r.ends[r.tp(0)]
+			before, end := r.cutNumber, r.ends[r.tp(0)]
 			r.write(record.Record{Topic: r.topic, Value: value})
 			r.random(100)
 			var log lockedBuffer
 			w, _ := r.start(target, func(c *writer.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 			where := fmt.Sprintf("%s[0]@%d", r.topic, end)
 			r.awaitStopped(w, where)
-			if at := r.position(target); at.ReadEpoch != before || at.Applied[stored(0)].Next != end || at.Diverged != "" {
-				t.Errorf("the target is at %+v, want read epoch %d and offset %d", at, before, end)
+			if at := r.position(target); at.CutNumber != before || at.Applied[stored(0)].Next != end || at.Diverged != "" {
+				t.Errorf("the target is at %+v, want cut number %d and offset %d", at, before, end)
 			}
 			if n := strings.Count(log.String(), where); n != 1 {
 				t.Errorf("logged %d times:\n%s", n, log.String())
@@ -328,7 +328,7 @@ func TestEmptyDatabase(t *testing.T) {
 	stop()
 	empty := memory(r)
 	empty.Before = func(u storage.Update) error {
-		if u.To.ReadEpoch == 0 { // the writer binds the database
+		if u.To.CutNumber == 0 { // the writer binds the database
 			return nil
 		}
 		return errors.New("the disk is full")
@@ -386,7 +386,7 @@ func TestRestoredTargetIsHealed(t *testing.T) {
 			r.awaitOffsets()
 			target.current.Store(backup)
 			r.random(changes)
-			r.awaitEpoch(backup)
+			r.awaitCut(backup)
 			r.check(backup)
 			r.awaitHealthy(w)
 		})

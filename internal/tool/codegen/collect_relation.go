@@ -184,7 +184,7 @@ func (c *collector) configConcern(concern *concernModel) {
 			name string
 			used bool
 		}{
-			{"index", options.GetIndex()},
+			{"sql_index", options.GetSqlIndex()},
 			{"transient", options.GetTransient() && !options.GetKey()},
 			{"unique", options.GetUnique()},
 			{"normalize", options.GetNormalize()},

@@ -103,7 +103,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 			},
 		},
 		"index on nothing": {
-			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field) = {transient: true, index: true}];\n}",
+			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field) = {transient: true, sql_index: true}];\n}",
 			[]string{"shop.proto:5: field Cart.x: a transient field has no column, so it cannot have an index; remove the \"index\" or \"transient\" option"},
 		},
 		"sensitive key": {
@@ -165,7 +165,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 			[]string{"shop.proto:3: message Cart: a Concern must be a message at the top level of its file; move it out of Shop"},
 		},
 		"option that does nothing": {
-			"message Note {\n  string id = 1 [(rkcy.v1.field).index = true];\n  message Page { string id = 1 [(rkcy.v1.field).key = true]; }\n}",
+			"message Note {\n  string id = 1 [(rkcy.v1.field).sql_index = true];\n  message Page { string id = 1 [(rkcy.v1.field).key = true]; }\n}",
 			[]string{
 				"shop.proto:4: field Page.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove the field option",
 				"shop.proto:3: field Note.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove the field option",
@@ -326,7 +326,7 @@ message F { option (rkcy.v1.concern).table = "line_f"; string id = 1 [(rkcy.v1.f
 			},
 		},
 		"config Concern": {
-			`message Limit { option (rkcy.v1.concern) = {config: true, table: "limits"}; string id = 1 [(rkcy.v1.field) = {key: true, index: true}];
+			`message Limit { option (rkcy.v1.concern) = {config: true, table: "limits"}; string id = 1 [(rkcy.v1.field) = {key: true, sql_index: true}];
 string a = 2 [(rkcy.v1.field) = {unique: true, refers_to: "Limit"}];
 string b = 3 [(rkcy.v1.field).transient = true];
 }

@@ -84,7 +84,7 @@ func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
 			retired = append(retired, txnlog.Retired{Name: topic, Partitions: r.GetPartitions(), Until: time.UnixMilli(r.GetTimeMs())})
 		}
 	}
-	layout := txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetEdgeSlots()})...)
+	layout := txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetResponsePartitions()})...)
 	layout.Retired = retired
 	return layout
 }

@@ -27,7 +27,7 @@ const (
 // instance's key. Changes that are sent together share an AggregatedRecord.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty in the platform's internal records, which set only read_epoch and either outcomes or
+	// Empty in the platform's internal records, which set only cut_number and either outcomes or
 	// pending. Programs that read storage topics must skip those.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The new state; version 0 means that the instance was deleted.
@@ -37,9 +37,9 @@ type Change struct {
 	Attempt         uint32 `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Visit           uint32 `protobuf:"varint,5,opt,name=visit,proto3" json:"visit,omitempty"`
 	EffectiveTimeMs int64  `protobuf:"varint,6,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
-	// The read epoch in which the transaction was decided. A database applies all changes of a read
-	// epoch together.
-	ReadEpoch uint64 `protobuf:"varint,7,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	// The cut number in which the transaction was decided. A database applies all changes of a cut
+	// number together.
+	CutNumber uint64 `protobuf:"varint,7,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	// The previous value, if the instance existed. Set only for Concerns that have change handlers.
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
 	// The events that the visit's commands published.
@@ -127,9 +127,9 @@ func (x *Change) GetEffectiveTimeMs() int64 {
 	return 0
 }
 
-func (x *Change) GetReadEpoch() uint64 {
+func (x *Change) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
@@ -503,7 +503,7 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\x05visit\x18\x05 \x01(\rR\x05visit\x12*\n" +
 	"\x11effective_time_ms\x18\x06 \x01(\x03R\x0feffectiveTimeMs\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\a \x01(\x04R\treadEpoch\x12\x1b\n" +
+	"cut_number\x18\a \x01(\x04R\tcutNumber\x12\x1b\n" +
 	"\x06before\x18\b \x01(\fH\x00R\x06before\x88\x01\x01\x12&\n" +
 	"\x06events\x18\t \x03(\v2\x0e.rkcy.v1.EventR\x06events\x121\n" +
 	"\boutcomes\x18\n" +

@@ -117,7 +117,7 @@ type ConcernOptions struct {
 	// platform cannot enforce, and that the handlers comply with instead. The schema check fails if
 	// the table has such a feature that is not listed here.
 	Accept []string `protobuf:"bytes,15,rep,name=accept,proto3" json:"accept,omitempty"`
-	// Frequent list queries, each of which gets an index. Name the fields that the filter compares
+	// Frequent list queries, each of which gets an SQL index. Name the fields that the filter compares
 	// with =, followed by the sort order, as in "player_id, currency.gold desc". These fields and the
 	// key may together take about 2,600 bytes; a command that exceeds that fails with INVALID_ARGUMENT.
 	List []string `protobuf:"bytes,9,rep,name=list,proto3" json:"list,omitempty"`
@@ -706,7 +706,7 @@ type Unique struct {
 	// rkcy_.
 	Name   string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Column []string `protobuf:"bytes,2,rep,name=column,proto3" json:"column,omitempty"`
-	// The predicate of a partial index.
+	// The predicate of a partial SQL index.
 	Where string `protobuf:"bytes,3,opt,name=where,proto3" json:"where,omitempty"`
 	// NULL counts as a value, as in UNIQUE NULLS NOT DISTINCT.
 	NullsNotDistinct bool `protobuf:"varint,4,opt,name=nulls_not_distinct,json=nullsNotDistinct,proto3" json:"nulls_not_distinct,omitempty"`
@@ -831,8 +831,8 @@ type FieldOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Marks the key. Exactly one field must be the key, and it must be a string.
 	Key bool `protobuf:"varint,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Creates an index on the column.
-	Index bool `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	// Creates an SQL index on the column.
+	SqlIndex bool `protobuf:"varint,2,opt,name=sql_index,json=sqlIndex,proto3" json:"sql_index,omitempty"`
 	// Omits the field from the default mapping, so that it has no column.
 	Transient bool `protobuf:"varint,3,opt,name=transient,proto3" json:"transient,omitempty"`
 	// No two instances may have the same non-empty value. The field must be a string, and its values
@@ -898,9 +898,9 @@ func (x *FieldOptions) GetKey() bool {
 	return false
 }
 
-func (x *FieldOptions) GetIndex() bool {
+func (x *FieldOptions) GetSqlIndex() bool {
 	if x != nil {
-		return x.Index
+		return x.SqlIndex
 	}
 	return false
 }
@@ -1453,10 +1453,10 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\x12nulls_not_distinct\x18\x04 \x01(\bR\x10nullsNotDistinct\"=\n" +
 	"\tReference\x12\x16\n" +
 	"\x06column\x18\x01 \x03(\tR\x06column\x12\x18\n" +
-	"\aconcern\x18\x02 \x01(\tR\aconcern\"\xee\x01\n" +
+	"\aconcern\x18\x02 \x01(\tR\aconcern\"\xf5\x01\n" +
 	"\fFieldOptions\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\bR\x03key\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\bR\x05index\x12\x1c\n" +
+	"\x03key\x18\x01 \x01(\bR\x03key\x12\x1b\n" +
+	"\tsql_index\x18\x02 \x01(\bR\bsqlIndex\x12\x1c\n" +
 	"\ttransient\x18\x03 \x01(\bR\ttransient\x12\x16\n" +
 	"\x06unique\x18\x04 \x01(\bR\x06unique\x12\x1b\n" +
 	"\trefers_to\x18\x05 \x01(\tR\brefersTo\x12\x1c\n" +

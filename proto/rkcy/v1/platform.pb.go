@@ -141,9 +141,9 @@ type PlatformConfig struct {
 	Environment string                 `protobuf:"bytes,2,opt,name=environment,proto3" json:"environment,omitempty"`
 	Concerns    []*ConcernConfig       `protobuf:"bytes,3,rep,name=concerns,proto3" json:"concerns,omitempty"`
 	// Number of partitions of the response topic.
-	EdgeSlots         int32 `protobuf:"varint,4,opt,name=edge_slots,json=edgeSlots,proto3" json:"edge_slots,omitempty"`
-	ReplicationFactor int32 `protobuf:"varint,5,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
-	MinInsyncReplicas int32 `protobuf:"varint,6,opt,name=min_insync_replicas,json=minInsyncReplicas,proto3" json:"min_insync_replicas,omitempty"`
+	ResponsePartitions int32 `protobuf:"varint,4,opt,name=response_partitions,json=responsePartitions,proto3" json:"response_partitions,omitempty"`
+	ReplicationFactor  int32 `protobuf:"varint,5,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
+	MinInsyncReplicas  int32 `protobuf:"varint,6,opt,name=min_insync_replicas,json=minInsyncReplicas,proto3" json:"min_insync_replicas,omitempty"`
 	// Size of the largest message that the brokers accept, in bytes. All size limits derive from it.
 	MaxMessageBytes int64 `protobuf:"varint,24,opt,name=max_message_bytes,json=maxMessageBytes,proto3" json:"max_message_bytes,omitempty"`
 	// Names of the storage targets, sorted. A change is retained until all of them have applied it.
@@ -224,9 +224,9 @@ func (x *PlatformConfig) GetConcerns() []*ConcernConfig {
 	return nil
 }
 
-func (x *PlatformConfig) GetEdgeSlots() int32 {
+func (x *PlatformConfig) GetResponsePartitions() int32 {
 	if x != nil {
-		return x.EdgeSlots
+		return x.ResponsePartitions
 	}
 	return 0
 }
@@ -558,9 +558,9 @@ type RetiredGeneration struct {
 	// generation.
 	StorageEnds []int64 `protobuf:"varint,3,rep,packed,name=storage_ends,json=storageEnds,proto3" json:"storage_ends,omitempty"`
 	TimeMs      int64   `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// The next generation starts with only the changes that a database at this read epoch lacks.
+	// The next generation starts with only the changes that a database at this cut number lacks.
 	// Processors therefore load nothing from a database that has not reached it.
-	ReadEpoch uint64 `protobuf:"varint,5,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	CutNumber uint64 `protobuf:"varint,5,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	// For each partition, the offset up to which the repartitioning copied process records to the
 	// next generation. Records that arrive after that offset are forwarded to the next generation.
 	ProcessEnds   []int64 `protobuf:"varint,6,rep,packed,name=process_ends,json=processEnds,proto3" json:"process_ends,omitempty"`
@@ -626,9 +626,9 @@ func (x *RetiredGeneration) GetTimeMs() int64 {
 	return 0
 }
 
-func (x *RetiredGeneration) GetReadEpoch() uint64 {
+func (x *RetiredGeneration) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
@@ -1060,9 +1060,9 @@ type ScheduleRun struct {
 	Error *Error `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
 	// The schedule's definition at the time the run began. Unset once the run has ended.
 	Call *v1.Schedule `protobuf:"bytes,10,opt,name=call,proto3" json:"call,omitempty"`
-	// For a run that has ended, a read epoch that none of its transactions is later than. It is 0 if
+	// For a run that has ended, a cut number that none of its transactions is later than. It is 0 if
 	// the run has nothing to lose in this log.
-	ReadEpoch     uint64 `protobuf:"varint,11,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	CutNumber     uint64 `protobuf:"varint,11,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1167,9 +1167,9 @@ func (x *ScheduleRun) GetCall() *v1.Schedule {
 	return nil
 }
 
-func (x *ScheduleRun) GetReadEpoch() uint64 {
+func (x *ScheduleRun) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
@@ -2144,13 +2144,12 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\ttopic_ids\x18\b \x03(\v2&.rkcy.v1.PlatformVersion.TopicIdsEntryR\btopicIds\x1a;\n" +
 	"\rTopicIdsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc7\x06\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd9\x06\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
-	"\bconcerns\x18\x03 \x03(\v2\x16.rkcy.v1.ConcernConfigR\bconcerns\x12\x1d\n" +
-	"\n" +
-	"edge_slots\x18\x04 \x01(\x05R\tedgeSlots\x12-\n" +
+	"\bconcerns\x18\x03 \x03(\v2\x16.rkcy.v1.ConcernConfigR\bconcerns\x12/\n" +
+	"\x13response_partitions\x18\x04 \x01(\x05R\x12responsePartitions\x12-\n" +
 	"\x12replication_factor\x18\x05 \x01(\x05R\x11replicationFactor\x12.\n" +
 	"\x13min_insync_replicas\x18\x06 \x01(\x05R\x11minInsyncReplicas\x12*\n" +
 	"\x11max_message_bytes\x18\x18 \x01(\x03R\x0fmaxMessageBytes\x12'\n" +
@@ -2201,7 +2200,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\fstorage_ends\x18\x03 \x03(\x03R\vstorageEnds\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x05 \x01(\x04R\treadEpoch\x12!\n" +
+	"cut_number\x18\x05 \x01(\x04R\tcutNumber\x12!\n" +
 	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\x84\x04\n" +
 	"\x0ePlatformRecord\x12)\n" +
 	"\x06member\x18\x01 \x01(\v2\x0f.rkcy.v1.MemberH\x00R\x06member\x12D\n" +
@@ -2246,7 +2245,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x04call\x18\n" +
 	" \x01(\v2\x1a.rkcy.platform.v1.ScheduleR\x04call\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\v \x01(\x04R\treadEpoch\"\xc6\x01\n" +
+	"cut_number\x18\v \x01(\x04R\tcutNumber\"\xc6\x01\n" +
 	"\rScheduleState\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12(\n" +

@@ -1416,8 +1416,8 @@ type Visit struct {
 	// Number of failed tries of this visit: rejections of a compensation, failed replays of a saga, or
 	// retries of accepted work (see Transaction.accepted). It determines the delay before the next try.
 	Tries uint32 `protobuf:"varint,8,opt,name=tries,proto3" json:"tries,omitempty"`
-	// The highest read epoch that the sender had seen; see EpochReport.
-	ReadEpoch uint64 `protobuf:"varint,10,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	// The highest cut number that the sender had seen; see CutReport.
+	CutNumber uint64 `protobuf:"varint,10,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	// The instance to visit, as a step without a payload. If unset, it is the first of the hints or, in the
 	// check of an idempotency key, the coordinator partition. It is ignored if the unit is a single command that has not run.
 	Target *Step `protobuf:"bytes,11,opt,name=target,proto3" json:"target,omitempty"`
@@ -1526,9 +1526,9 @@ func (x *Visit) GetTries() uint32 {
 	return 0
 }
 
-func (x *Visit) GetReadEpoch() uint64 {
+func (x *Visit) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
@@ -1941,8 +1941,8 @@ type Marker struct {
 	TxnId   []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Commit  bool                   `protobuf:"varint,3,opt,name=commit,proto3" json:"commit,omitempty"`
-	// The read epoch in which the transaction was decided.
-	ReadEpoch     uint64 `protobuf:"varint,4,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	// The cut number in which the transaction was decided.
+	CutNumber     uint64 `protobuf:"varint,4,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1998,9 +1998,9 @@ func (x *Marker) GetCommit() bool {
 	return false
 }
 
-func (x *Marker) GetReadEpoch() uint64 {
+func (x *Marker) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
@@ -2297,7 +2297,7 @@ func (x *PositionRequest) GetKeys() []string {
 }
 
 // Barrier is a message that a worker sends to its own partition through the log. When it arrives,
-// the partition has applied all markers that the reports before an offset of the epoch topic cover.
+// the partition has applied all markers that the reports before an offset of the cut topic cover.
 type Barrier struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Offset        int64                  `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
@@ -3643,7 +3643,7 @@ func (x *IdempotencyRecord) GetRedrive() uint32 {
 	return 0
 }
 
-// OutcomeBlock holds the outcome records of the transactions that have ended in one batch and read epoch.
+// OutcomeBlock holds the outcome records of the transactions that have ended in one batch and cut number.
 type OutcomeBlock struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 16 bytes for each entry that has a key: the start of the SHA-256 hash of that key.
@@ -4391,8 +4391,8 @@ type Response struct {
 	Partition *Participant `protobuf:"bytes,7,opt,name=partition,proto3" json:"partition,omitempty"`
 	// For a PositionRequest: the sequence number of the partition's last storage record.
 	Changes uint64 `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
-	// The highest read epoch that the worker had seen.
-	ReadEpoch uint64 `protobuf:"varint,9,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	// The highest cut number that the worker had seen.
+	CutNumber uint64 `protobuf:"varint,9,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	// Version of the transaction's subject after the commit; 0 if there is no subject or it does not exist.
 	Version uint64 `protobuf:"varint,10,opt,name=version,proto3" json:"version,omitempty"`
 	// For a PositionRequest: the state of the requested instances.
@@ -4521,9 +4521,9 @@ func (x *Response) GetChanges() uint64 {
 	return 0
 }
 
-func (x *Response) GetReadEpoch() uint64 {
+func (x *Response) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
@@ -5221,8 +5221,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04saga\x18\a \x01(\v2\r.rkcy.v1.SagaR\x04saga\x12\x14\n" +
 	"\x05tries\x18\b \x01(\rR\x05tries\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\n" +
-	" \x01(\x04R\treadEpoch\x12%\n" +
+	"cut_number\x18\n" +
+	" \x01(\x04R\tcutNumber\x12%\n" +
 	"\x06target\x18\v \x01(\v2\r.rkcy.v1.StepR\x06target\x12/\n" +
 	"\vconstraints\x18\f \x03(\v2\r.rkcy.v1.StepR\vconstraints\x12)\n" +
 	"\bupgrades\x18\r \x03(\v2\r.rkcy.v1.StepR\bupgrades\x12\x18\n" +
@@ -5264,7 +5264,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06commit\x18\x03 \x01(\bR\x06commit\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\x82\x03\n" +
+	"cut_number\x18\x04 \x01(\x04R\tcutNumber\"\x82\x03\n" +
 	"\rProcessRecord\x12&\n" +
 	"\x05visit\x18\x01 \x01(\v2\x0e.rkcy.v1.VisitH\x00R\x05visit\x12)\n" +
 	"\x06marker\x18\x02 \x01(\v2\x0f.rkcy.v1.MarkerH\x00R\x06marker\x12,\n" +
@@ -5447,7 +5447,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tpartition\x18\a \x01(\v2\x14.rkcy.v1.ParticipantR\tpartition\x12\x18\n" +
 	"\achanges\x18\b \x01(\x04R\achanges\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\t \x01(\x04R\treadEpoch\x12\x18\n" +
+	"cut_number\x18\t \x01(\x04R\tcutNumber\x12\x18\n" +
 	"\aversion\x18\n" +
 	" \x01(\x04R\aversion\x12/\n" +
 	"\x06cached\x18\v \x03(\v2\x17.rkcy.v1.CachedInstanceR\x06cached\x12)\n" +

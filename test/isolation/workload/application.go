@@ -160,7 +160,7 @@ const journalPartitions = 3
 
 func (s site) journals() string { return s.Prefix + ".journal" }
 
-func (s site) epochs() string { return s.Prefix + ".epoch" }
+func (s site) cutTopic() string { return s.Prefix + ".cut" }
 
 func (s site) slots() string {
 	return topology.Names{Platform: s.Prefix, Environment: "test"}.SlotTopic(s.Slots)
@@ -168,7 +168,7 @@ func (s site) slots() string {
 
 func (s site) processor(log kafka.Config) processor.Config {
 	cfg := processor.Config{
-		Stream: log, Group: s.Prefix + ".process", TargetGroup: s.Prefix + ".storage", ResponseTopic: s.responses(), EpochTopic: s.epochs(), Router: s,
+		Stream: log, Group: s.Prefix + ".process", TargetGroup: s.Prefix + ".storage", ResponseTopic: s.responses(), CutTopic: s.cutTopic(), Router: s,
 		Functions: functions(), Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session, SlotTopic: s.slots, Logger: log.Logger,
 		// There are fewer journal partitions than workers can be, so some workers share one.
 		Journal: func(_ string, partition int32) record.TopicPartition {

@@ -94,7 +94,7 @@ func (c *client) runProgram(ctx context.Context) error {
 func (c *client) updateHotRegister(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	hot := []isolation.Object{c.keys.object(c.keys.slots[register][0])}
+	hot := []isolation.Object{c.keys.object(c.keys.spots[register][0])}
 	_, err := c.interpret(ctx, program{Instructions: []instruction{
 		{Candidates: hot}, {Candidates: c.candidates(listA, 2)}, {Candidates: c.candidates(listB, 2)}, {Candidates: hot, Value: c.keys.next()},
 	}})
@@ -120,9 +120,9 @@ func (c *client) pick(concern string) isolation.Object {
 
 // candidates returns up to n different hot instances of a Concern.
 func (c *client) candidates(concern string, n int) (out []isolation.Object) {
-	slots := c.keys.slots[concern]
-	for _, i := range c.rng.Perm(len(slots))[:min(n, len(slots))] {
-		out = append(out, c.keys.object(slots[i]))
+	spots := c.keys.spots[concern]
+	for _, i := range c.rng.Perm(len(spots))[:min(n, len(spots))] {
+		out = append(out, c.keys.object(spots[i]))
 	}
 	return out
 }

@@ -137,7 +137,7 @@ func (s site) topics(ctx context.Context, log kafka.Config) error {
 		return err
 	}
 	defer admin.Close()
-	specs := []kafka.TopicSpec{{Name: s.responses(), Partitions: 1, Replication: 1}, {Name: s.epochs(), Partitions: 1, Replication: 1}}
+	specs := []kafka.TopicSpec{{Name: s.responses(), Partitions: 1, Replication: 1}, {Name: s.cutTopic(), Partitions: 1, Replication: 1}}
 	specs = append(specs, kafka.TopicSpec{Name: s.slots(), Partitions: int(s.Slots), Replication: 1})
 	specs = append(specs, kafka.TopicSpec{Name: s.journals(), Partitions: journalPartitions, Replication: 1})
 	for _, c := range concerns {

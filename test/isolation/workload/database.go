@@ -11,8 +11,8 @@ import (
 // emptyDatabase is a database without rows. Instances exist only in memory and in the log.
 type emptyDatabase struct{}
 
-// Require implements processor.Loader. A real loader fails its reads until the database has reached the given read
-// epoch. This workload runs no storage worker, so the database never advances and Require does nothing.
+// Require implements processor.Loader. A real loader fails its reads until the database has reached the given cut
+// number. This workload runs no storage worker, so the database never advances and Require does nothing.
 func (emptyDatabase) Require(uint64) {}
 
 func (emptyDatabase) LoadDeleted(context.Context, string) (record.DeletedVersions, error) {

@@ -34,16 +34,16 @@ type keys struct {
 	client *txnclient.Client
 
 	mu    sync.Mutex
-	slots map[string][]*slot // by Concern
+	spots map[string][]*spot // by Concern
 	all   []isolation.Object
 	value int64
-	// lazy is the slot of the current lazy list.
-	lazy slot
+	// lazy is the spot of the current lazy list.
+	lazy spot
 	// conditional holds the values that a program writes only for some results of its reads.
 	conditional map[int64]bool
 }
 
-type slot struct {
+type spot struct {
 	object  isolation.Object
 	writes  int
 	version int
@@ -51,15 +51,15 @@ type slot struct {
 }
 
 func newKeys(ctx context.Context, client *txnclient.Client, perConcern int) (*keys, error) {
-	k := &keys{client: client, slots: map[string][]*slot{}, conditional: map[int64]bool{}}
+	k := &keys{client: client, spots: map[string][]*spot{}, conditional: map[int64]bool{}}
 	k.renewLazy()
 	for _, c := range concerns {
 		for i := range perConcern {
-			s := &slot{object: isolation.Object{Concern: c, Key: fmt.Sprintf("k%d-0", i)}}
+			s := &spot{object: isolation.Object{Concern: c, Key: fmt.Sprintf("k%d-0", i)}}
 			if err := k.create(ctx, s.object); err != nil {
 				return nil, err
 			}
-			k.slots[c] = append(k.slots[c], s)
+			k.spots[c] = append(k.spots[c], s)
 		}
 	}
 	return k, nil
@@ -91,14 +91,14 @@ func (k *keys) create(ctx context.Context, o isolation.Object) error {
 	}
 }
 
-// pick returns the slot of a random hot instance of a Concern. Slots with a lower index are more
+// pick returns the spot of a random hot instance of a Concern. Spots with a lower index are more
 // likely.
-func (k *keys) pick(rng *rand.Rand, concern string) *slot {
-	s := k.slots[concern]
+func (k *keys) pick(rng *rand.Rand, concern string) *spot {
+	s := k.spots[concern]
 	return s[min(rng.IntN(len(s)), rng.IntN(len(s)))]
 }
 
-func (k *keys) object(s *slot) isolation.Object {
+func (k *keys) object(s *spot) isolation.Object {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return s.object
@@ -122,7 +122,7 @@ func (k *keys) markConditional(values []int64) {
 	}
 }
 
-// wrote counts a write to an instance. After enough writes, it puts a new instance in the slot.
+// wrote counts a write to an instance. After enough writes, it puts a new instance in the spot.
 func (k *keys) wrote(ctx context.Context, written isolation.Object) error {
 	k.mu.Lock()
 	if written == k.lazy.object {
@@ -130,9 +130,9 @@ func (k *keys) wrote(ctx context.Context, written isolation.Object) error {
 			k.renewLazy()
 		}
 	}
-	var s *slot
-	if i := slices.IndexFunc(k.slots[written.Concern], func(s *slot) bool { return s.object == written }); i >= 0 {
-		s = k.slots[written.Concern][i]
+	var s *spot
+	if i := slices.IndexFunc(k.spots[written.Concern], func(s *spot) bool { return s.object == written }); i >= 0 {
+		s = k.spots[written.Concern][i]
 		s.writes++
 	}
 	enough := s != nil && s.writes >= perKey

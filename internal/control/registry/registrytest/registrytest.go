@@ -40,7 +40,7 @@ storage:
       dsn: postgres://rpg:secret@db:5432/rpg
     - {name: report, type: postgres, role: secondary, dsn: "host=other dbname=rpg"}
 edge:
-  slots: 4
+  response_partitions: 4
   http: :8080
   grpc: 0.0.0.0:9090
   max_request_bytes: 524288
@@ -81,7 +81,7 @@ func Parse(t *testing.T, text string) platformfile.Config {
 }
 
 // Small is a platform file with one Concern.
-const Small = "name: rpg\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
+const Small = "name: rpg\nedge: {response_partitions: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
 
 // Update applies a platform file.
 func Update(t *testing.T, log kafka.Config, text string) (*rollout.Update, *rkcyv1.PlatformVersion) {

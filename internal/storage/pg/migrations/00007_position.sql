@@ -6,8 +6,8 @@ CREATE TABLE rkcy_position (
     platform    text        NOT NULL,
     environment text        NOT NULL,
     log_id      text        NOT NULL,
-    read_epoch  bigint      NOT NULL, -- the tables contain exactly the transactions of earlier read epochs
-    time        timestamptz,          -- when that read epoch began
+    cut_number  bigint      NOT NULL, -- the tables contain exactly the transactions of earlier cut numbers
+    time        timestamptz,          -- when that cut number began
     frontier    bytea,                -- rkcy.v1.Frontier
     diverged    text        NOT NULL  -- why the log no longer matches the tables; empty if it does
 );

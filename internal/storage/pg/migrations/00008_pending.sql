@@ -1,5 +1,5 @@
 -- +goose Up
--- Delayed transactions and running sagas, as of the read epoch in rkcy_position. Only a recovery reads them.
+-- Delayed transactions and running sagas, as of the cut number in rkcy_position. Only a recovery reads them.
 CREATE TABLE rkcy_pending (
     txn_id uuid  PRIMARY KEY,
     visit  bytea NOT NULL -- rkcy.v1.SuspendedVisit

@@ -5217,9 +5217,9 @@ type ListInstancesResponse struct {
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	// If the query needs an index to stay fast on a large table and that index is missing, the SQL
 	// statement that creates it.
-	MissingIndex  string `protobuf:"bytes,3,opt,name=missing_index,json=missingIndex,proto3" json:"missing_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MissingSqlIndex string `protobuf:"bytes,3,opt,name=missing_sql_index,json=missingSqlIndex,proto3" json:"missing_sql_index,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ListInstancesResponse) Reset() {
@@ -5266,9 +5266,9 @@ func (x *ListInstancesResponse) GetNextPageToken() string {
 	return ""
 }
 
-func (x *ListInstancesResponse) GetMissingIndex() string {
+func (x *ListInstancesResponse) GetMissingSqlIndex() string {
 	if x != nil {
-		return x.MissingIndex
+		return x.MissingSqlIndex
 	}
 	return ""
 }
@@ -6618,11 +6618,11 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\border_by\x18\x03 \x01(\tR\aorderBy\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"\xa1\x01\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\xa8\x01\n" +
 	"\x15ListInstancesResponse\x12;\n" +
 	"\tinstances\x18\x01 \x03(\v2\x1d.rkcy.admin.v1.ListedInstanceR\tinstances\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12#\n" +
-	"\rmissing_index\x18\x03 \x01(\tR\fmissingIndex\"p\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12*\n" +
+	"\x11missing_sql_index\x18\x03 \x01(\tR\x0fmissingSqlIndex\"p\n" +
 	"\x0eListedInstance\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x122\n" +

@@ -56,7 +56,7 @@ function list(root, query) {
       const res = await get(`/v1/platform/instances/${segment(concern)}`, { ...rest, page_token: token }, { signal: controller.signal });
       const all = [...before, ...res.instances], rows = all.map((i) => scalars(i.instance));
       const paths = [...new Set(rows.flatMap(Object.keys))].filter((p) => rows.some((v, i) => v[p] !== all[i].key)).slice(0, 6);
-      put(found, res.missing_index ? callout('warn', 'This list scans most of a large table', h('p', null, 'It needs an index: '), h('code', null, res.missing_index)) : null,
+      put(found, res.missing_sql_index ? callout('warn', 'This list scans most of a large table', h('p', null, 'It needs an index: '), h('code', null, res.missing_sql_index)) : null,
         all.length ? h('section', { class: 'card flush' }, table(`Instances of ${concern}`, [{ text: h('a', { href: listHref({ ...asked, order_by: '' }), title: 'Sort by key' }, 'Key') }, ...paths.map(heading), { text: 'Version', class: 'num' }],
           all.map((i, n) => h('tr', { onclick: (e) => { if (!e.target.closest('a') && !String(getSelection())) location.hash = instanceHref(concern, i.key); } },
             h('td', null, h('a', { class: 'mono', href: instanceHref(concern, i.key) }, i.key)), paths.map((p) => h('td', null, String(rows[n][p] ?? ''))), h('td', { class: 'num mono' }, i.version)))))

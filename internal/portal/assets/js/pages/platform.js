@@ -22,7 +22,7 @@ export function platform(root, r) {
 async function configuration(body) {
   const v = await get('/v1/platform');
   const c = v.config;
-  put(body, facts(['Version', badge(v.version, 'info')], ['Published', when(v.time_ms)], ['By', v.author], v.reason ? ['Reason', v.reason] : null, ['Environment', c.environment], ['Edge slots', num(c.edge_slots)], ['Replication', `${c.replication_factor}, ${c.min_insync_replicas} in sync`], ['Storage targets', c.storage_targets.map((t) => chip(t))]),
+  put(body, facts(['Version', badge(v.version, 'info')], ['Published', when(v.time_ms)], ['By', v.author], v.reason ? ['Reason', v.reason] : null, ['Environment', c.environment], ['Response partitions', num(c.response_partitions)], ['Replication', `${c.replication_factor}, ${c.min_insync_replicas} in sync`], ['Storage targets', c.storage_targets.map((t) => chip(t))]),
     card('Concerns', { flush: true, actions: act('Purge…', 'operator', purge, { small: true }) }, table('Concerns', ['Concern', { text: 'Partitions', class: 'num' }, { text: 'Generation', class: 'num' }, 'Process retention', 'Storage retention', 'Dead-letter retention'],
       c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_coordinator ? [' ', chip('idempotency keys', 'Its partitions store the idempotency records')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.process_retention_ms)), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.dead_letter_retention_ms)))))),
     card('As published', { actions: copyButton(JSON.stringify(v, null, 2), 'Copy as JSON') }, tree(c)));

@@ -2,10 +2,10 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        (unknown)
-// source: rkcy/v1/epoch.proto
+// source: rkcy/v1/cut.proto
 
-// The records on the epoch topic, from which storage workers learn which changes form complete
-// transactions. docs/design/read-epochs.md describes the protocol.
+// The records on the cut topic, from which storage workers learn which changes form complete
+// transactions. docs/design/cuts.md describes the protocol.
 
 package rkcyv1
 
@@ -24,19 +24,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// EpochReport is a worker's statement about the progress of its partitions. It is the value of the
-// records on the epoch topic.
-type EpochReport struct {
+// CutReport is a worker's statement about the progress of its partitions. It is the value of the
+// records on the cut topic.
+type CutReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Closes all earlier read epochs for the listed partitions: they decide no more transactions in
-	// those epochs, and the markers of the transactions that they have decided are in the log. A read
-	// epoch is an offset of the epoch topic, so it never exceeds the offset of its report. It is 0
+	// Closes all earlier cut numbers for the listed partitions: they decide no more transactions in
+	// those cut numbers, and the markers of the transactions that they have decided are in the log. A cut
+	// number is an offset of the cut topic, so it never exceeds the offset of its report. It is 0
 	// in the report of a takeover, which asks all workers to move beyond its own offset.
-	ReadEpoch  uint64             `protobuf:"varint,1,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	CutNumber  uint64             `protobuf:"varint,1,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	Partitions []*PartitionReport `protobuf:"bytes,2,rep,name=partitions,proto3" json:"partitions,omitempty"`
-	// Asks all workers to reach this read epoch, because the sender has changes in earlier ones.
+	// Asks all workers to reach this cut number, because the sender has changes in earlier ones.
 	Wanted uint64 `protobuf:"varint,3,opt,name=wanted,proto3" json:"wanted,omitempty"`
-	// True if the report closes a read epoch, or changes the owner of a partition. Workers respond
+	// True if the report closes a cut number, or changes the owner of a partition. Workers respond
 	// with a Barrier for each of their partitions that has locks.
 	Closes bool `protobuf:"varint,4,opt,name=closes,proto3" json:"closes,omitempty"`
 	// The sender's clock, in Unix ms. It is informational.
@@ -45,21 +45,21 @@ type EpochReport struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *EpochReport) Reset() {
-	*x = EpochReport{}
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[0]
+func (x *CutReport) Reset() {
+	*x = CutReport{}
+	mi := &file_rkcy_v1_cut_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *EpochReport) String() string {
+func (x *CutReport) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*EpochReport) ProtoMessage() {}
+func (*CutReport) ProtoMessage() {}
 
-func (x *EpochReport) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[0]
+func (x *CutReport) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_cut_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -70,47 +70,47 @@ func (x *EpochReport) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use EpochReport.ProtoReflect.Descriptor instead.
-func (*EpochReport) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_epoch_proto_rawDescGZIP(), []int{0}
+// Deprecated: Use CutReport.ProtoReflect.Descriptor instead.
+func (*CutReport) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_cut_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *EpochReport) GetReadEpoch() uint64 {
+func (x *CutReport) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
 
-func (x *EpochReport) GetPartitions() []*PartitionReport {
+func (x *CutReport) GetPartitions() []*PartitionReport {
 	if x != nil {
 		return x.Partitions
 	}
 	return nil
 }
 
-func (x *EpochReport) GetWanted() uint64 {
+func (x *CutReport) GetWanted() uint64 {
 	if x != nil {
 		return x.Wanted
 	}
 	return 0
 }
 
-func (x *EpochReport) GetCloses() bool {
+func (x *CutReport) GetCloses() bool {
 	if x != nil {
 		return x.Closes
 	}
 	return false
 }
 
-func (x *EpochReport) GetTimeMs() int64 {
+func (x *CutReport) GetTimeMs() int64 {
 	if x != nil {
 		return x.TimeMs
 	}
 	return 0
 }
 
-// PartitionReport is the state of one partition in an EpochReport.
+// PartitionReport is the state of one partition in an CutReport.
 type PartitionReport struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Concern    string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
@@ -127,7 +127,7 @@ type PartitionReport struct {
 	// Sequence number of the last committed change.
 	Changes uint64 `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
 	// The partition may have locks or running idempotency records, so a marker or an outcome may still
-	// add a change to a closed read epoch.
+	// add a change to a closed cut number.
 	Locked bool `protobuf:"varint,9,opt,name=locked,proto3" json:"locked,omitempty"`
 	// Barrier.offset of the last barrier that the partition has processed.
 	Barrier int64 `protobuf:"varint,10,opt,name=barrier,proto3" json:"barrier,omitempty"`
@@ -146,7 +146,7 @@ type PartitionReport struct {
 
 func (x *PartitionReport) Reset() {
 	*x = PartitionReport{}
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[1]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -158,7 +158,7 @@ func (x *PartitionReport) String() string {
 func (*PartitionReport) ProtoMessage() {}
 
 func (x *PartitionReport) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[1]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -171,7 +171,7 @@ func (x *PartitionReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionReport.ProtoReflect.Descriptor instead.
 func (*PartitionReport) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_epoch_proto_rawDescGZIP(), []int{1}
+	return file_rkcy_v1_cut_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *PartitionReport) GetConcern() string {
@@ -278,7 +278,7 @@ type Unresolved struct {
 
 func (x *Unresolved) Reset() {
 	*x = Unresolved{}
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[2]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -290,7 +290,7 @@ func (x *Unresolved) String() string {
 func (*Unresolved) ProtoMessage() {}
 
 func (x *Unresolved) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[2]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -303,7 +303,7 @@ func (x *Unresolved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unresolved.ProtoReflect.Descriptor instead.
 func (*Unresolved) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_epoch_proto_rawDescGZIP(), []int{2}
+	return file_rkcy_v1_cut_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Unresolved) GetAttempts() []*Attempt {
@@ -325,7 +325,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[3]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -337,7 +337,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[3]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -350,7 +350,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_epoch_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_v1_cut_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Attempt) GetTxnId() []byte {
@@ -367,7 +367,7 @@ func (x *Attempt) GetNumber() uint32 {
 	return 0
 }
 
-// Frontier summarizes the reports up to an offset of the epoch topic. A storage target keeps it
+// Frontier summarizes the reports up to an offset of the cut topic. A storage target keeps it
 // with its rows, as the point from which a storage worker resumes.
 type Frontier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -376,20 +376,20 @@ type Frontier struct {
 	// CRC-32C of the record before that offset. It shows whether the topic was truncated and has
 	// grown again.
 	Checksum uint32 `protobuf:"fixed32,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	// All changes of earlier read epochs have been reported.
-	ReadEpoch uint64 `protobuf:"varint,3,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
-	// EpochReport.time_ms of the report that completed those epochs.
+	// All changes of earlier cut numbers have been reported.
+	CutNumber uint64 `protobuf:"varint,3,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
+	// CutReport.time_ms of the report that completed those cut numbers.
 	TimeMs     int64                `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Partitions []*FrontierPartition `protobuf:"bytes,5,rep,name=partitions,proto3" json:"partitions,omitempty"`
-	// The recent points at which the lowest closed epoch of all partitions rose, oldest first.
-	Closed        []*ClosedEpoch `protobuf:"bytes,6,rep,name=closed,proto3" json:"closed,omitempty"`
+	// The recent points at which the lowest closed cut number of all partitions rose, oldest first.
+	Closed        []*ClosedCut `protobuf:"bytes,6,rep,name=closed,proto3" json:"closed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Frontier) Reset() {
 	*x = Frontier{}
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[4]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -401,7 +401,7 @@ func (x *Frontier) String() string {
 func (*Frontier) ProtoMessage() {}
 
 func (x *Frontier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[4]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -414,7 +414,7 @@ func (x *Frontier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Frontier.ProtoReflect.Descriptor instead.
 func (*Frontier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_epoch_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_v1_cut_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Frontier) GetNext() int64 {
@@ -431,9 +431,9 @@ func (x *Frontier) GetChecksum() uint32 {
 	return 0
 }
 
-func (x *Frontier) GetReadEpoch() uint64 {
+func (x *Frontier) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
@@ -452,7 +452,7 @@ func (x *Frontier) GetPartitions() []*FrontierPartition {
 	return nil
 }
 
-func (x *Frontier) GetClosed() []*ClosedEpoch {
+func (x *Frontier) GetClosed() []*ClosedCut {
 	if x != nil {
 		return x.Closed
 	}
@@ -464,9 +464,9 @@ type FrontierPartition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The last report of the latest owner, with the highest number of changes that it has reported.
 	Report *PartitionReport `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
-	// The partition decides no more transactions before this read epoch.
+	// The partition decides no more transactions before this cut number.
 	Closed uint64 `protobuf:"varint,2,opt,name=closed,proto3" json:"closed,omitempty"`
-	// All changes of the partition before this read epoch have been reported.
+	// All changes of the partition before this cut number have been reported.
 	Resolved uint64 `protobuf:"varint,3,opt,name=resolved,proto3" json:"resolved,omitempty"`
 	// A later generation has replaced the partition.
 	Retired       bool `protobuf:"varint,4,opt,name=retired,proto3" json:"retired,omitempty"`
@@ -476,7 +476,7 @@ type FrontierPartition struct {
 
 func (x *FrontierPartition) Reset() {
 	*x = FrontierPartition{}
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[5]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -488,7 +488,7 @@ func (x *FrontierPartition) String() string {
 func (*FrontierPartition) ProtoMessage() {}
 
 func (x *FrontierPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[5]
+	mi := &file_rkcy_v1_cut_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -501,7 +501,7 @@ func (x *FrontierPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrontierPartition.ProtoReflect.Descriptor instead.
 func (*FrontierPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_epoch_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_v1_cut_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FrontierPartition) GetReport() *PartitionReport {
@@ -532,31 +532,31 @@ func (x *FrontierPartition) GetRetired() bool {
 	return false
 }
 
-// ClosedEpoch records that the reports before an offset have closed all read epochs before
-// read_epoch, in every partition.
-type ClosedEpoch struct {
+// ClosedCut records that the reports before an offset have closed all cut numbers before
+// cut_number, in every partition.
+type ClosedCut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Offset        int64                  `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	ReadEpoch     uint64                 `protobuf:"varint,2,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	CutNumber     uint64                 `protobuf:"varint,2,opt,name=cut_number,json=cutNumber,proto3" json:"cut_number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ClosedEpoch) Reset() {
-	*x = ClosedEpoch{}
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[6]
+func (x *ClosedCut) Reset() {
+	*x = ClosedCut{}
+	mi := &file_rkcy_v1_cut_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ClosedEpoch) String() string {
+func (x *ClosedCut) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ClosedEpoch) ProtoMessage() {}
+func (*ClosedCut) ProtoMessage() {}
 
-func (x *ClosedEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_epoch_proto_msgTypes[6]
+func (x *ClosedCut) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_cut_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -567,33 +567,33 @@ func (x *ClosedEpoch) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ClosedEpoch.ProtoReflect.Descriptor instead.
-func (*ClosedEpoch) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_epoch_proto_rawDescGZIP(), []int{6}
+// Deprecated: Use ClosedCut.ProtoReflect.Descriptor instead.
+func (*ClosedCut) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_cut_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *ClosedEpoch) GetOffset() int64 {
+func (x *ClosedCut) GetOffset() int64 {
 	if x != nil {
 		return x.Offset
 	}
 	return 0
 }
 
-func (x *ClosedEpoch) GetReadEpoch() uint64 {
+func (x *ClosedCut) GetCutNumber() uint64 {
 	if x != nil {
-		return x.ReadEpoch
+		return x.CutNumber
 	}
 	return 0
 }
 
-var File_rkcy_v1_epoch_proto protoreflect.FileDescriptor
+var File_rkcy_v1_cut_proto protoreflect.FileDescriptor
 
-const file_rkcy_v1_epoch_proto_rawDesc = "" +
+const file_rkcy_v1_cut_proto_rawDesc = "" +
 	"\n" +
-	"\x13rkcy/v1/epoch.proto\x12\arkcy.v1\"\xaf\x01\n" +
-	"\vEpochReport\x12\x1d\n" +
+	"\x11rkcy/v1/cut.proto\x12\arkcy.v1\"\xad\x01\n" +
+	"\tCutReport\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x01 \x01(\x04R\treadEpoch\x128\n" +
+	"cut_number\x18\x01 \x01(\x04R\tcutNumber\x128\n" +
 	"\n" +
 	"partitions\x18\x02 \x03(\v2\x18.rkcy.v1.PartitionReportR\n" +
 	"partitions\x12\x16\n" +
@@ -624,55 +624,55 @@ const file_rkcy_v1_epoch_proto_rawDesc = "" +
 	"\battempts\x18\x01 \x03(\v2\x10.rkcy.v1.AttemptR\battempts\"8\n" +
 	"\aAttempt\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\rR\x06number\"\xdc\x01\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\"\xda\x01\n" +
 	"\bFrontier\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\x03R\x04next\x12\x1a\n" +
 	"\bchecksum\x18\x02 \x01(\aR\bchecksum\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x03 \x01(\x04R\treadEpoch\x12\x17\n" +
+	"cut_number\x18\x03 \x01(\x04R\tcutNumber\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12:\n" +
 	"\n" +
 	"partitions\x18\x05 \x03(\v2\x1a.rkcy.v1.FrontierPartitionR\n" +
-	"partitions\x12,\n" +
-	"\x06closed\x18\x06 \x03(\v2\x14.rkcy.v1.ClosedEpochR\x06closed\"\x93\x01\n" +
+	"partitions\x12*\n" +
+	"\x06closed\x18\x06 \x03(\v2\x12.rkcy.v1.ClosedCutR\x06closed\"\x93\x01\n" +
 	"\x11FrontierPartition\x120\n" +
 	"\x06report\x18\x01 \x01(\v2\x18.rkcy.v1.PartitionReportR\x06report\x12\x16\n" +
 	"\x06closed\x18\x02 \x01(\x04R\x06closed\x12\x1a\n" +
 	"\bresolved\x18\x03 \x01(\x04R\bresolved\x12\x18\n" +
-	"\aretired\x18\x04 \x01(\bR\aretired\"D\n" +
-	"\vClosedEpoch\x12\x16\n" +
+	"\aretired\x18\x04 \x01(\bR\aretired\"B\n" +
+	"\tClosedCut\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x1d\n" +
 	"\n" +
-	"read_epoch\x18\x02 \x01(\x04R\treadEpochB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	"cut_number\x18\x02 \x01(\x04R\tcutNumberB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
-	file_rkcy_v1_epoch_proto_rawDescOnce sync.Once
-	file_rkcy_v1_epoch_proto_rawDescData []byte
+	file_rkcy_v1_cut_proto_rawDescOnce sync.Once
+	file_rkcy_v1_cut_proto_rawDescData []byte
 )
 
-func file_rkcy_v1_epoch_proto_rawDescGZIP() []byte {
-	file_rkcy_v1_epoch_proto_rawDescOnce.Do(func() {
-		file_rkcy_v1_epoch_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_rkcy_v1_epoch_proto_rawDesc), len(file_rkcy_v1_epoch_proto_rawDesc)))
+func file_rkcy_v1_cut_proto_rawDescGZIP() []byte {
+	file_rkcy_v1_cut_proto_rawDescOnce.Do(func() {
+		file_rkcy_v1_cut_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_rkcy_v1_cut_proto_rawDesc), len(file_rkcy_v1_cut_proto_rawDesc)))
 	})
-	return file_rkcy_v1_epoch_proto_rawDescData
+	return file_rkcy_v1_cut_proto_rawDescData
 }
 
-var file_rkcy_v1_epoch_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
-var file_rkcy_v1_epoch_proto_goTypes = []any{
-	(*EpochReport)(nil),       // 0: rkcy.v1.EpochReport
+var file_rkcy_v1_cut_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_rkcy_v1_cut_proto_goTypes = []any{
+	(*CutReport)(nil),         // 0: rkcy.v1.CutReport
 	(*PartitionReport)(nil),   // 1: rkcy.v1.PartitionReport
 	(*Unresolved)(nil),        // 2: rkcy.v1.Unresolved
 	(*Attempt)(nil),           // 3: rkcy.v1.Attempt
 	(*Frontier)(nil),          // 4: rkcy.v1.Frontier
 	(*FrontierPartition)(nil), // 5: rkcy.v1.FrontierPartition
-	(*ClosedEpoch)(nil),       // 6: rkcy.v1.ClosedEpoch
+	(*ClosedCut)(nil),         // 6: rkcy.v1.ClosedCut
 }
-var file_rkcy_v1_epoch_proto_depIdxs = []int32{
-	1, // 0: rkcy.v1.EpochReport.partitions:type_name -> rkcy.v1.PartitionReport
+var file_rkcy_v1_cut_proto_depIdxs = []int32{
+	1, // 0: rkcy.v1.CutReport.partitions:type_name -> rkcy.v1.PartitionReport
 	2, // 1: rkcy.v1.PartitionReport.unresolved:type_name -> rkcy.v1.Unresolved
 	3, // 2: rkcy.v1.Unresolved.attempts:type_name -> rkcy.v1.Attempt
 	5, // 3: rkcy.v1.Frontier.partitions:type_name -> rkcy.v1.FrontierPartition
-	6, // 4: rkcy.v1.Frontier.closed:type_name -> rkcy.v1.ClosedEpoch
+	6, // 4: rkcy.v1.Frontier.closed:type_name -> rkcy.v1.ClosedCut
 	1, // 5: rkcy.v1.FrontierPartition.report:type_name -> rkcy.v1.PartitionReport
 	6, // [6:6] is the sub-list for method output_type
 	6, // [6:6] is the sub-list for method input_type
@@ -681,26 +681,26 @@ var file_rkcy_v1_epoch_proto_depIdxs = []int32{
 	0, // [0:6] is the sub-list for field type_name
 }
 
-func init() { file_rkcy_v1_epoch_proto_init() }
-func file_rkcy_v1_epoch_proto_init() {
-	if File_rkcy_v1_epoch_proto != nil {
+func init() { file_rkcy_v1_cut_proto_init() }
+func file_rkcy_v1_cut_proto_init() {
+	if File_rkcy_v1_cut_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_epoch_proto_rawDesc), len(file_rkcy_v1_epoch_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_cut_proto_rawDesc), len(file_rkcy_v1_cut_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
-		GoTypes:           file_rkcy_v1_epoch_proto_goTypes,
-		DependencyIndexes: file_rkcy_v1_epoch_proto_depIdxs,
-		MessageInfos:      file_rkcy_v1_epoch_proto_msgTypes,
+		GoTypes:           file_rkcy_v1_cut_proto_goTypes,
+		DependencyIndexes: file_rkcy_v1_cut_proto_depIdxs,
+		MessageInfos:      file_rkcy_v1_cut_proto_msgTypes,
 	}.Build()
-	File_rkcy_v1_epoch_proto = out.File
-	file_rkcy_v1_epoch_proto_goTypes = nil
-	file_rkcy_v1_epoch_proto_depIdxs = nil
+	File_rkcy_v1_cut_proto = out.File
+	file_rkcy_v1_cut_proto_goTypes = nil
+	file_rkcy_v1_cut_proto_depIdxs = nil
 }

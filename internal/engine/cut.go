@@ -12,30 +12,30 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Read epochs divide the transactions of a platform into numbered groups, so that a database can
-// apply whole groups and is always consistent. Each transaction is decided in one read epoch, which
+// Cut numbers divide the transactions of a platform into numbered groups, so that a database can
+// apply whole groups and is always consistent. Each transaction is decided in one cut number, which
 // is never earlier than that of any transaction whose effects it has read or overwritten. Workers
-// guarantee this as a Lamport clock would: every message carries the highest read epoch that its
-// sender has seen. The numbers are offsets of the epoch topic, in which the workers report the read
-// epochs that they have closed. See docs/design/read-epochs.md.
+// guarantee this as a Lamport clock would: every message carries the highest cut number that its
+// sender has seen. The numbers are offsets of the cut topic, in which the workers report the cut
+// numbers that they have closed. See docs/design/cuts.md.
 
-// EpochLog is a worker's knowledge of the epoch topic.
-type EpochLog struct {
+// CutLog is a worker's knowledge of the cut topic.
+type CutLog struct {
 	// Next is the offset after the last report that the worker has read or written.
 	Next int64
-	// Closed is the offset after the last such report that closed a read epoch or changed the owner of a
-	// partition (see rkcyv1.EpochReport.Closes).
+	// Closed is the offset after the last such report that closed a cut number or changed the owner of a
+	// partition (see rkcyv1.CutReport.Closes).
 	Closed int64
-	// Wanted is the highest read epoch that those reports ask all workers to reach. A worker asks for a read
-	// epoch when it has changes in earlier ones, which no database can apply until all workers have closed
+	// Wanted is the highest cut number that those reports ask all workers to reach. A worker asks for a cut
+	// number when it has changes in earlier ones, which no database can apply until all workers have closed
 	// them.
 	Wanted uint64
 }
 
 // Add updates l with the report at the given offset.
-func (l *EpochLog) Add(offset int64, r *rkcyv1.EpochReport) {
+func (l *CutLog) Add(offset int64, r *rkcyv1.CutReport) {
 	l.Next, l.Wanted = max(l.Next, offset+1), max(l.Wanted, r.GetWanted())
-	if r.GetReadEpoch() == 0 { // a takeover: the previous owners may have had changes in any read epoch
+	if r.GetCutNumber() == 0 { // a takeover: the previous owners may have had changes in any cut number
 		l.Wanted = max(l.Wanted, uint64(offset+1)) //nolint:gosec // an offset is not negative
 	}
 	if r.GetCloses() {
@@ -43,15 +43,15 @@ func (l *EpochLog) Add(offset int64, r *rkcyv1.EpochReport) {
 	}
 }
 
-// epochReports tracks the reports of an engine.
-type epochReports struct {
-	// log is the worker's knowledge of the epoch topic, from Input.EpochLog. Setting it permits the batch
-	// being built to end with an epoch report. It is reset to nil when that batch is finished.
-	log *EpochLog
-	// wanted is the read epoch after the one in which the engine last emitted a change.
+// cutReports tracks the reports of an engine.
+type cutReports struct {
+	// log is the worker's knowledge of the cut topic, from Input.CutLog. Setting it permits the batch
+	// being built to end with an cut report. It is reset to nil when that batch is finished.
+	log *CutLog
+	// wanted is the cut number after the one in which the engine last emitted a change.
 	wanted uint64
 	// last is the last report, or nil.
-	last *rkcyv1.EpochReport
+	last *rkcyv1.CutReport
 }
 
 // partitionReports tracks the reports of one partition.
@@ -60,7 +60,7 @@ type partitionReports struct {
 	first Checkpoint
 	// last is the partition's last report in that epoch, or nil.
 	last *rkcyv1.PartitionReport
-	// sentBarrier is the epoch topic offset carried by the last barrier that was sent to the partition; see
+	// sentBarrier is the cut topic offset carried by the last barrier that was sent to the partition; see
 	// sendBarrier. barrier is the offset carried by the last barrier that the partition has processed.
 	sentBarrier, barrier int64
 	// awaitedSince has an entry for each attempt that the partition was awaiting when its last barrier was sent. The
@@ -79,37 +79,37 @@ type awaitedAttempt struct {
 // partitions of a worker have equal shares.
 const maxUnresolved = 16384
 
-// readEpoch returns the read epoch that the sender of a message had reached, or 0 if the message
+// cutNumber returns the cut number that the sender of a message had reached, or 0 if the message
 // conveys no effect of a transaction.
-func (m *message) readEpoch() uint64 {
-	return max(m.visit.GetReadEpoch(), m.marker.GetReadEpoch(), m.other.GetOutcome().GetResponse().GetReadEpoch())
+func (m *message) cutNumber() uint64 {
+	return max(m.visit.GetCutNumber(), m.marker.GetCutNumber(), m.other.GetOutcome().GetResponse().GetCutNumber())
 }
 
-// observeReadEpoch advances the engine's read epoch.
-func (o *output) observeReadEpoch(epoch uint64) { o.readEpoch = max(o.readEpoch, epoch) }
+// observeCutNumber advances the engine's cut number.
+func (o *output) observeCutNumber(n uint64) { o.cutNumber = max(o.cutNumber, n) }
 
-// beginAfter moves the engine to a read epoch beyond the takeover report at the given offset. No
-// previous owner has committed anything in such an epoch, so read epochs need not be persisted.
+// beginAfter moves the engine to a cut number beyond the takeover report at the given offset. No
+// previous owner has committed anything in such an cut number, so cut numbers need not be persisted.
 func (o *output) beginAfter(offset int64) {
-	o.observeReadEpoch(uint64(offset + 1)) //nolint:gosec // an offset is not negative
+	o.observeCutNumber(uint64(offset + 1)) //nolint:gosec // an offset is not negative
 }
 
-// report closes the current read epoch if any worker has changes in it, and returns a report unless
+// report closes the current cut number if any worker has changes in it, and returns a report unless
 // nothing has changed since the last one. It must be called after the last change of a batch.
-func (o *output) report() *rkcyv1.EpochReport {
+func (o *output) report() *rkcyv1.CutReport {
 	s := &o.reports
 	log := s.log
 	if s.log = nil; log == nil {
 		return nil
 	}
 	wanted := max(s.wanted, log.Wanted)
-	if wanted > o.readEpoch {
-		o.observeReadEpoch(uint64(log.Next)) //nolint:gosec // an offset is not negative
+	if wanted > o.cutNumber {
+		o.observeCutNumber(uint64(log.Next)) //nolint:gosec // an offset is not negative
 	}
-	// The engine may not have reached the wanted read epoch yet, because a read epoch cannot exceed the end
-	// offset of the epoch topic. Report anyway: each report raises that offset, which lets the engine advance
+	// The engine may not have reached the wanted cut number yet, because a cut number cannot exceed the end
+	// offset of the cut topic. Report anyway: each report raises that offset, which lets the engine advance
 	// further next time.
-	due := wanted > s.last.GetReadEpoch()
+	due := wanted > s.last.GetCutNumber()
 	var reported []*partition
 	for _, p := range o.env.sorted {
 		if p.concern.Retired == nil {
@@ -120,7 +120,7 @@ func (o *output) report() *rkcyv1.EpochReport {
 	if !due || len(reported) == 0 {
 		return nil
 	}
-	r := &rkcyv1.EpochReport{ReadEpoch: o.readEpoch, Wanted: s.wanted, Closes: o.readEpoch > s.last.GetReadEpoch(), TimeMs: o.env.nowMs}
+	r := &rkcyv1.CutReport{CutNumber: o.cutNumber, Wanted: s.wanted, Closes: o.cutNumber > s.last.GetCutNumber(), TimeMs: o.env.nowMs}
 	for _, p := range reported {
 		p.reports.last = p.report(maxUnresolved / len(reported))
 		r.Partitions = append(r.Partitions, p.reports.last)
@@ -130,7 +130,7 @@ func (o *output) report() *rkcyv1.EpochReport {
 }
 
 // sendBarrier sends a barrier message to p through its process topic, if p is locked (see isLocked). The
-// barrier carries offset, a position in the epoch topic. Workers write a report only after their markers are
+// barrier carries offset, a position in the cut topic. Workers write a report only after their markers are
 // in the log or applied, so when the barrier arrives, p has received every marker that the reports before offset cover.
 func (o *output) sendBarrier(p *partition, offset int64) {
 	if !p.isLocked() || offset <= p.reports.sentBarrier {
@@ -151,7 +151,7 @@ func (o *output) sendBarrier(p *partition, offset int64) {
 
 // isLocked reports whether the partition holds locks, and so waits for markers, or waits for the outcome of a
 // transaction whose idempotency key it coordinates (see idempotency.IsAwaited). When such a marker or outcome
-// arrives, it can add a change to a read epoch that the worker has already closed.
+// arrives, it can add a change to a cut number that the worker has already closed.
 func (p *partition) isLocked() bool { return p.locks.Holders() > 0 || p.keys.running.Awaited() > 0 }
 
 // needsReport reports whether the partition has made progress that its last report does not show.
@@ -257,12 +257,12 @@ func partitionReport(c *Concern, partition int32, first Checkpoint) *rkcyv1.Part
 	}
 }
 
-// TakeoverReport returns the report that must be in the epoch topic before winning bids are passed to
+// TakeoverReport returns the report that must be in the cut topic before winning bids are passed to
 // Engine.Adopt, or nil if none is needed. If a bid's first checkpoint names no journal writer, its partition
 // is reported as released (without an owner), and the bid must not be adopted. After writing the report, the
 // caller sets the ReportOffset of each bid.
-func TakeoverReport(bids []*Bid) *rkcyv1.EpochReport {
-	r := &rkcyv1.EpochReport{Closes: true}
+func TakeoverReport(bids []*Bid) *rkcyv1.CutReport {
+	r := &rkcyv1.CutReport{Closes: true}
 	for _, b := range bids {
 		if p := b.restorer.p; p.concern.Retired == nil {
 			own := partitionReport(p.concern, p.tp.Partition, b.First)
@@ -293,8 +293,8 @@ func (p *partition) hasSavedLocks() bool {
 
 // ReleaseReport returns the report for partitions that are being released, or nil if none is needed.
 // It has the same preconditions as FinalCheckpoints.
-func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.EpochReport {
-	r := &rkcyv1.EpochReport{ReadEpoch: e.out.readEpoch, Wanted: e.out.reports.wanted, Closes: true, TimeMs: e.env.nowMs}
+func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.CutReport {
+	r := &rkcyv1.CutReport{CutNumber: e.out.cutNumber, Wanted: e.out.reports.wanted, Closes: true, TimeMs: e.env.nowMs}
 	for _, tp := range tps {
 		if p := e.env.partitions[tp]; p != nil && p.concern.Retired == nil && e.violation == nil {
 			own := p.report(maxUnresolved / len(tps))

@@ -13,13 +13,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// reportInterval is the minimum time between the epoch reports of a worker. A database applies
-// whole read epochs, so the interval adds to its lag.
+// reportInterval is the minimum time between the cut reports of a worker. A database applies
+// whole cuts, so the interval adds to its lag.
 const reportInterval = 100 * time.Millisecond
 
-// epochReporter connects a worker to the epoch topic: it writes the worker's reports, and follows
-// those of the other workers. See docs/design/read-epochs.md.
-type epochReporter struct {
+// cutReporter connects a worker to the cut topic: it writes the worker's reports, and follows
+// those of the other workers. See docs/design/cuts.md.
+type cutReporter struct {
 	member *member
 	// wake is signaled when a report is queued.
 	wake chan struct{}
@@ -30,15 +30,15 @@ type epochReporter struct {
 
 	// mu guards the remaining fields.
 	mu  sync.Mutex
-	log engine.EpochLog
+	log engine.CutLog
 	// queued is the next report to write, or nil.
-	queued *rkcyv1.EpochReport
+	queued *rkcyv1.CutReport
 }
 
-// permit returns the worker's current knowledge of the epoch topic, for engine.Input.EpochLog. It returns nil if
+// permit returns the worker's current knowledge of the cut topic, for engine.Input.CutLog. It returns nil if
 // the last report is more recent than reportInterval, which keeps the engine from producing another report yet. It
 // must be called on the worker goroutine.
-func (r *epochReporter) permit() *engine.EpochLog {
+func (r *cutReporter) permit() *engine.CutLog {
 	if time.Since(r.lastReport) < reportInterval {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (r *epochReporter) permit() *engine.EpochLog {
 
 // enqueue writes a report in the background. The report replaces one that is still waiting, because
 // it says everything that the older one does.
-func (r *epochReporter) enqueue(report *rkcyv1.EpochReport) {
+func (r *cutReporter) enqueue(report *rkcyv1.CutReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.queued = merged(r.queued, report)
@@ -60,7 +60,7 @@ func (r *epochReporter) enqueue(report *rkcyv1.EpochReport) {
 }
 
 // merged returns the report that replaces two unwritten ones. Either may be nil.
-func merged(older, newer *rkcyv1.EpochReport) *rkcyv1.EpochReport {
+func merged(older, newer *rkcyv1.CutReport) *rkcyv1.CutReport {
 	switch {
 	case newer == nil:
 		return older
@@ -72,8 +72,8 @@ func merged(older, newer *rkcyv1.EpochReport) *rkcyv1.EpochReport {
 }
 
 // run writes the queued reports until ctx ends, and retries those that fail.
-func (r *epochReporter) run(ctx context.Context) {
-	var failed *rkcyv1.EpochReport
+func (r *cutReporter) run(ctx context.Context) {
+	var failed *rkcyv1.CutReport
 	var retry <-chan time.Time
 	for {
 		select {
@@ -90,15 +90,15 @@ func (r *epochReporter) run(ctx context.Context) {
 			continue
 		}
 		if _, err := r.write(ctx, report); err != nil && ctx.Err() == nil {
-			r.member.cfg.Logger.Warn("cannot write an epoch report; retrying", "error", err)
+			r.member.cfg.Logger.Warn("cannot write an cut report; retrying", "error", err)
 			failed, retry = report, time.After(time.Second)
 		}
 	}
 }
 
-// write appends a report to the epoch topic, and returns its offset.
-func (r *epochReporter) write(ctx context.Context, report *rkcyv1.EpochReport) (int64, error) {
-	offset, err := WriteReport(ctx, r.member.fast, r.member.cfg.EpochTopic, report)
+// write appends a report to the cut topic, and returns its offset.
+func (r *cutReporter) write(ctx context.Context, report *rkcyv1.CutReport) (int64, error) {
+	offset, err := WriteReport(ctx, r.member.fast, r.member.cfg.CutTopic, report)
 	if err != nil {
 		return 0, err
 	}
@@ -107,8 +107,8 @@ func (r *epochReporter) write(ctx context.Context, report *rkcyv1.EpochReport) (
 	return offset, nil
 }
 
-// WriteReport appends a report to an epoch topic, and returns its offset.
-func WriteReport(ctx context.Context, p *kafka.Producer, topic string, report *rkcyv1.EpochReport) (int64, error) {
+// WriteReport appends a report to an cut topic, and returns its offset.
+func WriteReport(ctx context.Context, p *kafka.Producer, topic string, report *rkcyv1.CutReport) (int64, error) {
 	value, err := proto.Marshal(report)
 	if err != nil {
 		return 0, err
@@ -117,19 +117,19 @@ func WriteReport(ctx context.Context, p *kafka.Producer, topic string, report *r
 	return offsets[record.TopicPartition{Topic: topic}], err
 }
 
-func (r *epochReporter) observe(offset int64, report *rkcyv1.EpochReport) {
+func (r *cutReporter) observe(offset int64, report *rkcyv1.CutReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.log.Add(offset, report)
 }
 
-// follow reads the epoch topic from the given offset until ctx ends.
-func (r *epochReporter) follow(ctx context.Context, from int64) {
+// follow reads the cut topic from the given offset until ctx ends.
+func (r *cutReporter) follow(ctx context.Context, from int64) {
 	for {
 		reader, err := kafka.NewReader(r.member.cfg.Stream)
 		if err == nil {
-			err = reader.Follow(ctx, record.TopicPartition{Topic: r.member.cfg.EpochTopic}, from, nil, func(rec record.Record) {
-				report := &rkcyv1.EpochReport{}
+			err = reader.Follow(ctx, record.TopicPartition{Topic: r.member.cfg.CutTopic}, from, nil, func(rec record.Record) {
+				report := &rkcyv1.CutReport{}
 				if from = rec.Offset + 1; proto.Unmarshal(rec.Value, report) == nil {
 					r.observe(rec.Offset, report)
 				}
@@ -139,7 +139,7 @@ func (r *epochReporter) follow(ctx context.Context, from int64) {
 		if err == nil {
 			return
 		}
-		r.member.cfg.Logger.Warn("cannot read the epoch topic; retrying", "error", err)
+		r.member.cfg.Logger.Warn("cannot read the cut topic; retrying", "error", err)
 		select {
 		case <-ctx.Done():
 			return
