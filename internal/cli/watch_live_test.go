@@ -71,11 +71,11 @@ func TestFollowAcrossRepartition(t *testing.T) {
 		})
 	}
 	create(1)
-	shows(watched, "process", "visit", `"pp1"`)
+	shows(watched, "process", "visit", `"user1"`)
 	shows(tailed, "committed", "pp1")
 	s.rewrite(t, "partitions: 2}", "partitions: 5}").want(t, 0, []string{"longest pause"}, "platform", "update")
 	create(2)
-	shows(watched, "process", "visit", `"pp2"`)
+	shows(watched, "process", "visit", `"user2"`)
 	shows(watched, "storage", "change", `"pp2"`)
 	shows(tailed, "committed", "pp2")
 	if n := strings.Count(tailed.String(), "on player pp1"); n != 1 {

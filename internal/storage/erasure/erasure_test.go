@@ -42,7 +42,7 @@ events:
 		"rkcy.shop.dev.platform.journal.0001":  0,
 		"rkcy.shop.dev.order.dead-letter.0001": 37 * day,
 		"rkcy.shop.dev.order.unknown.0001":     unlimited,
-		"rkcy.shop.dev.platform.response.0001": time.Hour,
+		"rkcy.shop.dev.platform.response.0001": 75 * time.Minute,
 		"rkcy.shop.dev.platform.platform.0001": day,
 	}
 	if got := topicLifetimes(cfg.Proto(), existing); !maps.Equal(got, want) {
