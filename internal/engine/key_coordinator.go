@@ -42,6 +42,8 @@ type partitionKeys struct {
 	completed *idempotency.Store
 	// cutNumber is the cut number of the records in the block that the completed store is currently filling.
 	cutNumber uint64
+	// lastKeyless is the sequence number of the last block without keys, and awaited is what awaitedChanges returned before it.
+	lastKeyless, awaited uint64
 	// scanMs is when the Bloom filter of the completed store was last rebuilt, in Unix ms.
 	scanMs int64
 }

@@ -87,12 +87,24 @@ func (o *output) finishBlock(p *partition) {
 		return
 	}
 	block.History = o.env.cfg.History
+	if idempotency.Count(block) == 0 {
+		p.keys.awaited, p.keys.lastKeyless = p.awaitedChanges(), p.changes+1
+	}
 	p.changes++
 	o.effects.Changes = append(o.effects.Changes, blockRecord(p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.cutNumber, block))
 	o.reports.wanted = o.cutNumber + 1
 	if idempotency.Count(block) > 0 && !o.env.cfg.keyBoundsOff {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
 	}
+}
+
+// awaitedChanges returns the sequence number up to which a database must have applied the storage records of p to show
+// all acknowledged writes. It leaves out trailing blocks without keys, so that a read does not make lists wait.
+func (p *partition) awaitedChanges() uint64 {
+	if p.keys.lastKeyless == p.changes {
+		return p.keys.awaited
+	}
+	return p.changes
 }
 
 // blockRecord returns the storage record for a block of outcome records.

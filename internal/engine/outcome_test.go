@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -81,5 +82,18 @@ func TestOutcomeRecordsOfRetriesAndLaterVisitsAreBounded(t *testing.T) {
 			}
 			wantCode(t, last, c.code)
 		})
+	}
+}
+
+func TestReadsDoNotAdvancePosition(t *testing.T) {
+	x := newTable(t)
+	var positions []uint64
+	for _, step := range []string{"alpha/k0 Append", "alpha/k0 Look", "alpha/missing Look", "alpha/k0 Append"} {
+		x.send(0, step)
+		x.rest()
+		positions = append(positions, x.part("alpha").awaitedChanges())
+	}
+	if want := []uint64{1, 1, 1, 5}; !slices.Equal(positions, want) {
+		t.Errorf("the positions are %v, want %v", positions, want)
 	}
 }

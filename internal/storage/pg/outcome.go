@@ -24,10 +24,10 @@ const (
 
 	insertOutcomes = `INSERT INTO ` + outcomeTable + ` (generation, partition, hashed, history, first, last, key_terms, hashes, terms, records)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`
-	// Only the database's clock decides which keys have expired.
+	// Only the database's clock decides which keys have expired. A row without keys also stays for the window, because
+	// an erasure needs its records to find the copies in other rows.
 	deleteOutcomes = `DELETE FROM ` + outcomeTable + ` WHERE id = ANY(ARRAY(SELECT id FROM ` + outcomeTable + `
-WHERE NOT history AND written < now() - $1::interval OR last < $2 AND (written < now() - $1::interval OR hashes = '{}')
-LIMIT $3 FOR UPDATE SKIP LOCKED))`
+WHERE written < now() - $1::interval AND (NOT history OR last < $2) LIMIT $3 FOR UPDATE SKIP LOCKED))`
 	// beginKeys disables sequential scans, because a plan that was cached while the table was small
 	// would keep scanning it as it grows. selectKeys phrases its condition on the "written" column
 	// so that the planner cannot choose that column's index.

@@ -129,7 +129,7 @@ func TestOutcomesOutliveWindowAndHistory(t *testing.T) {
 		want            int
 	}{
 		{"k", true, 3 * day, day, 1}, {"k", true, day, 3 * day, 1}, {"k", true, day, day, 0}, {"k", false, 3 * day, 0, 1}, {"k", false, day, 3 * day, 0},
-		{"", true, day, 3 * day, 1}, {"", true, 3 * day, day, 0}, {"", false, 3 * day, 3 * day, 0}, {"k", true, day, math.MaxInt64, 1},
+		{"", true, day, 3 * day, 1}, {"", true, 3 * day, day, 1}, {"", false, 3 * day, 3 * day, 0}, {"k", true, day, math.MaxInt64, 1},
 	} {
 		dsn := devpostgres.Test(t).NewDatabase(t)
 		target, block := readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(storagetest.NewKind())}), keyBlock(t, c.key)

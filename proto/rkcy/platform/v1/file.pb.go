@@ -750,8 +750,8 @@ func (x *Retention) GetDeadLetter() string {
 type Storage struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Targets []*Target              `protobuf:"bytes,1,rep,name=targets" json:"targets,omitempty"`
-	// How long the databases keep the history of ended transactions. 0s turns the history off. The record of a
-	// transaction with an idempotency key, and those stored with it, are kept at least for idempotency_window.
+	// How long the databases keep the history of ended transactions. 0s turns the history off. Any other value that is
+	// shorter than idempotency_window has the effect of that window.
 	History *string `protobuf:"bytes,2,opt,name=history,def=30d" json:"history,omitempty"`
 	// Keep the payload and the result of every call in the history. By default, they are kept only for transactions that
 	// fail. The request, the response and the names of the calls are always kept.
