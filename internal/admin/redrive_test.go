@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -218,6 +219,8 @@ func TestRedriveWaitsForOlderTransaction(t *testing.T) {
 		}
 	}
 	redrive(OutcomeRedriven, outcomePostponed) // no processor is running, so the first transaction never ends
-	w.send(names.ResponseTopic(), first.GetId(), marshal(t, &rkcyv1.Response{TxnId: first.GetId(), Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED}}))
+	var block idempotency.Builder
+	block.Add(idempotency.Digest{}, nil, marshal(t, &rkcyv1.Response{TxnId: first.GetId(), EndedMs: 1, Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED}}))
+	w.send(names.StorageTopic("alpha"), []byte{0}, marshal(t, &rkcyv1.Change{Outcomes: block.Finish(1)}))
 	redrive(OutcomeRedriven)
 }

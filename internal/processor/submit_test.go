@@ -18,7 +18,7 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 	p, stop := r.start(10 * time.Second)
 	run := func(command string) {
 		t.Helper()
-		if _, err := r.client.Run(t.Context(), txn.Step{Concern: "list", Key: "k", Command: command}); err != nil {
+		if _, err := txn.Do(t.Context(), r.client, listStep(command, "k")); err != nil {
 			t.Fatal(err)
 		}
 	}

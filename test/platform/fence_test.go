@@ -75,7 +75,7 @@ func TestFencedNodesStop(t *testing.T) {
 	_, admin := w.launch(t, node.Roles{Admin: true})
 	eventually(t, "the processors share the partitions", func() bool {
 		s, ok := n.ProcessorStatus()
-		return ok && s.Partitions == 3
+		return ok && s.Partitions == 4
 	})
 	b := newBank(t, client(t, n), 20)
 	load, stop := context.WithCancel(t.Context())

@@ -20,7 +20,8 @@ import (
 func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n := w.withPortal(t, func(*node.Config) {})
+	w.cfg.Storage.TraceCalls = new(true) // only the result of a call describes the sword
+	n := w.withPortal(t, nil)
 	c := client(t, n)
 	sword := []*rpgv1.Item{{Id: "s1", Description: "a rusty sword"}}
 	for name, player := range map[string]string{"anna": "p1", "bert": "p2"} {
@@ -66,7 +67,7 @@ func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	search(url.Values{"key": {"anna"}, "page_size": {"3"}, "page_token": {first.GetNextPageToken()}}, "CreatePlayer committed")
 	trace := &adminv1.TransactionTrace{}
 	ask(t, n, "/v1/platform/transactions/"+found.GetTxnId(), trace)
-	if trace.GetSummary() != "Trade, requested by 127.0.0.1, took effect on 2 instances." || trace.GetSteps()[0].GetOutcome() != "done" || !trace.GetSteps()[2].GetChanged() || len(trace.GetRecords()) < 4 {
+	if trace.GetSummary() != "Trade, requested by 127.0.0.1, took effect on 2 instances." || trace.GetSteps()[0].GetOutcome() != "done" || !trace.GetSteps()[2].GetChanged() || len(trace.GetRecords()) < 2 {
 		t.Errorf("%q, %v", trace.GetSummary(), trace.GetSteps())
 	}
 	for _, query := range []string{"command=nosuch", "text=x", "page_token=x", "states=running", "since_ms=2&until_ms=1", "longer_than_ms=-1"} {

@@ -98,6 +98,8 @@ func await[M proto.Message](t *testing.T, n *node.Node, path string, into M, wan
 func TestPortalShowsStepsAndRecords(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
+	w.cfg.Routing, w.cfg.Storage.TraceCalls = new("log"), new(true)
+	publish(t, w.stream, w.cfg)
 	n := w.withPortal(t, nil)
 	c := client(t, n)
 	if _, err := c.CreatePlayer(t.Context(), newPlayer("p", "anna")); err != nil {

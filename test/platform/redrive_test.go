@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -317,12 +318,24 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	p.stop()
 	names := w.cfg.Names()
 	// The transaction locks the character and then stalls, because no processor is serving the
-	// player Concern.
+	// player Concern. A client would start it there, so the test sends the first visit itself.
 	b := function.List(
 		rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10}}).Step, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p", Active: true}, "active").Step).Step
-	bounded, cancel := context.WithTimeout(ctx, 5*time.Minute)
-	defer cancel()
-	id, err := w.client.Submit(bounded, b)
+	id := txn.NewID()
+	started, err := protocol.NewTransaction(id, b, time.Now(), time.Now().Add(5*time.Minute))
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{
+		Visit: &rkcyv1.Visit{Txn: started, Attempt: 1, Target: protocol.Place("character", "c1")},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	producer, err := kafka.NewProducer(w.stream)
+	if err == nil {
+		err = producer.Send(ctx, names.ProcessTopic("character"), record.PartitionFor([]byte("c1"), 3), []byte("c1"), first)
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -352,10 +365,6 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	// Act as the older processor, which dead-letters the marker.
 	process := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: at.Partition}
 	input, err := kafka.NewFetcher(w.stream)
-	if err != nil {
-		t.Fatal(err)
-	}
-	producer, err := kafka.NewProducer(w.stream)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -74,6 +74,7 @@ func newSite(t *testing.T, authenticated bool) *site {
 	}
 	file := newFile(t, log, db.Migrations(), partitioned("player", 2), partitioned("character", 4))
 	file.ActiveProcessors, file.Routing = nil, new("log") // the pages show visits
+	file.Storage.TraceCalls = new(true)
 	// The schedule runs only when a test triggers it, and then fails because it names no character.
 	file.Schedules = []*platformv1.Schedule{{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter")}}
 	w.cfg = app.Complete(file)

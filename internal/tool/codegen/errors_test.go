@@ -335,7 +335,7 @@ message Numbered { option (rkcy.v1.concern).config = true; int64 id = 1 [(rkcy.v
 service S { option (rkcy.v1.commands).concern = "Limit"; rpc Get(Limit) returns (Limit); }`,
 			[]string{
 				"shop.proto:2: message Limit: a config Concern has no table; remove the \"table\" option",
-				"shop.proto:2: field Limit.id: a config Concern has no table and takes no part in transactions; remove the \"index\" option",
+				"shop.proto:2: field Limit.id: a config Concern has no table and takes no part in transactions; remove the \"sql_index\" option",
 				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"unique\" option",
 				"shop.proto:3: field Limit.a: a config Concern has no table and takes no part in transactions; remove the \"refers_to\" option",
 				"shop.proto:4: field Limit.b: a config Concern has no table and takes no part in transactions; remove the \"transient\" option",
