@@ -25,9 +25,10 @@ func ExampleApplication_Validate() {
 		fmt.Println(c.Name)
 	}
 	// Output:
-	// application: field player_id of Concern "character" refers to "player", which the application does not have
+	// application: Concern "character" refers to "player", which the application does not have
 	// <nil>
 	// character
+	// character_by_player_id
 	// player
 	// player_username
 }
