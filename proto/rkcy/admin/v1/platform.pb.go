@@ -2114,7 +2114,8 @@ type SearchTransactionsRequest struct {
 	Caller string `protobuf:"bytes,9,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Match only transactions that took longer than this, in ms.
 	LongerThanMs int64 `protobuf:"varint,10,opt,name=longer_than_ms,json=longerThanMs,proto3" json:"longer_than_ms,omitempty"`
-	// Match only transactions with this text in a request, payload or result, ignoring case (requires a key).
+	// Match only transactions with this text in a request, or in a payload or result that the history has kept (see
+	// storage.trace_calls), ignoring case. It requires a key.
 	Text string `protobuf:"bytes,11,opt,name=text,proto3" json:"text,omitempty"`
 	// Maximum number of results (default 100).
 	PageSize  int32  `protobuf:"varint,12,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
