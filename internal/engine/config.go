@@ -78,6 +78,8 @@ type Config struct {
 	// EdgeWaiters limits the transactions of one edge that wait to write one instance, so that a hot instance cannot
 	// fill that edge. 0 means no limit.
 	EdgeWaiters int
+	// Paused, if not nil, reports whether a partition of a Concern is paused; see rkcyv1.ReplyTo.Busy.
+	Paused func(concern string, partition int32) bool
 	// If StrictReplay is true, a transaction function is suspended and replayed whenever it needs a result, and the
 	// first replay that differs fails the transaction. Tests use it to find functions that are not deterministic.
 	StrictReplay bool

@@ -22,10 +22,13 @@ const (
 	// maxSuspects limits the number of visits that a partition tracks as possible causes of a crash (see the
 	// suspect type). Checkpoints store these visits, so it also bounds the size of a checkpoint.
 	maxSuspects = 64
-	// stableAfterMs is the time that an owner must survive after catching up before the crash count
-	// is reset.
+	// stableAfterMs is the time that an owner must survive after catching up before it is stable, and stops
+	// recording attempts.
 	stableAfterMs = 3000
-	// inheritedLoadsMs limits how long loads can postpone that reset. It allows for a visit's key lookup,
+	// forgetAfterMs is the time for which a stable owner keeps the crash count. A fatal request that left no record
+	// returns only when its client retries, and the crashes must add up nevertheless.
+	forgetAfterMs = 90_000
+	// inheritedLoadsMs limits how long loads can postpone stability. It allows for a visit's key lookup,
 	// load and reloads, but keeps a long queue of due timers from prolonging the slow recording.
 	inheritedLoadsMs = 15_000
 	// suspectLifeMs is the time after which a suspect is dropped if its visit has not run again.
@@ -70,8 +73,9 @@ type suspectList struct {
 	crashes uint32
 	// caughtUpMs is the time at which this owner finished the partition's backlog, in Unix ms.
 	caughtUpMs int64
-	// stableMs is the time at which the crash count will be reset, in Unix ms.
+	// stableMs is the time at which this owner becomes stable, in Unix ms, and stable is set once it has.
 	stableMs int64
+	stable   bool
 	list     []suspect
 }
 
@@ -111,6 +115,9 @@ type crashTracker struct {
 	// reaches recordAfterCrashes, because that partition's input can cause a local visit in any
 	// other.
 	recording bool
+	// If wary is true, requests go through the log before they run. It is set along with recording, but lasts until
+	// the crash counts are reset.
+	wary bool
 	// attempt is the most recently started attempt.
 	attempt attempt
 	// pauseCallsMs is the time, in Unix ms, until which new external calls are postponed so that a
@@ -127,14 +134,20 @@ type attempt struct {
 	record, recorded bool
 }
 
-func needsRecording(p *partition) bool { return p.suspects.crashes >= recordAfterCrashes }
+func hasCrashedRepeatedly(p *partition) bool { return p.suspects.crashes >= recordAfterCrashes }
 
-func (c *crashTracker) adopt(p *partition) { c.recording = c.recording || needsRecording(p) }
+func needsRecording(p *partition) bool { return hasCrashedRepeatedly(p) && !p.suspects.stable }
 
-// updateRecording stops recording handler attempts in checkpoints once no partition of the engine needs that
-// any more. It never starts the recording.
+func (c *crashTracker) adopt(p *partition) {
+	if needsRecording(p) {
+		c.recording, c.wary = true, true
+	}
+}
+
+// updateRecording ends each precaution once no partition of the engine needs it any more. It never starts one.
 func (c *crashTracker) updateRecording() {
 	c.recording = c.recording && slices.ContainsFunc(c.env.sorted, needsRecording)
+	c.wary = c.wary && slices.ContainsFunc(c.env.sorted, hasCrashedRepeatedly)
 }
 
 // save writes a copy of the last checkpoint with the current suspects, and waits for it.
@@ -294,19 +307,23 @@ func (c *crashTracker) recordedCalls() (n int, repeating bool) {
 	return n, repeating
 }
 
-// review drops old suspects, and resets the crash count once the owner has proved stable.
+// review drops old suspects, decides whether the owner is stable, and resets the crash count some time after that.
 func (c *crashTracker) review(p *partition) {
 	l, nowMs := &p.suspects, c.env.nowMs
 	l.list = slices.DeleteFunc(l.list, func(s suspect) bool { return !s.calling && nowMs-s.lastMs > suspectLifeMs })
 	switch {
 	case l.crashes == 0:
+	case l.stable:
+		if nowMs >= l.stableMs+forgetAfterMs {
+			l.crashes, p.touched = 0, true
+		}
 	case p.hasBacklog() || l.stableMs == 0:
 		l.caughtUpMs, l.stableMs = nowMs, nowMs+stableAfterMs
 	case nowMs < l.stableMs:
 	case hasInheritedCalls(p), nowMs < l.caughtUpMs+inheritedLoadsMs && hasInheritedLoads(p):
 		l.stableMs = nowMs + stableAfterMs
 	default:
-		l.crashes, p.touched = 0, true
+		l.stable = true
 	}
 }
 

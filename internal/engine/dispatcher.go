@@ -114,7 +114,7 @@ func (d *dispatcher) process(m *message) {
 	wait := d.out.mustPause() || len(p.deferred) > 0
 	// Attempts are counted by transaction id, and a request that dies with its edge comes back under another id. While
 	// the engine looks for the cause of crashes, a request must therefore be in the log before it runs.
-	suspected := d.executor.crashes.recording && m.visit != nil
+	suspected := d.executor.crashes.wary && m.visit != nil
 	switch {
 	case isDirect(&m.record) && !isRelayed(&m.record) && (wait || suspected || d.wouldOvertake(m) && !d.env.cfg.overtakingOff):
 		d.divertToLog(m)

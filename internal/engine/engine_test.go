@@ -62,6 +62,7 @@ type request struct {
 	saga      bool
 	notBefore time.Time
 	accepted  bool
+	busy      bool // ReplyTo.busy
 	// key is the idempotency key, and the other field is the request's fingerprint.
 	key, print string
 	redrive    *rkcyv1.RedriveAttempt
@@ -93,7 +94,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 	x.clock++
 	call.NotBefore, call.Precondition = r.notBefore, r.require
 	t := x.build(s.id, call, cmp.Or(r.timeout, time.Hour))
-	x.edge.txns[s.id], t.Accepted = s, r.accepted
+	x.edge.txns[s.id], t.Accepted, t.ReplyTo.Busy = s, r.accepted, r.busy
 	if r.key != "" {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -60,6 +61,13 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	to := x.env.partition(topic, partition)
+	if paused := x.env.cfg.Paused; to == nil && yieldsToPause(v) && paused != nil && paused(concern, partition) {
+		x.env.stats.Shed++
+		x.reject(p, v, txn.Errorf(errcode.Unavailable,
+			"Concern %s is paused, and too many transactions of this edge are already waiting; nothing took effect",
+			concern).With(errdetail.Concern, concern))
+		return
+	}
 	if to == nil || x.env.logRouting || x.out.isFull() || x.env.mustYield(v) {
 		x.sendThroughLog(p, record.TopicPartition{Topic: topic, Partition: partition}, v)
 		return
@@ -73,6 +81,12 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 		x.out.reserved += next.reserved
 	}
 	x.local = append(x.local, next)
+}
+
+// yieldsToPause reports whether the transaction of v fails instead of waiting for a paused partition, so that half of
+// its edge's capacity remains for the partitions that are running.
+func yieldsToPause(v *rkcyv1.Visit) bool {
+	return v.GetTxn().GetReplyTo().GetBusy() && !protocol.IsAccepted(v) && !protocol.HasEffects(v)
 }
 
 // sendThroughLog sends a visit from p to a process partition.

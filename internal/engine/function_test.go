@@ -567,6 +567,15 @@ func TestLethalFunctionIsDeadLettered(t *testing.T) {
 // A request that an edge passes to the processor in its own process leaves no record if it kills that process. Its client
 // then retries under another transaction id.
 func TestLethalDirectRequestIsDeadLettered(t *testing.T) {
+	const kills = recordAfterCrashes + maxVisitAttempts
+	t.Run("at once", func(t *testing.T) { retryLethalRequest(t, 0, kills) })
+	// A late retry is in the log when it runs, but that first attempt is not recorded.
+	t.Run("after 5s", func(t *testing.T) { retryLethalRequest(t, 5, kills+1) })
+	t.Run("after 80s", func(t *testing.T) { retryLethalRequest(t, 80, kills+1) })
+}
+
+// retryLethalRequest sends a lethal request again and again, the given number of seconds after each restart.
+func retryLethalRequest(t *testing.T, seconds, wantKills int) {
 	x := newTable(t)
 	x.makeLethal(true)
 	f := x.function(func(tx txn.Tx) (proto.Message, error) { return nil, x.kill(tx.ID()) })
@@ -574,6 +583,11 @@ func TestLethalDirectRequestIsDeadLettered(t *testing.T) {
 	topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey("k"))
 	var s *simTxn
 	for range 20 {
+		for range seconds {
+			x.cluster.adopt(w, true)
+			x.now = x.now.Add(time.Second)
+			x.work("alpha")
+		}
 		s = &simTxn{id: x.nextID()}
 		x.clock, x.sequence = x.clock+1, x.sequence+1
 		retry := x.build(s.id, f.Step, time.Hour)
@@ -592,10 +606,31 @@ func TestLethalDirectRequestIsDeadLettered(t *testing.T) {
 	for _, n := range x.lethal.kills {
 		kills += n
 	}
-	if letters := x.deadLetters("alpha"); len(letters) != 1 || kills != recordAfterCrashes+maxVisitAttempts {
+	if letters := x.deadLetters("alpha"); len(letters) != 1 || kills != wantKills {
 		t.Fatalf("%d dead letters after %d crashes", len(letters), kills)
 	}
 	wantCode(t, s, errcode.Internal)
+}
+
+// One crash costs nothing. After two, the slow recording ends within seconds, and the direct route returns later.
+func TestPrecautionsAfterCrashesEnd(t *testing.T) {
+	x := newTable(t)
+	x.makeLethal(true)
+	want := func(ms int, recording, wary bool) {
+		t.Helper()
+		for range ms / 1000 {
+			x.advance(time.Second)
+		}
+		if c := x.engines["alpha"].engine.crashes; c.recording != recording || c.wary != wary {
+			t.Errorf("after %d ms more: recording=%v wary=%v, want %v and %v", ms, c.recording, c.wary, recording, wary)
+		}
+	}
+	x.takeOver("alpha")
+	want(1000, false, false)
+	x.takeOver("alpha")
+	want(1000, true, true)
+	want(stableAfterMs+1000, false, true)
+	want(forgetAfterMs, false, false)
 }
 
 // An owner is not stable while a visit that may have crashed its predecessor waits for the database.
@@ -611,17 +646,20 @@ func TestSlowLoadKeepsCrashCount(t *testing.T) {
 		x.submitFunc(r, lines("alpha/k0 Append"))
 		x.rest()
 		x.takeOver("alpha")
-		crashesAfter := func(ms int) uint32 {
+		after := func(ms int) suspectList {
 			for range ms / 1000 {
 				x.advance(time.Second)
 			}
-			return x.part("alpha").suspects.crashes
+			return x.part("alpha").suspects
 		}
-		if n := crashesAfter(3 * stableAfterMs); n != 1 {
-			t.Errorf("delayed=%v: %d crashes during the load, want 1", delayed, n)
+		if l := after(3 * stableAfterMs); l.crashes != 1 || l.stable {
+			t.Errorf("delayed=%v: %+v during the load, want 1 crash and no stability", delayed, l)
 		}
-		if n := crashesAfter(inheritedLoadsMs); n != 0 {
-			t.Errorf("delayed=%v: %d crashes after the time limit, want 0", delayed, n)
+		if l := after(inheritedLoadsMs); !l.stable {
+			t.Errorf("delayed=%v: not stable after the time limit", delayed)
+		}
+		if l := after(forgetAfterMs); l.crashes != 0 {
+			t.Errorf("delayed=%v: %d crashes in the end, want 0", delayed, l.crashes)
 		}
 	}
 }

@@ -116,6 +116,36 @@ func TestHotInstanceCannotFillEdge(t *testing.T) {
 	}
 }
 
+// The transactions of a busy edge do not wait for a paused partition, unless they are accepted work or have effects.
+func TestPausedPartitionCannotFillEdge(t *testing.T) {
+	x := newTable(t)
+	x.engines["alpha"].engine.env.cfg.Paused = func(concern string, _ int32) bool { return concern == "beta" }
+	both := []string{"alpha/k0 Look", "beta/k0 Append"}
+	refused := []*simTxn{x.submitAs(request{busy: true}, both...), x.submitAs(request{busy: true, key: "k"}, "beta/k0 Append")}
+	running := x.submitAs(request{busy: true}, "alpha/k1 Append")
+	waiting := []*simTxn{
+		x.submitAs(request{}, both...), x.submitAs(request{busy: true, accepted: true}, both...),
+		x.submitAs(request{busy: true, saga: true}, "alpha/k1 Append", "beta/k1 Append"),
+	}
+	for range 4 {
+		x.work("alpha")
+	}
+	for _, s := range refused {
+		wantCode(t, s, errcode.Unavailable)
+	}
+	wantCode(t, running, 0)
+	for _, s := range waiting {
+		wantRunning(t, s)
+	}
+	x.engines["alpha"].engine.env.cfg.Paused = nil
+	waiting = append(waiting, x.submitAs(request{key: "k"}, "beta/k0 Append"))
+	x.restAll()
+	for _, s := range waiting {
+		wantCode(t, s, 0)
+	}
+	x.wantFree()
+}
+
 func TestHotInstanceIsPostponedForAnotherWorker(t *testing.T) {
 	x := newTable(t)
 	x.finishWithout("k0", x.sendHinted(1, "alpha/k1", "beta/k0", "alpha/k0"))

@@ -69,7 +69,7 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 	cfg := n.sessionConfig(router)
 	cfg.Owners = &submit.Owners{Local: n.processors.submitLocal, Peers: n.peers}
 	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
-	cfg.Client.MaxPerInstance, cfg.Client.DefaultTimeout = txnclient.InstanceShare(int(e.GetMaxInFlight())), quantity.Duration(e.GetDefaultTimeout())
+	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight()), quantity.Duration(e.GetDefaultTimeout())
 	return submit.Open(cfg)
 }
 

@@ -112,6 +112,7 @@ func (w *worker) newEngine() *engine.Engine {
 	n := int64(w.cfg.Workers)
 	return engine.New(engine.Config{
 		Functions: w.cfg.Functions, EdgeWaiters: w.cfg.EdgeWaiters,
+		Paused:   func(concern string, partition int32) bool { return w.paused.Has(concern, partition) },
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls, Router: w.cfg.Router,
 		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.UnflushedBytes/n, 1), StateRecords: w.cfg.StateRecords,
 		RecordBytes:      txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),

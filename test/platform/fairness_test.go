@@ -59,6 +59,12 @@ func TestCallerLimitsApplyToAllEdges(t *testing.T) {
 // A flood of writes to one instance leaves capacity for other instances.
 func TestHotInstanceLeavesCapacityForOthers(t *testing.T) {
 	t.Parallel()
+	t.Run("command", func(t *testing.T) { floodInstance(t, false) })
+	t.Run("function", func(t *testing.T) { floodInstance(t, true) })
+}
+
+func floodInstance(t *testing.T, function bool) {
+	t.Parallel()
 	w := newScene(t)
 	w.cfg.Edge.MaxInFlight = new(int32(64))
 	p := w.start(node.AllRoles())
@@ -68,11 +74,19 @@ func TestHotInstanceLeavesCapacityForOthers(t *testing.T) {
 	var flood sync.WaitGroup
 	defer flood.Wait()
 	defer stop()
+	write := func() (err error) {
+		if function {
+			_, err = p.Trade(ctx, trade(1, 1))
+		} else {
+			_, err = p.FundCharacter(ctx, fund(1))
+		}
+		return err
+	}
 	var hot, refused atomic.Int64
 	for range 200 {
 		flood.Go(func() {
 			for ctx.Err() == nil {
-				switch _, err := p.FundCharacter(ctx, fund(1)); status.Code(err) {
+				switch err := write(); status.Code(err) {
 				case codes.OK:
 					hot.Add(1)
 				case codes.ResourceExhausted:

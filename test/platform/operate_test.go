@@ -454,6 +454,45 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 	w.wantGold(p, 140, 100)
 }
 
+// An edge cannot tell that a function needs a paused Concern, so the processor rejects it once the edge is half full.
+func TestPausedConcernInFunctions(t *testing.T) {
+	t.Parallel()
+	w := newScene(t)
+	w.cfg.Edge.MaxInFlight = new(int32(8))
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	o, ctx := p.operator(t), t.Context()
+	if _, err := o.Pause(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "bad release"}); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "paused", func() bool { return !p.reads(ctx, "c1") })
+	done, waiting := make(chan error, 100), 0
+	eventually(t, "a trade is rejected", func() bool {
+		go func() { _, err := p.Trade(ctx, trade(1, 1)); done <- err }()
+		select {
+		case err := <-done:
+			if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "character is paused") {
+				t.Fatalf("with %d trades waiting: %v", waiting, err)
+			}
+			return true
+		case <-time.After(time.Second):
+			waiting++
+			return false
+		}
+	})
+	if _, err := p.UpdatePlayer(ctx, activate("p")); err != nil {
+		t.Errorf("another Concern: %v", err)
+	}
+	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "fixed"}); err != nil {
+		t.Fatal(err)
+	}
+	for i := range waiting {
+		if err := <-done; err != nil && status.Code(err) != codes.Unavailable {
+			t.Errorf("waiting trade %d: %v", i, err)
+		}
+	}
+}
+
 // Dead letters can be listed, read, and purged before they expire. Records of other topics cannot
 // be purged early.
 func TestPurgeDeletesDeadLetters(t *testing.T) {

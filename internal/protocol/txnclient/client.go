@@ -46,10 +46,9 @@ type Config struct {
 	// MaxInFlight limits the number of transactions awaiting a response. Further transactions are
 	// rejected with errcode.ResourceExhausted. The default is 10,000.
 	MaxInFlight int
-	// MaxPerInstance limits the number of in-flight single commands that write the same instance, so that a hot
-	// instance cannot use up MaxInFlight. Only processors know the instances of a function, so they limit those. The
-	// default is InstanceShare(MaxInFlight).
-	MaxPerInstance int
+	// Capacity is the number of requests that the edge admits at a time. The client keeps the transactions on one
+	// instance, or on paused partitions, from using all of it. The default is MaxInFlight.
+	Capacity int
 	// DefaultTimeout is the timeout of a transaction whose context has no deadline. The default is
 	// 30 s, and the maximum is txn.MaxTimeout.
 	DefaultTimeout time.Duration
@@ -71,7 +70,7 @@ func (c Config) WithDefaults() Config {
 	if c.MaxInFlight == 0 {
 		c.MaxInFlight = 10_000
 	}
-	c.MaxPerInstance = cmp.Or(c.MaxPerInstance, InstanceShare(c.MaxInFlight))
+	c.Capacity = cmp.Or(c.Capacity, c.MaxInFlight)
 	if c.DefaultTimeout == 0 {
 		c.DefaultTimeout = protocol.DefaultTimeout
 	}
@@ -93,8 +92,8 @@ func (c Config) Validate() error {
 	if c.Sender == nil {
 		errs = append(errs, errors.New("sender is missing"))
 	}
-	if c.MaxInFlight < 0 || c.MaxPerInstance < 0 || c.DefaultTimeout < 0 {
-		errs = append(errs, errors.New("MaxInFlight, MaxPerInstance and DefaultTimeout must not be negative"))
+	if c.MaxInFlight < 0 || c.Capacity < 0 || c.DefaultTimeout < 0 {
+		errs = append(errs, errors.New("MaxInFlight, Capacity and DefaultTimeout must not be negative"))
 	}
 	if c.DefaultTimeout > txn.MaxTimeout {
 		errs = append(errs, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
@@ -109,7 +108,7 @@ type Client struct {
 
 	mu      sync.Mutex
 	waiting map[txn.ID]chan *rkcyv1.Response
-	writers map[instance]int // number of in-flight commands that write each instance
+	writers map[instance]int // number of in-flight transactions with a claim on each instance
 	closed  bool
 	// cutNumber is the highest cut number seen in a response. New transactions are stamped with it.
 	cutNumber atomic.Uint64
@@ -124,14 +123,11 @@ func New(cfg Config) (*Client, error) {
 	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, writers: map[instance]int{}}, nil
 }
 
-type instance struct{ concern, key string }
-
 // submission is a transaction that is ready to be submitted.
 type submission struct {
-	id    txn.ID
-	first firstRecord
-	// writes is the instance that a single command writes. It is zero for any other transaction.
-	writes instance
+	id     txn.ID
+	first  firstRecord
+	claims []claim
 }
 
 // build builds a transaction. The waits argument is true if the caller will wait for the outcome.
@@ -257,7 +253,7 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 	}
 	id := txn.ID(t.GetId())
 	if explanation != nil {
-		result, err := c.explain(ctx, explanation, t, s.PartitionKey)
+		result, err := c.explain(ctx, explanation, t, &s)
 		return result, id, err
 	}
 	t.Accepted = w.accept
@@ -265,7 +261,7 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 	if request := txnctx.RequestOf(ctx); request != nil {
 		r, err = c.exchangeKeyed(ctx, request, &s, t, w)
 	} else {
-		r, err = c.exchange(ctx, t, s.PartitionKey, w)
+		r, err = c.exchange(ctx, t, &s, w)
 	}
 	if err != nil || r == nil {
 		return nil, id, err
@@ -286,19 +282,19 @@ func resultOf(id txn.ID, r *rkcyv1.Response) (*txn.Result, error) {
 	return result, nil
 }
 
-// exchange submits a transaction and returns its response, or nil if the wait specified by w ends
+// exchange submits t, the transaction of s, and returns its response, or nil if the wait specified by w ends
 // before the response arrives.
-func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, partitionKey string, w waitMode) (*rkcyv1.Response, error) {
-	first, err := c.firstRecord(t, partitionKey)
+func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, s *txn.Step, w waitMode) (*rkcyv1.Response, error) {
+	inFlight := c.InFlight()
+	t.ReplyTo.Busy = inFlight >= c.cfg.Capacity/2
+	first, err := c.firstRecord(t, s.PartitionKey)
 	if err != nil {
 		return nil, err
 	}
 	p := submission{id: txn.ID(t.GetId()), first: first}
 	var response <-chan *rkcyv1.Response
 	if !w.never {
-		if call := t.GetCall(); call.GetAccess() == rkcyv1.Access_ACCESS_WRITE {
-			p.writes = instance{call.GetConcern(), call.GetKey()}
-		}
+		p.claims = claimsOf(s, inFlight >= c.cfg.Capacity/4) // an edge with little to do saves the work of guessing
 		if response, err = c.enter(p); err != nil {
 			return nil, err
 		}
@@ -390,12 +386,13 @@ func (c *Client) enter(p submission) (<-chan *rkcyv1.Response, error) {
 	if len(c.waiting) >= c.cfg.MaxInFlight {
 		return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
 	}
-	if i := p.writes; i != (instance{}) {
-		if n := c.writers[i]; n >= c.cfg.MaxPerInstance {
-			return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight that write %s %q; nothing was submitted, try again later",
-				n, i.concern, i.key).With(errdetail.Concern, i.concern).With(errdetail.Key, i.key)
+	for _, claim := range p.claims {
+		if err := c.checkShare(claim); err != nil {
+			return nil, err
 		}
-		c.writers[i]++
+	}
+	for _, claim := range p.claims {
+		c.writers[claim.instance]++
 	}
 	response := make(chan *rkcyv1.Response, 1)
 	c.waiting[p.id] = response
@@ -406,10 +403,10 @@ func (c *Client) leave(p submission) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.waiting, p.id)
-	if c.writers[p.writes] > 1 {
-		c.writers[p.writes]--
-	} else {
-		delete(c.writers, p.writes)
+	for _, claim := range p.claims {
+		if c.writers[claim.instance]--; c.writers[claim.instance] == 0 {
+			delete(c.writers, claim.instance)
+		}
 	}
 }
 

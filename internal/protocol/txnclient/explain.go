@@ -21,9 +21,9 @@ import (
 // explain runs a transaction without committing it, and adds its description to e. A saga stops before its first
 // step. If the transaction is read-only, explain returns its result. Otherwise it returns
 // an error containing all descriptions collected so far, which stops the request.
-func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.Transaction, partitionKey string) (*txn.Result, error) {
+func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, t *rkcyv1.Transaction, s *txn.Step) (*txn.Result, error) {
 	t.Explain = true
-	r, err := c.exchange(ctx, t, partitionKey, waitMode{})
+	r, err := c.exchange(ctx, t, s, waitMode{})
 	if err != nil {
 		return nil, err
 	}

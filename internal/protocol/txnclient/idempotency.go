@@ -31,7 +31,7 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *
 		if t.Idempotency, err = request.Read(t); err != nil {
 			return nil, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
 		}
-		return c.exchange(ctx, t, s.PartitionKey, w)
+		return c.exchange(ctx, t, s, w)
 	}
 	if !request.Lock(ctx) {
 		return nil, notSubmitted(ctx)
@@ -50,7 +50,7 @@ func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, s *
 	if original := request.Substituted(record); original != nil {
 		return nil, stop(request, errDiverged(original))
 	}
-	r, err := c.exchange(ctx, t, s.PartitionKey, w)
+	r, err := c.exchange(ctx, t, s, w)
 	switch {
 	case err != nil, protocol.MayRunAgain(r.GetError()):
 		request.Failed(record)
@@ -106,7 +106,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 	for {
 		id := txn.NewID()
 		probe.Id = id[:]
-		r, err := c.exchange(ctx, probe, "", waitMode{})
+		r, err := c.exchange(ctx, probe, &txn.Step{Access: rkcyv1.Access_ACCESS_READ}, waitMode{})
 		switch {
 		case ctx.Err() != nil:
 			return notSubmitted(ctx)

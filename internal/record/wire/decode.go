@@ -321,6 +321,8 @@ func replyTo(raw []byte, to *rkcyv1.ReplyTo) error {
 			to.Partition = int32(r.number)
 		case 2<<3 | fixed64:
 			to.Edge = r.number
+		case 3<<3 | varint:
+			to.Busy = r.number != 0
 		default:
 			r.other(to)
 		}

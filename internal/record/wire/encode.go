@@ -235,6 +235,9 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 	if !w.unusual(t.ReplyTo, false) {
 		w.Number(1, uint64(t.ReplyTo.Partition))
 		w.fixed(2, t.ReplyTo.Edge)
+		if t.ReplyTo.Busy {
+			w.Number(3, 1)
+		}
 	}
 	w.End(start)
 	w.steps(7, t.Call)

@@ -20,7 +20,7 @@ func usual(size int) []proto.Message {
 		&rkcyv1.Change{Key: "k", After: &rkcyv1.Instance{Value: value}, TxnId: id, EffectiveTimeMs: -1},
 		&rkcyv1.Response{TxnId: id, Value: value},
 		&rkcyv1.Transaction{
-			Id: id, ReplyTo: &rkcyv1.ReplyTo{Partition: -1}, Call: &rkcyv1.Step{Function: "f", Payload: value},
+			Id: id, ReplyTo: &rkcyv1.ReplyTo{Partition: -1, Busy: true}, Call: &rkcyv1.Step{Function: "f", Payload: value},
 			Idempotency: &rkcyv1.Idempotency{Key: "k", Coordinator: &rkcyv1.Participant{}},
 		},
 		&rkcyv1.StepList{Steps: []*rkcyv1.Step{{Key: "k", Result: &rkcyv1.StepResult{Value: value}}, {Result: &rkcyv1.StepResult{}}, {}}},

@@ -811,7 +811,10 @@ type ReplyTo struct {
 	// Partition of the response topic.
 	Partition int32 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
 	// ID of the edge process, since several edges can share a partition.
-	Edge          uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
+	Edge uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
+	// True if half of the edge's capacity was in use when it submitted the transaction, which then fails instead of
+	// waiting for a paused partition.
+	Busy          bool `protobuf:"varint,3,opt,name=busy,proto3" json:"busy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -858,6 +861,13 @@ func (x *ReplyTo) GetEdge() uint64 {
 		return x.Edge
 	}
 	return 0
+}
+
+func (x *ReplyTo) GetBusy() bool {
+	if x != nil {
+		return x.Busy
+	}
+	return false
 }
 
 // Transaction is a transaction as submitted. Every visit carries it; progress is recorded in Visit.
@@ -4086,7 +4096,7 @@ type Checkpoint struct {
 	JournalPartition int32  `protobuf:"varint,9,opt,name=journal_partition,json=journalPartition,proto3" json:"journal_partition,omitempty"`
 	JournalOffset    int64  `protobuf:"varint,10,opt,name=journal_offset,json=journalOffset,proto3" json:"journal_offset,omitempty"`
 	// Number of consecutive owners of the partition that crashed. It is reset once an owner has
-	// caught up and then survived for a few seconds.
+	// caught up and then survived for 90 seconds.
 	Crashes  uint32     `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	Suspects []*Suspect `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`
 	// The highest index revision that an owner of the partition has had: the number of the Concern's
@@ -5156,10 +5166,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"other_than\x18\x02 \x03(\x04R\totherThan\x12\x16\n" +
 	"\x06exists\x18\x03 \x01(\bR\x06exists\x12\x16\n" +
-	"\x06absent\x18\x04 \x01(\bR\x06absent\";\n" +
+	"\x06absent\x18\x04 \x01(\bR\x06absent\"O\n" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
-	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xe7\x05\n" +
+	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
+	"\x04busy\x18\x03 \x01(\bR\x04busy\"\xe7\x05\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
