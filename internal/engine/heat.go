@@ -8,12 +8,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const (
-	// minWrites is the number of writes that an engine must have seen before it considers any instance hot.
-	minWrites = 256
-	// minHotCount is the lowest count of a hot instance. Lower counts occur by chance when keys are uniform.
-	minHotCount = 8
-)
+// minHotCount is the lowest count of a hot instance. Lower counts occur by chance when keys are uniform.
+const minHotCount = 5
 
 // heat learns which instances are written most often, from the transactions that start in the engine. Functions start
 // in any partition, so those are a sample that includes the instances of other engines.
@@ -30,7 +26,7 @@ func (h *heat) count(s *rkcyv1.Step) {
 // written at least 1.5 times as often as that of the coldest hint. Among instances that are equally popular, the order
 // with the fewest hops is better.
 func (h *heat) order(hints []*rkcyv1.Step) (hot uint32) {
-	if len(hints) < 2 || h.writes.Total() < minWrites {
+	if len(hints) < 2 {
 		return 0
 	}
 	type counted struct {

@@ -9,6 +9,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// manyWrites is far more writes than an instance needs to be hot.
+const manyWrites = 256
+
 // heatUp makes the engine believe that an instance has been written n times.
 func (e *Engine) heatUp(concern, key string, n int) {
 	for range n {
@@ -27,7 +30,7 @@ func (h *heat) counted(access rkcyv1.Access, keys ...string) (calls []*rkcyv1.St
 
 func TestHotHintsComeLast(t *testing.T) {
 	var h heat
-	for i := range 4 * minWrites {
+	for i := range 4 * manyWrites {
 		h.counted(rkcyv1.Access_ACCESS_WRITE, "hottest", strconv.Itoa(i))
 		h.counted(rkcyv1.Access_ACCESS_READ, "read")
 		if i%4 == 0 {

@@ -50,7 +50,7 @@ func (x *table) finishWithout(key string, all ...*simTxn) Stats {
 
 func TestCoordinatorDoesNotLockItsHotInstance(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.heatUp("alpha", "k0", minWrites)
+	x.engines["alpha"].engine.heatUp("alpha", "k0", manyWrites)
 	x.finishWithout("k0", x.submitAs(keyed, "alpha/k0 Append", "beta/k0 Append"))
 }
 
@@ -64,7 +64,7 @@ func TestCoordinatorStartsWithItsColdInstance(t *testing.T) {
 // Starting at the second instance would take two more hops, because its call needs the result of the first.
 func TestHotInstanceIsLockedIfItsResultIsNeeded(t *testing.T) {
 	x := newTable(t)
-	x.engines["alpha"].engine.heatUp("alpha", "k0", minWrites)
+	x.engines["alpha"].engine.heatUp("alpha", "k0", manyWrites)
 	if s := x.finishWithout("", x.submitAs(keyed, "alpha/k0 Append", "beta/k0 Append <0")); s.Hops != 1 {
 		t.Errorf("%d hops, want 1", s.Hops)
 	}

@@ -498,7 +498,7 @@ func (cl *simCluster) newEngine() *Engine {
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
 	if cl.sim.relays.on {                                                           // engines need not agree on what is hot
 		for range 2 {
-			e.heatUp(simConcerns[cl.sim.rng.IntN(2)], cl.sim.key(cl.sim.rng.IntN(3)), minWrites/2)
+			e.heatUp(simConcerns[cl.sim.rng.IntN(2)], cl.sim.key(cl.sim.rng.IntN(3)), manyWrites/2)
 		}
 	}
 	if cl.sim.programs != nil {

@@ -104,7 +104,7 @@ func BenchmarkTrade(b *testing.B) {
 // The batches measure the time that the trades take. Their limit is what engines need if they are told the hints and
 // their heat in advance.
 func TestHotKeysOnTwoWorkers(t *testing.T) {
-	for hot, most := range map[int][4]uint64{1: {6800, 600, 1450, 230}, 2: {9200, 1450, 4200, 2100}} {
+	for hot, most := range map[int][4]uint64{1: {6500, 430, 1370, 230}, 2: {9200, 1400, 4000, 2100}} {
 		s, batches := runTrades(t, 6000, 2, hot, func() {})
 		for i, got := range []uint64{s.Hops, s.Restarts, s.LockWaits, batches} {
 			if got > most[i] {
