@@ -85,6 +85,11 @@ func fatalRequest(t *testing.T) {
 		case <-victim.done: // the request is in the log already
 			continue
 		}
+		select {
+		case <-time.After(10 * time.Second): // the client backs off until the new owner is stable
+		case <-victim.done:
+			continue
+		}
 		for alive := true; alive && status.Code(err) != codes.Internal && ctx.Err() == nil; {
 			err = send(victim)
 			select {
