@@ -37,7 +37,7 @@ func readFeed(s *system) *feed {
 	topic := s.names().StorageTopic("character")
 	s.readAll(topic, func(r record.Record) error {
 		c := &rkcyv1.Change{}
-		if err := proto.Unmarshal(r.Value, c); err != nil {
+		if err := proto.Unmarshal(r.Value, c); err != nil || c.GetOutcomes() != nil {
 			return err
 		}
 		at := fmt.Sprintf("%s[%d]@%d: %s", r.Topic, r.Partition, r.Offset, c.GetKey())
